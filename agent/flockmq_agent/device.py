@@ -98,6 +98,7 @@ PARTS: Final = (
         "fleet.history:HistoryPart",
         lambda context: context.config.history or context.config.http,
     ),
+    _PartSpec("stops", "fleet.history.stops:StopsPart", lambda context: context.config.command),
     _PartSpec("settings", "fleet.settings:SettingsPart"),
     _PartSpec("inference", "inference:InferencePart", _has_inference),
     _PartSpec(

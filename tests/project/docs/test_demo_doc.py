@@ -33,6 +33,7 @@ def test_every_command_is_run():
 HALL = [
     "mosquitto_sub -p 18831 -t local/flockmq/floor/hall/objects",
     "mosquitto_sub -p 18831 -t 'robots/+/speed' -v",
+    "flockmq stops robot-1 -p 18831",
 ]
 HALL_DEMO = "flockmq demo hall"
 HALL_CHECK = f"{HALL_DEMO} --headless --json"
@@ -101,6 +102,7 @@ def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch
         objects = json.loads(first_line(words(HALL[0], ports)))
         assert {each["kind"] for each in objects} == {"person", "robot"}
         assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[1], ports)))
+        assert "robots/robot-1/speed" in first_line(words(HALL[2], ports))
         (watching,) = blocks("README.md", "Watch it with mosquitto_sub")
         for line in watching.lines:
             assert first_line(words(line, ports)).startswith(("flock/v1/hall/", "robots/")), line

@@ -116,6 +116,7 @@ def on_one_machine(machine):
             wait_for_speed(drive, lambda mps: 0 < mps < 0.15)
         wait_for(machine, show_status, "a person is assumed at (10.0, 0.0)")
         wait_for_speed(drive, lambda mps: mps < 0.15)
+        assert "local/drive/speed fell back" in machine.shell("flockmq stops robot")
         machine.shell(release)
         wait_for_speed(drive, lambda mps: mps == 0.2)
 

@@ -84,11 +84,10 @@ class CommandsPart(Part):
         self._wills: list[HeldWill] = []
         self._curves = [_runner_for(each, context) for each in self._commands if each.config.curve]
         self._pausers = [_pauser_for(each, context) for each in self._commands if each.config.pause]
-        if config.history is not None:
-            pausers = iter(self._pausers)
-            for command in self._commands:
-                pauser = next(pausers) if command.config.pause else None
-                command.on_publish.append(partial(self._tell_history, command, pauser))
+        pausers = iter(self._pausers)
+        for command in self._commands:
+            pauser = next(pausers) if command.config.pause else None
+            command.on_publish.append(partial(self._tell_history, command, pauser))
         self._of_model = [each for each in self._commands if not each.config.curve]
         if self._of_model:
             context.parts.require(RunsModel).require_outputs(self._describe_misfit)

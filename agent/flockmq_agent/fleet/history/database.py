@@ -30,13 +30,14 @@ from flockmq_agent.fleet.history.limits import (
     VACUUM_PAGES,
     VALUES_MAX,
 )
+from flockmq_agent.fleet.history.stops.records import StoredStop
 from flockmq_broker.api.runtime import damaged_files, get_logger, is_damage, set_aside
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterator, Mapping, Sequence
     from pathlib import Path
 
-__all__ = ["HOUR", "HistoryFile", "MinuteRecord", "StoredEvent", "StoredStop"]
+__all__ = ["HOUR", "HistoryFile", "MinuteRecord", "StoredEvent"]
 
 logger = get_logger(__name__)
 
@@ -66,13 +67,6 @@ class StoredEvent(NamedTuple):
     kind: str
     level: str
     text: str
-
-
-class StoredStop(NamedTuple):
-    """A `StopRecord` as it is stored: its time, and its JSON."""
-
-    at_ms: int
-    content: bytes
 
 
 class MinuteRecord(NamedTuple):

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
-    CommandPublishedEvent,
     NoteEvent,
     ReleasedEvent,
     ReportEvent,
@@ -26,7 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.history.recent_events import JournalEvent
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
-    from flockmq_agent.fleet.history.stops.log import StopLog
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["HistoryPart"]
@@ -55,21 +53,12 @@ class HistoryPart(Part):
             days, mb = config.history.days, config.history.mb
             self.recorder = HistoryRecorder(Path(config.state), world, self._wall_ms, days, mb)
         self._takes_readings = config.history is not None and config.history.readings
-        self._stops: StopLog | None = None
-        if self.recorder is not None and config.command:
-            from flockmq_agent.fleet.history.stops import log, records  # noqa: PLC0415 - as above
-
-            frame = config.floor.frame if config.floor else ""
-            self._stops = log.StopLog(world, frame, self.recorder, self._wall_ms)
-            context.calls.serve(records.SERVICE, self._stops.answer, binary=True)
 
     def listens(self) -> Listeners:
         kinds = _RECORDED if self._takes_readings else ()
         values = {kind: partial(self._on_value, kind) for kind in kinds}
-        stops = {CommandPublishedEvent: self._stops.on_command} if self._stops else {}
         return {
             **values,
-            **stops,
             NoteEvent: self._on_note,
             ReleasedEvent: self._on_release,
             ReportEvent: self._on_report,
@@ -79,13 +68,10 @@ class HistoryPart(Part):
         return self._takes_readings and contract.classify(topic).name in _RECORDED
 
     def runs(self) -> PartTasks:
-        stops = {"stops": self._stops.run} if self._stops else {}
-        return stops if self._is_loaded else {**stops, "history": self._load}
+        return {} if self._is_loaded else {"history": self._load}
 
     async def stop(self) -> None:
         """Flush unwritten history to the disk."""
-        if self._stops is not None:
-            self._stops.flush()
         if self.recorder is not None:
             await self.recorder.stop()
 
@@ -121,8 +107,6 @@ class HistoryPart(Part):
         if not self._is_loaded:
             return
         self.journal.update(self._world.snapshot(), reported.report)
-        if self._stops is not None:
-            self._stops.tick()
         if self.recorder is not None:
             self.recorder.tick()
 
@@ -131,8 +115,6 @@ class HistoryPart(Part):
 
     def _on_release(self, release: ReleasedEvent) -> None:
         self.journal.add("act", "note", f"{self._world.device} was released by {release.by}")
-        if self._stops is not None:
-            self._stops.on_release(release)
 
     def _on_event(self, event: JournalEvent) -> None:
         assert self.recorder is not None, "only called with one"

@@ -27,7 +27,6 @@ from flockmq_agent.fleet.history.database import (
     HistoryFile,
     MinuteRecord,
     StoredEvent,
-    StoredStop,
 )
 from flockmq_agent.fleet.history.limits import (
     EVENTS_MAX,
@@ -50,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
     from pathlib import Path
 
+    from flockmq_agent.fleet.history.stops.records import StoredStop
     from flockmq_agent.world.reducer import World
 
 __all__ = ["FILE", "HistoryRecorder"]

@@ -15,10 +15,11 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.parts.events import CommandPublishedEvent
 from flockmq_agent.fleet.history.blocks import ValueSummary
-from flockmq_agent.fleet.history.database import HistoryFile, MinuteRecord, StoredEvent, StoredStop
+from flockmq_agent.fleet.history.database import HistoryFile, MinuteRecord, StoredEvent
 from flockmq_agent.fleet.history.stops.client import fetch_stops
 from flockmq_agent.fleet.history.stops.log import MINUTE_BYTES_MAX, StopLog
-from flockmq_agent.fleet.history.stops.records import StopRecord
+from flockmq_agent.fleet.history.stops.recent import BYTES_MAX, RecentStops
+from flockmq_agent.fleet.history.stops.records import StopRecord, StoredStop
 from flockmq_agent.fleet.history.stops.scene import scene_of
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_agent.world.reducer import World
@@ -174,6 +175,29 @@ async def test_any_device_prints_why_the_robot_stopped_also_after_its_restart(tm
         assert "no record" in (await stops(gate, "r1", "--at", "2001-01-01 0:00")).out
         await robot.publish("local/flockmq/explain", "{")
         assert "gate records no stops" in (await stops(robot, "gate")).err
+
+
+@pytest.mark.virtual_time
+async def test_robot_without_history_answers_from_memory():
+    command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [3, 1]]}
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device({"device": "gate", "floor": CAMERA})
+        tables = {"floor": {"pose": [1.5, 0, 0]}, "command": [command | {"fallback": 0.2}]}
+        await fleet.add_device({"device": "r1"} | tables)
+        for _ in range(10):
+            await gate.publish("local/flockmq/scan/door", '[{"kind": "person", "x": 2, "y": 0}]')
+            await asyncio.sleep(0.1)
+        answer = await fetch_stops(gate._context.calls, b'{"device": "r1"}')
+    stop = answer.records[-1]
+    assert (stop.state, stop.scene.objects[0].observers) == ("stop", ["gate/door"])
+
+
+async def test_memory_keeps_the_newest_stops_within_its_limit():
+    stops = RecentStops()
+    for at_ms in range(100):
+        stops.add_stop(StoredStop(at_ms, bytes(BYTES_MAX // 10)))
+    assert [each.at_ms for each in await stops.read_stops(100, 100)] == list(range(90, 100))
+    assert [each.at_ms for each in await stops.read_stops(95, 2)] == [93, 94]
 
 
 def test_scene_does_not_blame_a_distant_observer_whose_objects_no_input_reads():

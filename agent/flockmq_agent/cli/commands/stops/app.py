@@ -33,7 +33,7 @@ def stops(
 ) -> None:
     """Show why a robot has stopped or fallen back.
 
-    The robot needs [history]. Ask any device of its site.
+    Ask any device of its site. The robot keeps its records across a restart only with [history].
     """
     from flockmq_agent.cli.commands.stops.stops import print_stops
 

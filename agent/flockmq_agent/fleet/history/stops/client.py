@@ -33,7 +33,5 @@ async def fetch_stops(calls: Calls, request: bytes) -> StopsAnswer:
     except (CallError, Refused, ValueError, RecursionError) as error:
         problem = f"does not give its stops ({error}); check it in `flockmq status`"
         if isinstance(error, CallFailed) and error.kind == "no-service":
-            problem = (
-                "records no stops; it needs [[command]] and [history], and a release after 0.5.0"
-            )
+            problem = "records no stops; it needs a [[command]], and release 0.7.0, or 0.6.0 with [history]"
         return StopsAnswer(query, problem=f"{query.device} {problem}")

@@ -1,7 +1,7 @@
-"""Notices when a command stops, falls back or goes on, and records that in the history.
+"""Notices when a command stops, falls back or goes on, and records that.
 
 The command has been published by then. Only references are taken at that moment; the record is made a little later, and
-the history's thread writes it with its minute. A command that keeps changing uses up the minute's budget: its records
+handed to its store. A command that keeps changing uses up the minute's budget: its records
 become brief, and then only its last change is kept, with the number of the others.
 """
 
@@ -11,14 +11,13 @@ import asyncio
 import re
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from flockmq_agent.fleet.history.database import StoredStop
 from flockmq_agent.fleet.history.limits import STOPS_BYTES_MAX
-from flockmq_agent.fleet.history.stops.records import StopRecord, StopsQuery
+from flockmq_agent.fleet.history.stops.records import StopRecord, StopsQuery, StoredStop
 from flockmq_agent.fleet.history.stops.scene import scene_of
 from flockmq_agent.world.values.floor_values import FloorMoment
 
@@ -26,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.core.parts.events import CommandPublishedEvent, ReleasedEvent
-    from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_agent.fleet.history.stops.records import State
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Request
@@ -47,6 +45,16 @@ _NUMBERS: Final = re.compile(r"(?<![\w-])-?[\d.]+")
 """Ages and coordinates, whose change does not make another reason."""
 
 
+class StopStore(Protocol):
+    """Where records are kept: the history's file, or memory."""
+
+    def add_stop(self, stop: StoredStop) -> None:
+        """Keep a record."""
+
+    async def read_stops(self, before_ms: int, count: int) -> list[StoredStop]:
+        """Return the newest records before a time, oldest first."""
+
+
 class _Change(NamedTuple):
     record: StopRecord
     event: CommandPublishedEvent
@@ -64,7 +72,7 @@ class StopLog:
     """
 
     def __init__(
-        self, world: World, frame: str, recorder: HistoryRecorder, wall_ms: Callable[[], int]
+        self, world: World, frame: str, recorder: StopStore, wall_ms: Callable[[], int]
     ) -> None:
         self._world, self._frame = world, frame
         self._recorder, self._wall_ms = recorder, wall_ms

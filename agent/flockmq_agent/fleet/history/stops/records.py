@@ -1,12 +1,12 @@
 """The records of stops, as they are stored and sent, in JSON. Later releases may only add fields with defaults."""
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
 __all__ = [
     "COUNT_MAX", "SERVICE", "Scene", "SceneObject", "SceneObserver", "SceneZone", "State", "StopRecord",
-    "StopsAnswer", "StopsQuery",
+    "StopsAnswer", "StopsQuery", "StoredStop",
 ]  # fmt: skip
 
 SERVICE: Final = "flockmq-stops"
@@ -82,6 +82,13 @@ class StopRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """How many changes of the command before this one were left out for the same reason."""
     released_by: str = ""
     """Who has released the robot. Such a record is no change: it has the state in which the command was."""
+
+
+class StoredStop(NamedTuple):
+    """A `StopRecord` as it is stored: its time, and its JSON."""
+
+    at_ms: int
+    content: bytes
 
 
 class StopsQuery(msgspec.Struct, frozen=True):
