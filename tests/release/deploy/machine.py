@@ -18,7 +18,7 @@ import pip
 from tests.support.paths import ROOT
 
 INSTALL = ROOT / "deploy" / "pi" / "install"
-FOLDERS = {"opt": "/opt", "lib": "/var/lib", "etc": "/etc"}
+FOLDERS = {"opt": "/opt", "lib": "/var/lib", "etc": "/etc", "local": "/usr/local/bin"}
 DEADLINE_S = 240
 FIND_STDLIB = """/usr/bin/python3 -ISc 'import os; print(os.path.dirname(os.__file__))'"""
 COPY_PIP = f"""
@@ -107,11 +107,12 @@ esac
             f"mount -t overlay overlay -o {layers} /etc",
             f"mount --bind {self.folder}/opt /opt",
             f"mount --bind {self.folder}/lib /var/lib",
+            f"mount --bind {self.folder}/local /usr/local/bin",
             f"mount --bind {self.folder}/net /sys/class/net",
             f"mount --bind {self.folder}/ensurepip $({FIND_STDLIB})/ensurepip",
         ]
         environment = os.environ | {
-            "PATH": f"{self.folder}/bin:{os.environ['PATH']}",
+            "PATH": f"{self.folder}/bin:/usr/local/bin:{os.environ['PATH']}",
             "PIP_CONFIG_FILE": os.devnull,
             "PIP_NO_INDEX": "1",
         }
@@ -133,7 +134,9 @@ esac
 
     def files(self):
         """Return owner and path of all that exists where the installer writes, and the users."""
-        found = self.shell("find /opt /var/lib /etc -printf '%U %p\\n'; cat /etc/passwd /etc/group")
+        found = self.shell(
+            "find /opt /var/lib /etc /usr/local/bin -printf '%U %p\\n'; cat /etc/passwd /etc/group"
+        )
         assert found.returncode == 0, found.stderr
         # Debian's user commands keep the previous version beside each file.
         return {

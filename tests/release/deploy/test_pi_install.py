@@ -52,7 +52,8 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     told = done(machine.install(make_wheel(tmp_path, "1")))
     assert "apex" in done(machine.shell("id -nG flockmq"))
     assert "flockmq 1" in told  # doctor
-    assert "flockmq fleet enroll CODE" in told
+    assert "sudo -u flockmq flockmq fleet enroll CODE" in told
+    assert done(machine.shell("flockmq status")) == "flockmq 1 status\n"
     assert "systemctl restart flockmq" not in machine.calls()
     done(machine.shell(WRITE_CONFIG))
     machine.set_service("active")
@@ -150,6 +151,17 @@ def test_files_of_others_stay(machine, tmp_path):
     assert "has made nothing here" in done(machine.install("--remove", "--yes"))
     assert machine.files() == before
     assert machine.calls() == []
+
+
+@pytest.mark.slow
+def test_command_of_another_installation_stays(machine, tmp_path):
+    done(machine.shell("ln -s /nowhere/flockmq /usr/local/bin/flockmq"))
+    before = machine.files()
+    told = done(machine.install(make_wheel(tmp_path, "1")))
+    assert "left: /usr/local/bin/flockmq" in told
+    assert "sudo -u flockmq /opt/flockmq/bin/flockmq fleet enroll" in told
+    done(machine.install("--remove", "--yes"))
+    assert machine.files() == before
 
 
 def test_unsuitable_machine_is_explained_before_anything_changes(machine, tmp_path):
