@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.apps.hall.layout import SHELVES, WALLS
 from flockmq_agent.world.floor.geometry import to_pose
+from flockmq_agent.world.floor.hall import Hall, Shelf
 from flockmq_agent.world.floor.visibility import Occluders
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class View(NamedTuple):
 
 @lru_cache(maxsize=4)  # a hall has one layout, which a sensor may know in part
 def _occluders(walls: Box, shelves: tuple[Box, ...]) -> Occluders:
-    return Occluders(walls.corners, [each.corners for each in shelves])
+    return Occluders(Hall(walls.corners, [Shelf(each.corners) for each in shelves]))
 
 
 def _crossing(box: Box, x: float, y: float, dx: float, dy: float) -> tuple[float, float]:

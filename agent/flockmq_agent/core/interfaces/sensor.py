@@ -130,6 +130,8 @@ class FloorScan(NamedTuple):
     on the floor, but it is evidence of that age."""
     moves_with_device: bool = False
     """Whether a camera's coordinates are relative to its mount if the device is a robot."""
+    height_m: float = 0.0
+    """How high above the floor the sensor is at least. It sees over lower shelves."""
     unplaced: tuple[str, ...] = ()
     """The kind of each detection without a usable position; an empty text if that is unknown too. The sensor's view is
     then unwatched, whoever else covers it."""

@@ -72,7 +72,12 @@ class FloorView:
         )
         self.doubt = calibration_doubt(options.floor, options.lens, camera) if covers else TOO_SMALL
         self._scan = FloorScan(
-            camera.pose, covers or None, blind, is_whole=bool(covers), moves_with_device=True
+            camera.pose,
+            covers or None,
+            blind,
+            is_whole=bool(covers),
+            moves_with_device=True,
+            height_m=max(float(camera.position[2]) * (1 - camera.height_error), 0.0),
         )
         self._scanned: dict[tuple[str, Box], list[FloorPlace]] = {}
         """The places of the last scan's boxes."""

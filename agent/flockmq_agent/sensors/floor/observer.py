@@ -77,7 +77,9 @@ class FloorObserver:
         self._floor_config = context.config.floor or FloorConfig()
         self._config = self._floor_config.observers.get(name or UNNAMED, ObserverConfig())
         self._standing = {kind_name(each) for each in self._floor_config.remember}
-        self._placer = ScanPlacer(context.config.floor, self._config, poses, reject)
+        self._placer = ScanPlacer(
+            context.config.floor, self._config, poses, reject, self._world.floor_state.hall_of
+        )
         self._tracker: FloorTracker | None = None
         """Created at the first scan, which tells whether the sensor is a camera."""
         self._pacer = ReportPacer(ttl_ms)

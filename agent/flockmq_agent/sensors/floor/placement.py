@@ -55,6 +55,13 @@ THINNESS_MAX: Final = 1_000
 """The greatest ratio of an error's variances along and across its ellipse. `Track` refuses about four times that."""
 DISTANCE_M_MAX: Final = 10_000.0
 """The limit of `Obstacle.distance_m`."""
+_NO_VIEW: Final = (
+    "the observer is inside a solid or outside of the walls; "
+    "check its pose on the map, and give height_m to a shelf that is below it"
+)
+_NO_ROOM: Final = (
+    "its blind spots and masks leave no room for the ground behind shelves; give fewer"
+)
 
 
 def event_distance_m(pose: Pose | None, position: Point) -> float:
@@ -185,32 +192,41 @@ def coverage_of(
     extent_m: float,
     occluders: Occluders,
 ) -> Coverage | None:
-    """Return what an observer covers in a scan; None if that is unknown. The settings' outline outranks the scan's.
+    """Return what an observer covers in a scan; None if that is unknown.
+
+    The settings' outline outranks the scan's. If the pose is known, walls and shelves end the view within either.
 
     Raises:
-        PlacementError: The sensor's polygons are not on the floor, there are too many, or it stands in a solid.
+        PlacementError: The sensor's polygons are not on the floor, there are too many, it stands in a solid, or the
+            hall awaits confirmation.
     """
     outline: Polygon | None = config.covers
     is_nominal = False
     if config.range_m is not None and pose is not None:
         outline, is_nominal = occluders.visible(pose, config.range_m, config.view_deg), True
         if outline is None:
-            raise PlacementError(
-                "the observer is inside a solid or outside of the walls; check its pose, and solid and walls in [floor]"
-            )
+            raise PlacementError(_NO_VIEW)
     if outline is None and scan.covers:
         check_polygon("covers", outline := scan.covers, extent_m)
     if outline is None:
         return None
+    if not occluders.hall.is_confirmed:
+        raise PlacementError("a revoked operator has saved the hall; run `flockmq setting confirm`")
     for spot in scan.blind:
         check_polygon("blind", spot, extent_m)
-    blind = tuple(map(_rounded, (*config.blind, *scan.blind)))
-    if len(blind) > BLIND_SPOTS_MAX or sum(map(len, blind)) > BLIND_POINTS_MAX:
+    outline, blind = _rounded(outline), tuple(map(_rounded, (*config.blind, *scan.blind)))
+    spots, points = BLIND_SPOTS_MAX - len(blind), BLIND_POINTS_MAX - sum(map(len, blind))
+    if spots < 0 or points < 0:
         raise PlacementError(
             f"it has too many blind spots or masks; give at most {BLIND_SPOTS_MAX}, "
             f"with {BLIND_POINTS_MAX} points in all"
         )
-    return Coverage(_rounded(outline), blind, scan.kinds, is_nominal)
+    is_ended = occluders.hall.is_open or (is_nominal and not occluders.height_m)
+    if pose is not None and not is_ended:
+        if (shadows := occluders.shadows(pose, outline, spots, points)) is None:
+            raise PlacementError(_NO_VIEW if spots else _NO_ROOM)
+        blind += tuple(map(_rounded, shadows))
+    return Coverage(outline, blind, scan.kinds, is_nominal)
 
 
 def check_polygon(name: str, points: Polygon, extent_m: float) -> None:

@@ -23,6 +23,7 @@ from flockmq_agent.sensors.floor.placement import (
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.floor.visibility import Occluders
 
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.core.interfaces.sensor import FloorDetection, Sighting
     from flockmq_agent.sensors.floor.poses import PoseHistory
+    from flockmq_agent.world.floor.hall import Hall
 
 __all__ = ["EXTENT_M_MAX", "PlacedScan", "ScanPlacer"]
 
@@ -88,6 +90,7 @@ class ScanPlacer:
         config: The observer's settings.
         poses: The device's poses.
         reject: Called with the kind of a value that is refused, and the reason.
+        hall_of: Returns the hall that is in force for a frame.
     """
 
     def __init__(
@@ -96,13 +99,14 @@ class ScanPlacer:
         config: ObserverConfig,
         poses: PoseHistory,
         reject: Callable[[str, str], None],
+        hall_of: Callable[[str], Hall] = lambda _: NO_HALL,
     ) -> None:
         self._config, self._poses, self._reject = config, poses, reject
         self._is_configured = floor is not None
         self._floor = floor or FloorConfig()
         self._frame = floor.frame if floor else ""
         self._scan_poses = PoseReader(self._floor.extent_m)
-        self._occluders = Occluders(self._floor.walls, self._floor.solid if config.range_m else ())
+        self._hall_of, self._occluders = hall_of, Occluders(NO_HALL)
         self._renames = {kind_name(old): kind_name(new) for old, new in config.rename.items()}
 
     def place(
@@ -213,6 +217,9 @@ class ScanPlacer:
                 viewpoint.problem or f"{user} needs the observer's pose; set pose in [floor]",
             )
             return None, False
+        hall, height_m = self._hall_of(self._frame), self._config.height_m or scan.height_m
+        if (hall, height_m) != (self._occluders.hall, self._occluders.height_m):
+            self._occluders = Occluders(hall, height_m)
         try:
             return coverage_of(
                 self._config, scan, pose, self._floor.extent_m, self._occluders

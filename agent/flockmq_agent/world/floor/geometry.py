@@ -24,6 +24,7 @@ __all__ = [
     "flaw_of",
     "from_pose",
     "opened",
+    "shape_of",
     "sides_of",
     "to_pose",
 ]
@@ -163,6 +164,14 @@ def flaw_of(points: Sequence[Point], points_max: int, *, is_line: bool = False) 
 def opened(points: Polygon) -> Polygon:
     """Return a polygon without the repetition of its first point, with which GeoJSON and drawing programs close it."""
     return points[:-1] if len(points) > 1 and points[0] == points[-1] else points
+
+
+def shape_of(outline: Polygon) -> Polygon:
+    """Return a polygon in centimetres' precision, in a form that depends on neither its start nor its direction."""
+    points = list(dict.fromkeys((round(x, 2) + 0.0, round(y, 2) + 0.0) for x, y in outline))
+    start = points.index(min(points))
+    rest = points[start + 1 :] + points[:start]
+    return (points[start], *min(rest, rest[::-1]))
 
 
 def sides_of(points: Sequence[Point]) -> list[tuple[Point, Point]]:

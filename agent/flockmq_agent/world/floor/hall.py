@@ -6,11 +6,12 @@
 from __future__ import annotations
 
 import math
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from hashlib import blake2b
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.world.floor.geometry import sides_of
+from flockmq_agent.world.floor.geometry import shape_of, sides_of
 from flockmq_agent.world.floor.raster import bounds_of, filled
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point, Polygon
     from flockmq_agent.world.floor.raster import Bounds, Window
 
-__all__ = ["NO_HALL", "Hall", "Shelf"]
+__all__ = ["NO_HALL", "Hall", "Shelf", "boxes_touch"]
 
 TILE_M: Final = 8.0
 """The side of a tile of the spatial index. A robot's window touches about nine."""
@@ -73,12 +74,19 @@ class Hall:
         """Whether there are neither walls nor shelves."""
         return self.walls is None and not self.shelves
 
+    @cached_property
+    def digest(self) -> str:
+        """A short text that is equal for halls with the same walls and shelves; empty if the hall is open."""
+        shelves = sorted((shape_of(each.outline), float(each.height_m)) for each in self.shelves)
+        text = repr((self.walls and shape_of(self.walls), shelves))
+        return "" if self.is_open else blake2b(text.encode(), digest_size=4).hexdigest()
+
     def shelves_in(self, bounds: Bounds) -> list[Shelf]:
         """Return the shelves whose bounding boxes touch a box. Distant shelves cost no time."""
         numbers: Iterable[int] = range(len(self.shelves))
         if (tiles := _tiles_of(bounds, len(self._tiles))) is not None:
             numbers = sorted({*self._large}.union(*(self._tiles.get(each, ()) for each in tiles)))
-        return [self.shelves[each] for each in numbers if _touch(self._bounds[each], bounds)]
+        return [self.shelves[each] for each in numbers if boxes_touch(self._bounds[each], bounds)]
 
     def open_cells(self, window: Window) -> int:
         """Return the cells of a window on which somebody can stand.
@@ -98,7 +106,8 @@ def _tiles_of(bounds: Bounds, most: int) -> list[tuple[int, int]] | None:
     return [(column, row) for column in range(int(west), int(east) + 1) for row in rows]
 
 
-def _touch(a: Bounds, b: Bounds) -> bool:
+def boxes_touch(a: Bounds, b: Bounds) -> bool:
+    """Return whether two boxes have a common point."""
     return a[0] <= b[2] and a[1] <= b[3] and a[2] >= b[0] and a[3] >= b[1]
 
 

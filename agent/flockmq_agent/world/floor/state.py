@@ -264,7 +264,7 @@ class FloorState:
             for (device, _), layout in sorted(self._layouts.frozen().items()):
                 frames.setdefault(layout.frame, {})[device] = layout
             self._layouts_by_frame = {
-                name: Layouts(frames.get(name, {}), self._halls.get(name, NO_HALL))
+                name: Layouts(frames.get(name, {}), self.hall_of(name))
                 for name in frames | self._halls
             }
         return self._layouts_by_frame
@@ -344,9 +344,13 @@ class FloorState:
         self._layouts_by_frame = None
         self._change()
 
+    def hall_of(self, frame: str) -> Hall:
+        """Return `Floor.hall` of a frame without making a view."""
+        return self._halls.get(frame, NO_HALL)
+
     def set_hall(self, frame: str, hall: Hall) -> None:
         """Replace the hall of a frame; `NO_HALL` removes it. Watchers hear of it."""
-        if hall is not self._halls.get(frame, NO_HALL):
+        if hall is not self.hall_of(frame):
             halls = (self._halls | {frame: hall}).items()
             self._halls = {name: each for name, each in halls if each is not NO_HALL}
             self._layouts_by_frame = None

@@ -1,25 +1,31 @@
-"""The visibility polygon: the part of a sensor's sector that walls and solids do not hide.
+"""What a sensor sees between the walls and shelves of a hall. This module does no I/O.
 
-The view is a fan of wedges, each of which ends at one straight line. It begins with the chords of the sector's arc, and
-each side that faces the sensor replaces the lines that it is nearer than. The result is exact. If it needs more points
-than a report holds, the range shrinks until it fits. This module does no I/O.
+The view is a fan of wedges, each of which ends at one straight line. Each side that faces the sensor replaces the lines
+that it is nearer than. For a sector, the fan is the coverage. Any other outline stays as it is, and gets the ground
+beyond the fan as blind spots. A shelf that is lower than the sensor hides only the ground in the shadow of its top.
+The result is exact. If it needs more points than a report holds, the range shrinks until it fits.
 """
 
 from __future__ import annotations
 
 import math
 from bisect import bisect_left, bisect_right
-from itertools import pairwise
+from functools import lru_cache
+from itertools import groupby, pairwise
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX
-from flockmq_agent.world.floor.geometry import cross_product, depth_in, from_pose, sides_of
+from flockmq_agent.world.floor.geometry import cross_product, depth_in, from_pose, sides_of, to_pose
+from flockmq_agent.world.floor.hall import boxes_touch
+from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
+    from flockmq_agent.world.floor.hall import Hall, Shelf
+    from flockmq_agent.world.floor.raster import Bounds
 
     _Line = tuple[float, float]
     """The p and q of the line px + qy = 1, relative to the sensor."""
@@ -42,87 +48,142 @@ CLEARANCE_M: Final = 0.005
 """A sensor that is nearer to a side is on it."""
 STEPS_OUT_M: Final = (0.02, 0.05, 0.1, 0.2, 0.3)
 """How far from a sensor on a wall or a shelf free ground is sought, to allow for the errors of pose and plan."""
+RAISED_STEPS_OUT_M: Final = (0.5, 0.75, 1.0)
+"""Further steps for a sensor with a height. A calibration places a camera less exactly than the ground in its view."""
+SLACK_M: Final = RAISED_STEPS_OUT_M[-1]
+"""The furthest that a view begins from its sensor."""
+OVERLAP_M: Final = 0.02
+"""An outline that reaches this far into a wall or a shelf needs no blind spot. It absorbs the rounding of both."""
+SIDES_MAX: Final = POLYGON_POINTS_MAX // 2 - 4
+"""A longer shadow is split. Each side adds up to two points, and the far end five."""
 STRAIGHT_M: Final = 1e-4
 """A point this near to the line through its neighbours is left out."""
 
 
 class Occluders:
-    """The walls and solids of a floor, which end every line of sight. An instance is fastest for a single sensor.
+    """The walls and shelves of a hall, which end lines of sight. An instance is fastest for a single sensor.
 
     Args:
-        walls: The outline of the hall, if it has one.
-        solids: Polygons that nobody sees through. They may touch and overlap.
+        hall: The hall.
+        height_m: The sensor's height. It sees over the shelves that are lower.
     """
 
-    def __init__(self, walls: Polygon | None, solids: Iterable[Polygon]) -> None:
-        self._walls = walls
-        self._solids = [(_bounds(each), each) for each in solids]
-        self._near = self._solids
+    def __init__(self, hall: Hall, height_m: float = 0.0) -> None:
+        self.hall, self.height_m = hall, height_m
+        self._near: list[tuple[Bounds, Shelf]] = []
         self._selected_for: tuple[Point, float] = (math.inf, math.inf), 0.0
         """The place and range for which `_near` holds."""
-        self._last: tuple[object, Polygon | None] = None, None
-        """The last question and its answer, since a fixed sensor asks the same after each scan."""
-
-    def visible(self, pose: Pose, range_m: float, view_deg: float) -> Polygon | None:
-        """Return what a sensor sees of a sector; None if it is inside a solid or outside of the walls."""
-        if self._last[0] != (question := (pose, range_m, view_deg)):
-            self._last = question, self._visible(*question)
-        return self._last[1]
+        self.visible = lru_cache(maxsize=1)(self._visible)
+        """`_visible` with its last answer, since a fixed sensor asks the same after each scan."""
+        self.shadows = lru_cache(maxsize=1)(self._shadows)
+        """Likewise for `_shadows`."""
 
     def _visible(self, pose: Pose, range_m: float, view_deg: float) -> Polygon | None:
-        near = self._nearest_first(pose[:2], range_m)
-        eye = self._eye(pose, [each for far_m, each in near if far_m <= 2 * STEPS_OUT_M[-1]])
-        if eye is None:
+        """Return the part of a sector that nothing high hides; None if the sensor is not on free ground."""
+        if (sight := self._sight(pose, range_m, view_deg)) is None:
             return None
-        range_m = near[NEAR_MAX][0] if len(near) > NEAR_MAX else range_m
-        range_m -= math.dist(eye[:2], pose[:2])
-        fan: list[_Wedge] = [(-math.radians(view_deg / 2), math.radians(view_deg / 2), (0.0, 0.0))]
-        wedges = [each for _, solid in near[:NEAR_MAX] for each in _facing(eye, solid)]
-        if self._walls:
-            wedges += _facing(eye, self._walls, is_hollow=True)
-        for wedge in wedges:
-            _cut(fan, *wedge)
+        eye, range_m, fan, _ = sight
         while range_m >= RANGE_M_MIN:
             for wedge in _arc(range_m, view_deg):
                 _cut(fan, *wedge)
             points = _outline(fan, has_apex=view_deg < 360)
+            if math.dist(points[0], points[-1]) < STRAIGHT_M:
+                points.pop()
             if 3 <= len(points) <= POLYGON_POINTS_MAX:
                 return tuple([from_pose(eye, *each) for each in points])
             range_m *= SHRINK
         return None
 
-    def _nearest_first(self, place: Point, range_m: float) -> list[tuple[float, Polygon]]:
-        """Return the solids that may be within range, each with a distance that it is no nearer than."""
+    def _shadows(
+        self, pose: Pose, outline: Polygon, spots_max: int, points_max: int
+    ) -> tuple[Polygon, ...] | None:
+        """Return polygons that contain the hidden ground of an outline.
+
+        None if the sensor is not on free ground, or if no part of its view can be described within the limits.
+        """
+        # Whole metres, so that the shelves near a moving sensor stay selected.
+        reach_m = math.ceil(1.02 * max(math.dist(pose[:2], each) for each in outline)) + 3 * SLACK_M
+        if (sight := self._sight(pose, reach_m, 360)) is None:
+            return None
+        eye, range_m, fan, low = sight
+        claimed = [to_pose(eye, *each) for each in outline]
+        bounds, casting = bounds_of(claimed), []
+        for far_m, shelf in low:
+            behind = _behind_low(eye, shelf, self.height_m, reach_m)
+            if shadows := [each for each in behind if boxes_touch(bounds_of(each), bounds)]:
+                casting.append((far_m, shelf, shadows))
+        while range_m >= RANGE_M_MIN:
+            for wedge in _arc(range_m, 360):
+                _cut(fan, *wedge)
+            spots = list(_behind_fan(fan, claimed, reach_m))
+            spots += [each for _, _, shadows in casting for each in shadows]
+            if len(spots) <= spots_max and sum(map(len, spots)) <= points_max:
+                return tuple([tuple([from_pose(eye, *each) for each in spot]) for spot in spots])
+            # The furthest low shelves count as high first, which keeps the view along an aisle.
+            kept = max(int(len(casting) * SHRINK), sum(each[0] <= SLACK_M for each in casting))
+            range_m *= SHRINK if kept == len(casting) else 1
+            for _, shelf, _ in casting[kept:]:
+                for wedge in _facing(eye, shelf.outline):
+                    _cut(fan, *wedge)
+            del casting[kept:]
+        return None
+
+    def _sight(self, pose: Pose, range_m: float, view_deg: float) -> _Sight | None:
+        near = self._nearest_first(pose[:2], range_m)
+        range_m = near[NEAR_MAX][0] if len(near) > NEAR_MAX else range_m
+        near = near[:NEAR_MAX]
+        high = [(far_m, each.outline) for far_m, each in near if each.height_m >= self.height_m]
+        eye = self._eye(pose, [each for far_m, each in high if far_m <= 2 * SLACK_M])
+        if eye is None:
+            return None
+        fan: list[_Wedge] = [(-math.radians(view_deg / 2), math.radians(view_deg / 2), (0.0, 0.0))]
+        wedges = [each for _, solid in high for each in _facing(eye, solid)]
+        if self.hall.walls:
+            wedges += _facing(eye, self.hall.walls, is_hollow=True)
+        for wedge in wedges:
+            _cut(fan, *wedge)
+        low = [each for each in near if each[1].height_m < self.height_m]
+        return _Sight(eye, range_m - math.dist(eye[:2], pose[:2]), fan, low)
+
+    def _nearest_first(self, place: Point, range_m: float) -> list[tuple[float, Shelf]]:
+        """Return the shelves that may be within range, each with a distance that it is no nearer than."""
         (x, y), (centre, selected_m) = place, self._selected_for
         if math.dist(place, centre) > ROAM_M or range_m != selected_m:
-            ranked = [(_distance_m(each[0], x, y), each) for each in self._solids]
-            ranked = sorted((each for each in ranked if each[0] <= range_m + ROAM_M), key=_first)
+            half_m = range_m + ROAM_M
+            found = self.hall.shelves_in((x - half_m, y - half_m, x + half_m, y + half_m))
+            boxed = [(bounds_of(each.outline), each) for each in found]
+            ranked = sorted(((_distance_m(each[0], x, y), each) for each in boxed), key=_first)
             reach_m = ranked[NEAR_MAX][0] + 2 * ROAM_M if len(ranked) > NEAR_MAX else math.inf
             self._near = [each for far_m, each in ranked if far_m <= reach_m]
             self._selected_for = place, range_m
-        near = ((_distance_m(bounds, x, y), solid) for bounds, solid in self._near)
+        near = ((_distance_m(bounds, x, y), shelf) for bounds, shelf in self._near)
         return sorted((each for each in near if each[0] < range_m), key=_first)
 
     def _eye(self, pose: Pose, solids: list[Polygon]) -> Pose | None:
         """Return the pose itself if it is on free ground, or else the nearest that is."""
-        for step_m in (0.0, *STEPS_OUT_M):
+        walls = self.hall.walls
+        for step_m in (0.0, *STEPS_OUT_M, *(RAISED_STEPS_OUT_M if self.height_m else ())):
             for eighths in (0, 1, -1, 2, -2, 3, -3, 4):
                 x, y = from_pose((*pose[:2], pose[2] + eighths * math.tau / 8), step_m, 0.0)
-                is_in_hall = not self._walls or depth_in(self._walls, x, y) > CLEARANCE_M
+                is_in_hall = not walls or depth_in(walls, x, y) > CLEARANCE_M
                 if is_in_hall and all(depth_in(each, x, y) < -CLEARANCE_M for each in solids):
                     return x, y, pose[2]
         return None
 
 
+class _Sight(NamedTuple):
+    eye: Pose
+    range_m: float
+    """Up to where all shelves were considered."""
+    fan: list[_Wedge]
+    """The view between the walls and the high shelves, without a range."""
+    low: list[tuple[float, Shelf]]
+
+
 _first: Final = itemgetter(0)
 
 
-def _bounds(polygon: Polygon) -> tuple[float, float, float, float]:
-    xs, ys = zip(*polygon, strict=True)
-    return min(xs), min(ys), max(xs), max(ys)
-
-
-def _distance_m(bounds: tuple[float, float, float, float], x: float, y: float) -> float:
+def _distance_m(bounds: Bounds, x: float, y: float) -> float:
     west, south, east, north = bounds
     return math.hypot(
         west - x if x < west else x - east if x > east else 0.0,
@@ -139,7 +200,7 @@ def _arc(range_m: float, view_deg: float) -> Iterator[_Wedge]:
 
 
 def _facing(eye: Pose, polygon: Polygon, *, is_hollow: bool = False) -> Iterator[_Wedge]:
-    """Yield the sides at which a line of sight enters a polygon, or leaves a hollow one."""
+    """Return the sides at which a line of sight enters a polygon, or leaves a hollow one."""
     (x0, y0, _), cos, sin = eye, math.cos(eye[2]), math.sin(eye[2])
     points = [
         ((x - x0) * cos + (y - y0) * sin, (y - y0) * cos - (x - x0) * sin) for x, y in polygon
@@ -147,6 +208,11 @@ def _facing(eye: Pose, polygon: Polygon, *, is_hollow: bool = False) -> Iterator
     sides = sides_of(points)
     if (sum([ax * by - ay * bx for (ax, ay), (bx, by) in sides]) > 0) != is_hollow:
         sides = [(b, a) for a, b in sides]
+    return _wedges(sides)
+
+
+def _wedges(sides: list[tuple[Point, Point]]) -> Iterator[_Wedge]:
+    """Yield a wedge for each side that runs counter-clockwise around the sensor."""
     for (ax, ay), (bx, by) in sides:
         if (cross := ax * by - ay * bx) > STRAIGHT_M**2:
             start, end = math.atan2(ay, ax), math.atan2(by, bx)
@@ -188,10 +254,58 @@ def _outline(fan: list[_Wedge], *, has_apex: bool) -> list[Point]:
             while len(points) > 1 and _is_straight(points[-2], points[-1], point):
                 points.pop()
             points.append(point)
-    return points[:-1] if math.dist(points[0], points[-1]) < STRAIGHT_M else points
+    return points
 
 
 def _is_straight(start: Point, middle: Point, end: Point) -> bool:
     return abs(cross_product(start, end, middle)) <= STRAIGHT_M * max(
         math.dist(start, end), STRAIGHT_M
     )
+
+
+def _behind_fan(fan: list[_Wedge], claimed: list[Point], reach_m: float) -> Iterator[list[Point]]:
+    """Yield the ground beyond a fan, wherever a polygon reaches into it. All points are relative to the sensor."""
+    hiding: set[int] = set()
+    sides = [(a, b) if cross_product((0, 0), a, b) > 0 else (b, a) for a, b in sides_of(claimed)]
+    for start, end, (p, q) in _wedges(sides):
+        for index in range(
+            max(bisect_right(fan, start, key=_first) - 1, 0), bisect_left(fan, end, key=_first)
+        ):
+            low, high, line = fan[index]
+            for bearing in (max(start, low), min(end, high)):
+                cos, sin = math.cos(bearing), math.sin(bearing)
+                ratio = 1 + OVERLAP_M * math.hypot(*line)
+                if line[0] * cos + line[1] * sin > ratio * (p * cos + q * sin):
+                    hiding.add(index)
+    for hides, group in groupby(range(len(fan)), hiding.__contains__):
+        wedges = _joined(fan[each] for each in group) if hides else []
+        for first in range(0, len(wedges), SIDES_MAX):
+            run = wedges[first : first + SIDES_MAX]
+            start, end = run[0][0], run[-1][1]
+            steps = math.ceil((end - start) / (math.pi / 2))
+            far_m = 1.01 * reach_m / math.cos((end - start) / steps / 2)
+            bearings = (end - (end - start) * step / steps for step in range(steps + 1))
+            far = [(far_m * math.cos(each), far_m * math.sin(each)) for each in bearings]
+            yield _outline(run, has_apex=False) + far
+
+
+def _joined(wedges: Iterable[_Wedge]) -> list[_Wedge]:
+    """Return consecutive wedges, with those joined that end at the same line."""
+    runs = (list(each) for _, each in groupby(wedges, itemgetter(2)))
+    return [(run[0][0], run[-1][1], run[0][2]) for run in runs]
+
+
+def _behind_low(eye: Pose, shelf: Shelf, height_m: float, reach_m: float) -> Iterator[list[Point]]:
+    """Yield the ground between the far sides of a low shelf and the shadow of its top, relative to the sensor."""
+    points = [to_pose(eye, *each) for each in shelf.outline]
+    if sum(cross_product((0, 0), a, b) for a, b in sides_of(points)) < 0:
+        points.reverse()
+    sides = [(cross_product((0, 0), a, b) > 0, a, b) for a, b in sides_of(points)]
+    first = next((number for number, each in enumerate(sides) if not each[0]), 0)
+    # A shelf that is almost as high as the sensor has an endless shadow, and coordinates have a limit.
+    scale = min(height_m / (height_m - shelf.height_m), reach_m / STEPS_OUT_M[0])
+    for is_far, group in groupby(sides[first:] + sides[:first], _first):
+        run = list(group) if is_far else []
+        for start in range(0, len(run), SIDES_MAX):
+            chain = [run[start][1], *(each[2] for each in run[start : start + SIDES_MAX])]
+            yield chain + [(scale * x, scale * y) for x, y in reversed(chain)]

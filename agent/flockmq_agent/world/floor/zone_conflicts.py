@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_agent.world.floor.geometry import shape_of
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -25,15 +27,7 @@ def zone_conflicts(layouts: Mapping[str, FloorLayout]) -> dict[str, tuple[str, .
     conflicts = {}
     for name, devices in outlines.items():
         if len(devices) > 1:
-            shapes = {_shape(outline): device for outline, device in reversed(devices.items())}
+            shapes = {shape_of(outline): device for outline, device in reversed(devices.items())}
             if len(shapes) > 1:
                 conflicts[name] = tuple(sorted(shapes.values()))
     return conflicts
-
-
-def _shape(outline: Polygon) -> Polygon:
-    """Return a polygon in centimetres' precision, in a form that depends on neither its start nor its direction."""
-    points = list(dict.fromkeys((round(x, 2), round(y, 2)) for x, y in outline))
-    start = points.index(min(points))
-    rest = points[start + 1 :] + points[:start]
-    return (points[start], *min(rest, rest[::-1]))

@@ -10,14 +10,20 @@ from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan, Sigh
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
 from flockmq_agent.world.floor.geometry import covers_point
+from flockmq_agent.world.floor.hall import Hall, Shelf
 from tests.agent.sensors.floor.simulation import HALL, box
 
 
-def place(things, observer, scan=None, **floor):
+def place(things, observer, scan=None, shelf_m=2, **floor):
     """Return a scan of (kind, x, y) on the floor, and the reasons for what was refused."""
     config, refused = msgspec.convert({"observers": {"eye": observer}, **floor}, FloorConfig), []
+    hall = Hall(config.walls, [Shelf(each, shelf_m) for each in config.solid])
     placer = ScanPlacer(
-        config, config.observers["eye"], PoseHistory(config), lambda _, why: refused.append(why)
+        config,
+        config.observers["eye"],
+        PoseHistory(config),
+        lambda _, why: refused.append(why),
+        lambda _: hall,
     )
     sightings = [Sighting(f"n{n}", kind, "", 0, x, y) for n, (kind, x, y) in enumerate(things)]
     return placer.place(sightings, scan, 0), refused
@@ -53,6 +59,21 @@ def test_sector_is_nominal_and_ends_at_solids_and_walls_but_a_sighting_beyond_th
         False,
     ]
     assert (scan.covers.is_nominal, len(scan.detections)) == (True, 1)
+
+
+@pytest.mark.parametrize(
+    ("observer", "scan", "sees_over"),
+    [
+        ({"covers": box(-9, -9, 9, 9)}, None, False),
+        ({}, FloorScan(covers=box(-9, -9, 9, 9)), False),
+        ({}, FloorScan(covers=box(-9, -9, 9, 9), detections=(), height_m=4), True),
+        ({"range_m": 9, "height_m": 4}, None, True),
+    ],
+)
+def test_shelf_ends_every_view_from_a_known_place_unless_it_is_lower(observer, scan, sees_over):
+    placed, _ = place([], observer, scan, pose=[0, 0, 0], solid=[box(2, -1, 3, 1)])
+    seen = [covers_point(placed.covers, x, 0) for x in (1.9, 3.1, 5.9, 6.1)]
+    assert seen == [True, False, False, sees_over]
 
 
 def test_observer_inside_a_solid_covers_nothing():

@@ -59,10 +59,12 @@ class ObserverConfig(ConfigTable, frozen=True):
     """How far the observer detects objects. With `view_deg` it gives the area that the observer covers."""
     view_deg: Annotated[float, Meta(gt=0, le=360)] = 360.0
     """The horizontal angle of view, centred on the observer's heading."""
+    height_m: Annotated[float, Meta(gt=0, le=100)] | None = None
+    """How high above the floor the observer is. It sees over lower shelves. A calibrated camera knows its height."""
     covers: Points | None = None
     """The polygon on the floor that a fixed observer covers, in place of `range_m`."""
     blind: Annotated[tuple[Points, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
-    """Polygons on the floor that the observer cannot see, such as the ground behind a shelf."""
+    """Polygons on the floor that the observer cannot see, besides the ground behind the hall's shelves."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
     """The kinds that the observer detects; default: all. A zone is watched only for these."""
     error_m: Annotated[float, Meta(ge=0.01, le=10)] = 0.08
@@ -127,10 +129,10 @@ class FloorConfig(ConfigTable, frozen=True):
     body: BodyConfig | None = None
     """If absent, the device's pose is no object, and sightings of the device count like any other."""
     walls: Points | None = None
-    """The outline of the hall. This device needs no ground outside of it to be watched."""
+    """The outline of the hall, for this device alone. The `walls` of the site's hall replace it."""
     solid: Annotated[tuple[Points, ...], Meta(max_length=SOLIDS_MAX)] = ()
-    """Polygons in which nobody can stand, such as shelves. This device needs none of them to be watched, and they block
-    the view of its observers with `range_m`."""
+    """Polygons in which nobody can stand and that end every view, such as shelves, for this device alone. The `solid`
+    of the site's hall replaces them."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point."""
