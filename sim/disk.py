@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import INCARNATION_STEP
+from flockmq_broker.storage.store.tables.skips import SkippedBundles
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
     from flockmq_broker.mesh.events import Forgotten, OwnBundle, Shortfall, StoredTally
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position, Span
+    from flockmq_broker.mesh.wire.skip import Skip
 
 __all__ = ["Disk"]
 
@@ -40,6 +42,7 @@ class _Content:
     wills: list[int] = field(default_factory=list)
     activity: dict[str, tuple[int, int]] = field(default_factory=dict)
     forgotten: Forgotten | None = None
+    skips: list[Skip] = field(default_factory=list)
 
     def copy(self) -> _Content:
         return replace(
@@ -83,6 +86,9 @@ class _Content:
             self.own[own.lane, own.position] = own
         for lane, upto in changes.own_held.items():
             self.own = {k: v for k, v in self.own.items() if k[0] != lane or k[1] > upto}
+        if changes.skips is not None:
+            self.skips, skipped = changes.skips, SkippedBundles(changes.skips)
+            self.own = {k: v for k, v in self.own.items() if not skipped.covers(v.head)}
         self.passed.update(changes.passed)
         self.holes = {
             stream: spans for stream, spans in (self.holes | changes.holes).items() if spans
@@ -176,4 +182,5 @@ class Disk:
             activity=dict(content.activity),
             forgotten=content.forgotten,
             is_stored=not self.full,
+            skips=content.skips,
         )

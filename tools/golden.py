@@ -24,6 +24,7 @@ from flockmq_broker.mesh.wire.bundle import (
     Message,
     decode_body,
     encode_body,
+    encode_header,
     lane_of,
     message_of,
 )
@@ -52,6 +53,7 @@ from flockmq_broker.mesh.wire.control import (
 )
 from flockmq_broker.mesh.wire.hashes import entry_hash, text_hash
 from flockmq_broker.mesh.wire.packing import DICTIONARY, pack, unpack
+from flockmq_broker.mesh.wire.skip import Skip, decode_skip, encode_skip
 from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.security.identity.certificates import key_number
 from flockmq_broker.security.signing.bundle_tags import mac_tag, signed_bytes
@@ -187,7 +189,7 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
     rows = [("j-1-1", 5, 7, 41, 6, 3), ("j-2-2", 3, 1, 1, 0, 0)]
     sums = pack_sums(list(range(16)))
     examples: dict[str, tuple[str, Control]] = {
-        "hello": ("the first record on a link", Hello(1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789)),
+        "hello": ("the first record on a link", Hello(1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789, True)),
         "ping": ("", Ping(123_456_789, 4_000, 1_048_576)),
         "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows)),
         "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
@@ -219,6 +221,11 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
         "requests a full digest",
         [frame.encode_record(frame.DIGEST_REQUEST, b"")],
     )
+    last = Header("j-1-1", 5, 7, 41, 2, CLOCK, 10_000, 300)
+    records["skip"] = (
+        "the bundles (7, 2) to (7, 41), with 50 messages, are obsolete",
+        [encode_skip(Skip(encode_header(last), 40, 50))],
+    )
     records["credit"] = ("", [frame.encode_credit(1_048_576)])
     records["padding"] = ("of a steady link", [frame.encode_record(frame.PADDING, bytes(4))])
     return records
@@ -246,6 +253,9 @@ def fields(record: bytes) -> dict[str, Any]:
         decoded = decode_body(header, sent) if sent else []
         messages = [msgspec.structs.astuple(m)[: 7 if m.properties else 6] for m in decoded]
         found = {"remaining_ms": remaining_ms, "hops": hops, **header._asdict(), "body": messages}
+    elif kind == frame.SKIP:
+        header, skip = decode_skip(body)
+        found = {"bundles": skip.bundles, "skipped_messages": skip.messages, **header._asdict()}
     elif kind in (frame.PONG, frame.CREDIT):
         found = {"number": int.from_bytes(body, "big")}
     elif kind in (frame.PART, frame.DIGEST_REQUEST, frame.PADDING):

@@ -20,6 +20,7 @@ __all__ = ["SMALL", "tightened"]
 SMALL: Final = {
     "LOG_BUNDLES_MAX": 60,
     "LOG_BYTES_MAX": 200_000,
+    "OBSOLETE_BUNDLES_MAX": 4,
     "WAITING_BUNDLES_MAX": 8,
     "WAITING_BYTES_MAX": 100_000,
     "BEHIND_BYTES": 200,

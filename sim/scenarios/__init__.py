@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from sim.scenarios import (
+    busy_hall,
     departed,
     late_gap,
     rule_01,
@@ -39,6 +40,7 @@ SCENARIOS: Final = {
         start=1,
     )
 } | {
+    "busy_hall": cast("Scenario", busy_hall),
     "departed": cast("Scenario", departed),
     "late_gap": cast("Scenario", late_gap),
     "wrong_clock": cast("Scenario", wrong_clock),

@@ -17,6 +17,7 @@ from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what
     Stream,
 )
 from flockmq_broker.mesh.wire.pieces import is_large
+from flockmq_broker.mesh.wire.skip import Skip  # noqa: TC001 - msgspec reads it, too
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
@@ -252,6 +253,9 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """By topic: when the retained value expires, as a stamp of this device. A new value deletes the old expiry."""
     postponed: int = 0
     """The step to add to the stored expiry stamps of retained values and relayed bundles; negative for a step back."""
+    skips: list[Skip] | None = None
+    """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
+    0.6.0 ignore this field."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -298,6 +302,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.activity.update(newer.activity)
         if newer.heard:
             self.heard.update(newer.heard)
+        if newer.skips is not None:
+            self.skips = newer.skips
         if newer.own_replaced:
             self.own_replaced, self.own = True, []
         self.own += newer.own
@@ -374,6 +380,7 @@ class RestoredState:
     """Whether the machine, and not only the process, is known to have been restarted."""
     slept_ms: int = 0
     """How long the machine was suspended since the clock's offset was stored."""
+    skips: list[Skip] = field(default_factory=list)
 
 
 class MeshFullError(Exception):

@@ -104,7 +104,17 @@ LOG_STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
 """Log quota for one stream of another device while no device is absent or behind: half of the 16 MB that one device may
 cost another. At 1.6 MB a second it covers the five seconds that a power cut may lose."""
 LOG_BUNDLES_MAX: Final = 50_000
-"""Bundles in the log. Each costs about 250 bytes of objects, which LOG_BYTES_MAX does not include."""
+"""Bundles in the log, and again skips. Each costs about 270 bytes of objects, which LOG_BYTES_MAX does not include."""
+OBSOLETE_BUNDLES_MAX: Final = 4_096
+"""Expired and superseded bundles that the log holds before it replaces them by skips: half a minute in a hall of 100
+observers. After a short outage a device thus gets each retained value in turn, and after a long one at most 1 MB that
+it has no use for."""
+OBSOLETE_BYTES_MAX: Final = LOG_BYTES_MAX // 8
+"""The limit of OBSOLETE_BUNDLES_MAX in bytes on disk."""
+STORED_BYTES_MAX: Final = 2 * LOG_BYTES_MAX
+"""Bytes of own bundles on disk, and again of relayed ones: a full log, and the obsolete bundles not yet deleted."""
+STORED_BUNDLES_MAX: Final = 2 * LOG_BUNDLES_MAX
+"""The limit of STORED_BYTES_MAX as a number of bundles."""
 OWN_STORED_BYTES: Final = 1024 * 1024
 """Bytes of own bundles per lane that stay on disk although neighbours have them, in case the neighbours restart. About
 6,000 obstacle updates, which a boot has to decode. An estimate, not measured."""

@@ -48,7 +48,7 @@ from flockmq_broker.mesh.spread.streams import BestEffortStream, ReliableStream
 from flockmq_broker.mesh.spread.unicast_in_flight import Flights
 from flockmq_broker.mesh.trust.certificate_requests import CertificateRequests
 from flockmq_broker.mesh.trust.refused_messages import RefusedMessages
-from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
 from flockmq_broker.mesh.wire.expiry import expiry_ms
 
 if TYPE_CHECKING:
@@ -196,11 +196,13 @@ class MeshState:
         self.retained.floor = min(self.retained.floor, clock)
         floor = self.horizon.floor(clock, now_ns)
         for topic in self.retained.purge(floor):
+            self.log.supersede(topic)
             self.changes.retain(topic, None)
 
     def expire_retained(self, now_ns: int) -> None:
         """Delete the retained values whose message expiry interval has passed."""
         for topic in self.retained.expire(now_ns):
+            self.log.supersede(topic)
             self.changes.retain(topic, self.retained.get(topic))
             if (proof := self.retained.proof(topic)) is not None:
                 self.changes.proofs[topic] = proof  # the store drops the proof with the old value
@@ -370,9 +372,7 @@ class MeshState:
 
     def add_to_log(self, stored: EncodedBundle) -> None:
         """Add a reliable bundle to the log. Streams whose old bundles are evicted get a higher floor."""
-        for stream in self.log.add(stored):
-            if stream in self.kept:
-                self.vector.changed[stream] = None
+        self.log.add(stored)
         if stored.header.origin == self.device:
             return
         if self.all_devices_alive and self.log.is_over_quota(stored.stream):
@@ -394,7 +394,30 @@ class MeshState:
             if peer.name != stream[0]:
                 upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
         self.log.trim(stream, upto)
-        self.vector.changed[stream] = None
+
+    def store_skips(self) -> None:
+        """Store the skips of all streams whose bundles are stored."""
+        self.changes.skips = [
+            skip
+            for stream, skip in self.log.take_skips()
+            if self.keeps_relayed or stream[0] == self.device
+        ]
+
+    def note_values(self, header: Header, messages: list[Message], bundles: int = 1) -> None:
+        """Tell the log if some bundles, up to this header's, have only retained values. Call it after their merge.
+
+        A deletion counts as superseded at once: the retained map passes it on, and its topic may never be used again.
+        """
+        if not header.lane & KEPT or not all(message.retained for message in messages):
+            return
+        topics = {
+            message.topic
+            for message in messages
+            if message.payload
+            and (held := self.retained.get(message.topic)) is not None
+            and held.version == (message.rank, message.clock, header.origin)
+        }
+        self.log.note_values(header.stream, header.position, bundles, topics)
 
     def store_proofs(self, stored: EncodedBundle, messages: list[Message]) -> None:
         """Store a bundle as the proof of its retained value, if neighbours need a proof to accept the value.

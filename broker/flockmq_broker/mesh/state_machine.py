@@ -365,7 +365,7 @@ class Mesh:
             self._state.counters["records_before_hello"] += 1
             return
         sent_ns, is_untimed = now_ns, True
-        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED, frame.TIMED):
+        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED, frame.TIMED, frame.SKIP):
             credit = peer.credit
             credit.received_bytes += frame.RECORD_BYTES + len(body)
             if credit.received_bytes >= credit.low_at_bytes:
@@ -383,6 +383,8 @@ class Mesh:
         self._state.timers_changed = True
         if kind in (frame.UNICAST, frame.ACK, frame.NO_ROUTE):
             self._unicast.receive(peer, kind, body, now_ns)
+        elif kind == frame.SKIP:
+            self._intake.receive_skip(peer, body, now_ns)
         elif kind == frame.CERTIFICATES:
             self._receive_certificates(peer, body, now_ns)
         else:
@@ -399,6 +401,8 @@ class Mesh:
             try:
                 if parked.kind == frame.BUNDLE:
                     self._intake.receive_bundle(sender, parked.data, parked.since_ns, now_ns)
+                elif parked.kind == frame.SKIP:
+                    self._intake.receive_skip(sender, parked.data, now_ns)
                 elif parked.kind == frame.PROOFS:
                     self._control_handler.handle(sender, parked.kind, parked.data, now_ns)
                 else:

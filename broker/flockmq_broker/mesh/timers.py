@@ -235,6 +235,8 @@ class MeshTimers:
             for peer in state.peers.values():
                 peer.relieve_publishers(now_ns)
         state.log.expire(now_ns)
+        if state.log.has_skips_to_store:
+            state.store_skips()
         state.wishes.expire(now_ns)
         self._muting.on_timer(now_ns)
         state.hole_search.expire(now_ns)

@@ -24,7 +24,17 @@ FRAMES = sorted(
     if path.stem not in {"datagrams", "dictionary", "hashes", "envelopes", "keys"}
 )
 FIELDS = {
-    1: ("protocol", "device", "incarnation", "known", "clock", "heard", "unpacks", "stamp"),
+    1: (
+        "protocol",
+        "device",
+        "incarnation",
+        "known",
+        "clock",
+        "heard",
+        "unpacks",
+        "stamp",
+        "skips",
+    ),
     2: ("stamp", "spent_bytes", "granted_bytes"),
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries"),
     7: ("ranges", "hops"),
@@ -167,6 +177,10 @@ def read_record(kind, body):
             assert reader.left == length
         fields["body"] = reader.msgpack() if reader.left else []
         assert bool(remaining_ms) is bool(fields["body"])
+    elif kind == 31:
+        bundles, messages = struct.unpack(">Qq", reader.take(16))
+        fields = {"bundles": bundles, "skipped_messages": messages}
+        fields |= read_header(reader.take(reader.left))
     elif kind in {3, 14}:
         fields = {"number": reader.number(8)}
     elif kind in {5, 11, 25}:
@@ -204,7 +218,7 @@ def test_every_record_kind_has_a_golden_frame():
         for name in FRAMES
         for record in json.loads((DIRECTORY / f"{name}.json").read_text())["records"]
     }
-    assert kinds == {*FIELDS, 3, 4, 5, 11, 14, 16, 25, 26, 29}
+    assert kinds == {*FIELDS, 3, 4, 5, 11, 14, 16, 25, 26, 29, 31}
 
 
 def hash_of(text):

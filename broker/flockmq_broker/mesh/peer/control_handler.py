@@ -147,12 +147,20 @@ class ControlHandler:
                 self._state.certificate_requests.on_request(peer, control, now_ns)
 
     def _on_bundle_request(self, peer: Peer, ranges: list[BundleRange], now_ns: int) -> None:
-        """Queue the requested bundles that are in the log."""
+        """Queue the requested bundles and skips that are in the log.
+
+        For a neighbour that takes no skips, each is a gap that stalls its stream for seconds. So it gets the bundles
+        between them only once it has moved past them all, and searches for its hole.
+        """
+        log = self._state.log
         for origin, lane, *numbers in ranges:
-            after, upto = (numbers[0], numbers[1]), (numbers[2], numbers[3])
-            positions = self._state.log.positions((origin, lane), after, upto)
+            stream = (origin, lane)
+            positions = log.positions(stream, (numbers[0], numbers[1]), (numbers[2], numbers[3]))
             peer.work_budget.charge(1 + WORK_RESEND * len(positions), "bundle requests", now_ns)
-            peer.queue_resends([((origin, lane), position) for position in positions], now_ns)
+            if not peer.frame_builder.skips:
+                passed, floor = peer.progress.position(stream), log.last_skipped.get(stream, START)
+                positions = [each for each in positions if not passed < each <= floor]
+            peer.queue_resends([(stream, position) for position in positions], now_ns)
 
     def send_hello(self, peer: Peer, now_ns: int) -> None:
         """Send this device's hello to a neighbour."""
@@ -167,6 +175,7 @@ class ControlHandler:
                 peer.established,
                 unpacks=True,
                 stamp=now_ns,
+                skips=True,
             )
         )
 
@@ -222,7 +231,8 @@ class ControlHandler:
         state.routes.add_neighbour(peer.name)
         peer.hello = hello
         self._muting.needs_review = True
-        peer.frame_builder.packs = hello.unpacks
+        peer.frame_builder.packs, peer.frame_builder.skips = hello.unpacks, hello.skips
+        state.log.keeps_obsolete = state.log.keeps_obsolete or not hello.skips
         peer.digest_due = True
         peer.await_digest(now_ns)
         # A device that joins takes its history from full digests instead.
@@ -263,6 +273,7 @@ class ControlHandler:
         state.note_incarnation(state.device, known + 1)
         state.changes.incarnation = known + 1
         state.changes.own_replaced = True
+        state.store_skips()
         state.changes.own = [
             OwnBundle(s.header.lane, s.header.position, s.head, s.body)
             for stream in lanes

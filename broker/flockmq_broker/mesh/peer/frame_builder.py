@@ -53,6 +53,7 @@ from flockmq_broker.mesh.wire.parts import (
     split_record,
 )
 from flockmq_broker.mesh.wire.pieces import seems_piece
+from flockmq_broker.mesh.wire.skip import encode_skip
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized
@@ -117,6 +118,7 @@ class FrameBuilder:
         "packs",
         "peer_clock",
         "queues",
+        "skips",
     )
 
     def __init__(
@@ -141,6 +143,8 @@ class FrameBuilder:
         self._held: dict[tuple[Stream, Position], EncodedBundle] = {}
         self.packs = False
         """Whether the neighbour accepts packed bundles."""
+        self.skips = False
+        """Whether the neighbour accepts skips."""
         self.peer_clock: PeerClock | None = None
         """The neighbour's clock; None if the neighbour accepts no timed bundles."""
         self._control_bytes = 0
@@ -410,11 +414,15 @@ class FrameBuilder:
                 if stored.is_hidden and not pieces:
                     return None
             del self._resends[requested]
-            if stored is not None:
+            if stored is not None and (self.skips or stored.skip is None):
                 return stored
         return None
 
     def _bundle(self, stored: EncodedBundle, hops: int, now_ns: int) -> bytes:
+        if stored.skip is not None:
+            record = encode_skip(stored.skip)
+            self._credit.sent_bytes += len(record)
+            return record
         if self.adapt_bundle is not None:
             stored = self.adapt_bundle(stored, now_ns)
         remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)

@@ -47,6 +47,13 @@ class _Forwarded:
         """The last bundle that was passed back. Answers come in order, so earlier bundles are copies."""
         self.until_ns = now_ns + SEARCH_MS * MS
 
+    def awaits(self, stored: EncodedBundle) -> bool:
+        """Return whether a bundle, or a part of a skip, is in the rest of the range."""
+        incarnation, sequence = stored.position
+        first = sequence if stored.skip is None else sequence - stored.skip.bundles + 1
+        is_open = self.answered < self.upto
+        return is_open and self.answered < stored.position and (incarnation, first) <= self.upto
+
 
 class HoleSearch:
     """Sends the searches of one device, and forwards those of others."""
@@ -145,16 +152,18 @@ class HoleSearch:
     def awaits(self, stored: EncodedBundle) -> bool:
         """Return whether a bundle answers a search that this device has forwarded."""
         ranges = self.forwarded.get(stored.stream, ())
-        return any(each.answered < stored.position <= each.upto for each in ranges)
+        return any(each.awaits(stored) for each in ranges)
 
     def pass_back(self, sender: Peer, stored: EncodedBundle, now_ns: int) -> None:
         """Send a checked answer to the neighbours that have asked for it."""
         for each in self.forwarded[stored.stream]:
-            if each.answered < stored.position <= each.upto:
+            if each.awaits(stored):
                 each.answered, each.until_ns = stored.position, now_ns + SEARCH_MS * MS
                 for name in each.askers:
                     peer = self._peers.get(name)
-                    if peer is not None and peer is not sender and peer.accepts_bundles:
+                    if peer is None or peer is sender or not peer.accepts_bundles:
+                        continue
+                    if stored.skip is None or peer.frame_builder.skips:
                         peer.outbox.add(stored)
 
     def expire(self, now_ns: int) -> None:

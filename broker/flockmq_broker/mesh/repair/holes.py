@@ -73,8 +73,20 @@ class Holes:
         position = header.position
         for after, upto, _ in self.by_stream.get(header.stream, ()):
             if after < position <= upto:
-                return 2 * self._count < HOLES_MAX or header.previous <= after or position == upto
+                return self._may_split or header.previous <= after or position == upto
         return False
+
+    @property
+    def _may_split(self) -> bool:
+        return 2 * self._count < HOLES_MAX
+
+    def skip(self, stream: Stream, after: Position, upto: Position) -> list[Span]:
+        """Close a range whose bundles are obsolete, and return the parts that were open. See `admits` for a limit."""
+        holes = [hole for hole in self.spans(stream) if hole[0] < upto and after < hole[1]]
+        if not holes or (holes[0][0] < after and upto < holes[0][1] and not self._may_split):
+            return []
+        self._close(stream, after, upto)
+        return [(max(after, hole[0]), min(upto, hole[1])) for hole in holes]
 
     def open(self, stream: Stream, after: Position, upto: Position, now_ns: int) -> None:
         """Add a hole, and merge it with those that it touches."""

@@ -30,13 +30,14 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.frame import RESENT
 from flockmq_broker.mesh.wire.pieces import is_hidden
+from flockmq_broker.mesh.wire.skip import Skip, check_skip
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
-    from flockmq_broker.mesh.wire.bundle import Header, Stream
+    from flockmq_broker.mesh.wire.bundle import Header, Message, Stream
 
 __all__ = ["HistoryLoader", "restore"]
 
@@ -70,16 +71,55 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
     complete = without_unfinished(stored)
     if len(complete) < len(stored):
         state.changes.own_replaced, state.changes.own = True, complete
-    for own in complete:
-        _restore_own(state, guard, own, step_ms, now_ns)
-    for lane in sorted({own.lane for own in complete}):
-        state.log.lower_floor((state.device, lane))
-    streams = {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
+    streams = {_restore_skip(state, skip) for skip in restored.skips}
+    streams |= {_restore_own(state, guard, own, step_ms, now_ns) for own in complete}
+    streams |= {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_floor(stream)
         state.vector.changed[stream] = None
     if step_ms:
         follow_step(state, step_ms, now_ns)
+
+
+def _restore_skip(state: MeshState, skip: Skip) -> Stream | None:
+    """Return a skip to the log. Returns its stream, or None if the skip is of no use."""
+    try:
+        header = check_skip(skip)
+    except InvalidBundleError:
+        state.counters["store_damaged"] += 1
+        return None
+    stream, authenticator = state.kept.get(header.stream), state.authenticator
+    if stream is None or header.position > stream.position:
+        return None
+    if header.origin != state.device:
+        if not state.keeps_relayed or _is_tag_refused(state, header, skip.head, b""):
+            return None
+    elif authenticator is not None and not authenticator.is_current(header):
+        skip = skip._replace(head=with_tag(header, b"", authenticator)[1])
+    state.log.add_skip(header.stream, header.position, skip)
+    return header.stream
+
+
+def _is_tag_refused(state: MeshState, header: Header, head: bytes, body: bytes) -> bool:
+    """Return whether a bundle was tagged before the fleet used its current tags, so that no neighbour accepts it."""
+    if state.authenticator is None:
+        return False
+    fault = state.authenticator.check_tag(header, covered_bytes(header, head), body)
+    if fault is None or not fault.blamed:
+        return False
+    state.counters["tags_refused"] += 1
+    return True
+
+
+def _add_to_log(
+    state: MeshState, stored: EncodedBundle, messages: list[Message], now_ns: int
+) -> None:
+    """Log a stored bundle. An obsolete one is marked at once, so that it displaces nothing while the log is filled."""
+    if not stored.remaining_ms(now_ns):
+        stored.body = b""
+    state.log.add(stored)
+    if stored.body and messages:
+        state.note_values(stored.header, messages)
 
 
 def _restore_relayed(
@@ -88,20 +128,12 @@ def _restore_relayed(
     """Return a relayed bundle to the log. Returns its stream, or None if the bundle is of no use."""
     try:
         header = decode_header(relayed.head)
-        if relayed.body:
-            decode_body(header, relayed.body)
+        messages = decode_body(header, relayed.body) if relayed.body else []
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return None
-    if state.authenticator is not None:
-        fault = state.authenticator.check_tag(
-            header, covered_bytes(header, relayed.head), relayed.body
-        )
-        if fault is not None and fault.blamed:
-            state.counters["tags_refused"] += 1
-            return (
-                None  # tagged before the fleet used its current tags: no neighbour would accept it
-            )
+    if _is_tag_refused(state, header, relayed.head, relayed.body):
+        return None
     expires_ns = now_ns if not relayed.body else None
     if relayed.expires and relayed.body:
         left_ms = state.clock.ahead_ms(relayed.expires, now_ns) + step_ms
@@ -111,21 +143,21 @@ def _restore_relayed(
     if stream is None or stream.knows(header.position) or header.position > stream.position:
         return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
     stream.accept(stored)
-    for lost in state.log.add(stored):
-        state.vector.changed[lost] = None
+    _add_to_log(state, stored, messages, now_ns)
     return header.stream
 
 
 def _restore_own(
     state: MeshState, guard: BundleGuard, own: OwnBundle, step_ms: int, now_ns: int
-) -> None:
+) -> Stream | None:
+    """Return an own bundle to the log. Returns its stream, or None if the bundle is damaged."""
     try:
         header = decode_header(own.head)
-        if own.body:  # it is empty if the bundle had expired when it was given a new position
-            decode_body(header, own.body)
+        # The body is empty if the bundle had expired when it was given a new position.
+        messages = decode_body(header, own.body) if own.body else []
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
-        return
+        return None
     head, body, authenticator = own.head, own.body, state.authenticator
     if body and authenticator is not None and not authenticator.is_current(header):
         if not header.tag_kind:
@@ -138,8 +170,9 @@ def _restore_own(
     stored = EncodedBundle(header, head, body, expires_ns, 0)
     if header.stream not in state.kept:
         state.start_stream(header.stream, header.position)
-    state.add_to_log(stored)
+    _add_to_log(state, stored, messages, now_ns)
     state.kept[header.stream].accept(stored)
+    return header.stream
 
 
 def _without_forbidden(guard: BundleGuard, header: Header, body: bytes) -> tuple[Header, bytes]:

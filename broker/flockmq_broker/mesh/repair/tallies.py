@@ -22,6 +22,7 @@ from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX, HOLES_MAX
 from flockmq_broker.mesh.spread.log import gaps_between
 from flockmq_broker.mesh.wire.bundle import START, bundles_between
 from flockmq_broker.mesh.wire.counting import counted_messages
+from flockmq_broker.mesh.wire.skip import UNCOUNTED
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges, RestoredState
@@ -148,6 +149,15 @@ class Tallies:
             self.unstored[stream] = None
         self.needs_totals = True
 
+    def on_obsolete(self, stream: Stream, upto: Position, messages: int) -> None:
+        """Count the messages of a skip that a stream has passed. If UNCOUNTED, a neighbour's total is needed."""
+        if messages == UNCOUNTED:
+            self.forget(stream)
+            self.needs_totals = True
+        elif (tally := self._tallies.get(stream)) is not None:
+            tally.position, tally.messages = upto, tally.messages + messages
+            self.unstored[stream] = None
+
     def forget(self, stream: Stream) -> None:
         """Discard the tally of a stream that is forgotten, or whose bundles have new positions."""
         self._tallies.pop(stream, None)
@@ -225,6 +235,16 @@ class Tallies:
         if tally is not None and tally.gap is not None and tally.gap[0] < position <= tally.gap[1]:
             tally.messages += messages
             self.unstored[stream] = None
+
+    def on_filled_uncounted(self, stream: Stream, after: Position, upto: Position) -> None:
+        """Discard the counts that cover a range of holes, which an unknown number of obsolete messages has filled."""
+        shortfalls = self._shortfalls.get(stream, [])
+        others = [each for each in shortfalls if each.upto <= after or upto <= each.after]
+        if len(others) < len(shortfalls):
+            self._replace(stream, others)
+        tally = self._tallies.get(stream)
+        if tally is not None and tally.gap is not None and tally.gap[0] < upto:
+            self.forget(stream)
 
     def give_up(self, stream: Stream, after: Position, upto: Position) -> Loss:
         """Return the loss for a hole that was just removed. A shortfall counts with the last of its holes."""

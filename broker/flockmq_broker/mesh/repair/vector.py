@@ -4,6 +4,8 @@ For each stream the vector has a position (everything up to it has passed) and a
 log). A digest contains the entries that changed since the last digest to the same neighbour, and all entries on a new
 link. It also contains a hash of the whole vector, so a neighbour notices that it missed a digest and requests it again.
 The hash is a sum of entry hashes, and is updated incrementally.
+
+A neighbour that takes no skips is told floors above them, with the hash for those floors.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ class VersionVector:
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
-        self.changed: dict[Stream, None] = {}
+        self.changed = log.changed
         """The streams whose position or floor has changed since the last digest."""
         self._stamps: dict[Stream, int] = {}
         """By stream: the stamp of its last change, the most recent last."""
@@ -68,6 +70,19 @@ class VersionVector:
         self.changed.clear()
         return self.hash
 
+    def _without_skips(self, rows: list[DigestEntry]) -> tuple[int, list[DigestEntry]]:
+        """Return the hash of all entries, and some of them, with floors that are above all skips."""
+        vector_hash, floors = self.hash, {}
+        for stream, last in self._log.last_skipped.items():
+            position, floor = self.entry(stream)
+            floors[stream] = max(floor, min(last, position))
+            vector_hash += entry_hash(stream, position, floors[stream]) - self._hashes[stream]
+        raised: list[DigestEntry] = []
+        for origin, lane, incarnation, sequence, *held in rows:
+            floor = floors.get((origin, lane), (held[0], held[1]))
+            raised.append((origin, lane, incarnation, sequence, floor[0], floor[1]))
+        return vector_hash & HASH_MASK, raised
+
     def forget(self, stream: Stream) -> None:
         """Remove a stream, if it is in the vector."""
         self.changed.pop(stream, None)
@@ -78,6 +93,8 @@ class VersionVector:
         """Return the digest records for a neighbour, and record them as sent."""
         vector_hash, full = self.update(), peer.progress.sent_stamp == 0
         rows = self.since(peer.progress.sent_stamp)
+        if not peer.frame_builder.skips:
+            vector_hash, rows = self._without_skips(rows)
         peer.progress.mark_digest_sent(self.stamp)
         pages = [
             rows[at : at + DIGEST_ENTRIES_MAX]

@@ -373,6 +373,7 @@ class Reconciler:
         """Drop an entry that was deleted elsewhere and whose tombstone is gone, and deliver the deletion."""
         state = self._state
         state.retained.drop(topic)
+        state.log.supersede(topic)
         state.changes.retain(topic, None)
         state.counters["retained_dropped"] += 1
         if entry.payload:

@@ -44,7 +44,14 @@ from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import shortened, text_hash
 from flockmq_broker.mesh.wire.narrow import is_narrow
-from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large, seems_piece
+from flockmq_broker.mesh.wire.pieces import (
+    REQUESTS_TOPIC,
+    is_hidden,
+    is_large,
+    pieces_of,
+    seems_piece,
+)
+from flockmq_broker.mesh.wire.skip import UNCOUNTED, decode_skip
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.muting import Muting
@@ -119,6 +126,50 @@ class BundleIntake:
             self._receive_kept(peer, stored, remaining_ms, now_ns)
         else:
             self._receive_fresh(peer, stored, remaining_ms, now_ns)
+
+    def receive_skip(self, peer: Peer, data: bytes, now_ns: int) -> None:
+        """Process a SKIP record. One that is behind a gap does not wait, but is requested again.
+
+        Raises:
+            InvalidFrameError: It is not a skip, or the integrity tag is wrong.
+        """
+        state, (header, skip) = self._state, decode_skip(data)
+        name, last = header.stream, header.position
+        after, stream = (last[0], last[1] - skip.bundles), state.kept.get(name)
+        peer.last_resend_ns = now_ns
+        if stream is None or stream.position < after:
+            return
+        if not self._guard.is_authentic(peer, frame.SKIP, data, header, skip.head, b"", now_ns):
+            return
+        stored = EncodedBundle(header, skip.head, b"", 0, RESENT)
+        stored.skip = skip
+        if state.hole_search.awaits(stored):
+            state.hole_search.pass_back(peer, stored, now_ns)
+        filled = state.holes.skip(name, after, last)
+        if filled == [(after, last)] and skip.messages != UNCOUNTED:
+            state.tallies.on_filled(name, last, skip.messages)
+        elif filled:
+            state.tallies.on_filled_uncounted(name, after, last)
+        elif state.holes.overlaps(name, after, last):
+            return  # a later search asks for it again
+        if filled:
+            state.hole_search.on_progress(now_ns)
+        is_next, is_history = stream.position < last, after < stream.rebuild_upto
+        if not (is_next or filled or is_history):
+            return
+        state.counters["skips"] += 1
+        state.log.add_skip(name, last, skip)
+        self._lower_floor(name)
+        if is_next:
+            messages = skip.messages if stream.position == after else UNCOUNTED
+            before = stream.waiting_bytes
+            stream.pass_obsolete(last)
+            state.tallies.on_obsolete(name, last, messages)
+            state.mark_advanced(name)
+            state.repair.on_resent(name, last, now_ns)
+            self._tree.forward(stored, now_ns, exclude=peer)
+            self.deliver_in_order(name, now_ns)
+            state.waiting_bytes += stream.waiting_bytes - before
 
     def deliver_early(self, stored: EncodedBundle, topics: list[int], now_ns: int) -> None:
         """Deliver the messages on some topics from a best-effort bundle that came as a datagram.
@@ -199,10 +250,13 @@ class BundleIntake:
 
     def _log_older(self, stored: EncodedBundle) -> None:
         """Log a bundle below its stream's position."""
+        self._state.add_to_log(stored)
+        self._lower_floor(stored.stream)
+
+    def _lower_floor(self, name: Stream) -> None:
         state = self._state
-        state.add_to_log(stored)
-        if state.log.lower_floor(stored.stream):
-            state.vector.changed[stored.stream] = None
+        if state.log.lower_floor(name):
+            state.vector.changed[name] = None
             for other in state.peers.values():
                 other.digest_due = True  # others may be waiting for a source of these bundles
 
@@ -229,8 +283,12 @@ class BundleIntake:
                 OwnBundle(header.lane, stored.position, stored.head, stored.body)
             )
         self._tree.forward(stored, now_ns)
-        if messages and messages[0].flags & FLAG_RETAINED and is_large(messages[0].payload):
-            messages = self._complete_value(messages[0])
+        if messages and messages[0].flags & FLAG_RETAINED:
+            if is_large(messages[0].payload):  # this bundle is its placeholder
+                state.note_values(header, messages, 1 + pieces_of(messages[0]))
+                messages = self._complete_value(messages[0])
+            else:
+                state.note_values(header, messages)
         if self._guard.checks:
             state.store_proofs(stored, messages)
         made_ns = now_ns if header.lifetime_ms and header.lane & KEPT else _made_ns(stored)
@@ -412,7 +470,10 @@ class BundleIntake:
             or (messages and messages[-1].clock != header.clock)  # a will, or notices
         ):
             by_will = bool(messages) and _is_will(header, messages[0])
-            messages = self._current_messages(stored, messages, now_ns, rebuild=rebuild)
+            current = self._current_messages(stored, messages, now_ns, rebuild=rebuild)
+            if flags & FLAG_RETAINED:
+                state.note_values(header, messages)
+            messages = current
         state.deliver(
             header.origin,
             header.incarnation,
@@ -488,11 +549,13 @@ class BundleIntake:
             self._guard.count_refused(header.origin, large.topic)
             return
         made_ns = _made_ns(stored) + PIECE_AGE_MS * MS
-        if (
-            self.retain(header.origin, large, made_ns)
-            if large.retained
-            else large.qos or self._is_newest(header, large)
-        ):
+        if large.retained:
+            is_current = self.retain(header.origin, large, made_ns)
+            if not (rebuild or fills_gap):  # otherwise this need not be the last piece
+                state.note_values(header, [large], pieces_of(large))
+        else:
+            is_current = large.qos > 0 or self._is_newest(header, large)
+        if is_current:
             state.deliver(
                 header.origin,
                 header.incarnation,
@@ -567,6 +630,7 @@ class BundleIntake:
             replaced = self.wills.replaced(message)
         accepted = state.retained.merge(message.topic, entry)
         if accepted:
+            state.log.supersede(message.topic)
             if message.properties:
                 state.retained.schedule_expiry(message.topic, made_ns)
             if complete:
@@ -581,6 +645,7 @@ class BundleIntake:
             state.counters["superseded"] += 1
         for topic in state.retained.take_evicted():
             state.counters["retained_evicted"] += 1
+            state.log.supersede(topic)
             state.changes.retain(topic, None)
         return accepted
 

@@ -1,16 +1,18 @@
 """The bounded log of reliable bundles, from which missed bundles are resent to neighbours.
 
-Beyond the limit in bytes or bundles, the oldest bundle is evicted first. An expired bundle keeps its header, because
-the header alone fills its position in the stream. Digests contain the *floor* of each stream: the position above which
-this log holds the stream completely.
+A bundle is *obsolete* once it has expired, or if it has only retained values and all are superseded. Obsolete bundles
+displace nothing: beyond OBSOLETE_BUNDLES_MAX, and whenever the log is full, the oldest of them become skips
+(`wire/skip.py`). Adjacent skips merge, so hours of them take one entry, and one record when a device returns. Only a
+log without obsolete bundles evicts others, the oldest first.
 
-A full log holds mostly headers of expired bundles. So bundles are held as encoded bytes, and headers are decoded on
-demand: decoded headers took two thirds of the log's memory (measured).
+Digests contain the *floor* of each stream: the position above which this log holds the stream completely.
+
+Bundles are held as encoded bytes, and headers are decoded on demand: decoded headers took two thirds of the log's
+memory (measured).
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -20,16 +22,15 @@ from flockmq_broker.mesh.limits import (
     LOG_BYTES_MAX,
     LOG_STREAM_BYTES_MAX,
     MS,
+    OBSOLETE_BUNDLES_MAX,
+    OBSOLETE_BYTES_MAX,
 )
-from flockmq_broker.mesh.wire.bundle import (
-    START,
-    decode_header,
-    is_compressed,
-    read_body_bytes,
-)
+from flockmq_broker.mesh.spread.stream_log import LogEntry, StreamLog
+from flockmq_broker.mesh.wire.bundle import START, decode_header, is_compressed
 from flockmq_broker.mesh.wire.counting import counted_messages
-from flockmq_broker.mesh.wire.frame import NO_EXPIRY
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT
 from flockmq_broker.mesh.wire.packing import pack
+from flockmq_broker.mesh.wire.skip import UNCOUNTED, Skip
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -57,6 +58,7 @@ class EncodedBundle:
         "is_untimed",
         "messages",
         "position",
+        "skip",
         "stream",
         "weight_bytes",
     )
@@ -80,6 +82,8 @@ class EncodedBundle:
         """Whether the bundle has crossed a link whose delay is unknown."""
         self.weight_bytes = len(head) + header.body_bytes
         """The size that the bundle counts for in queues. Does not change when the body is dropped."""
+        self.skip: Skip | None = None
+        """Set if this stands for a skip, which is queued and sent like its last bundle."""
         self._is_packed = False
         self._packed: tuple[bytes, bytes] | None = None
 
@@ -108,43 +112,13 @@ class EncodedBundle:
         return self._packed
 
 
-class _LogEntry:
-    """A bundle in the log, as encoded bytes and the few fields needed to find it."""
-
-    __slots__ = ("body", "closes", "expires_ns", "head", "hops", "position", "stream")
-
-    def __init__(self, stored: EncodedBundle, stream: Stream, position: Position) -> None:
-        self.stream = stream
-        self.position = position
-        self.closes = stored.header.closes
-        self.head = stored.head
-        self.body = stored.body
-        """The encoded body; empty once the bundle has expired."""
-        self.expires_ns = stored.expires_ns
-        self.hops = stored.hops
-
-    @property
-    def stored(self) -> EncodedBundle:
-        """The bundle with its header decoded, which takes 3 us."""
-        return EncodedBundle(
-            decode_header(self.head), self.head, self.body, self.expires_ns, self.hops
-        )
-
-    @property
-    def before(self) -> Position:
-        """The position that precedes this bundle in its stream."""
-        incarnation, sequence = self.position
-        return (incarnation, sequence - 1) if sequence > 1 else self.closes or START
-
-    @property
-    def size_bytes(self) -> int:
-        """The bundle's current size in memory."""
-        return len(self.head) + len(self.body)
-
-    @property
-    def weight_bytes(self) -> int:
-        """The bundle's size on disk, where an expired body is not removed."""
-        return len(self.head) + (len(self.body) or read_body_bytes(self.head))
+def _decoded(entry: LogEntry) -> EncodedBundle:
+    """Return an entry with its header decoded, which takes 3 us."""
+    stored = EncodedBundle(
+        decode_header(entry.head), entry.head, entry.body, entry.expires_ns, entry.hops
+    )
+    stored.skip = entry.skip
+    return stored
 
 
 def gaps_between(
@@ -167,138 +141,124 @@ def gaps_between(
     return gaps
 
 
-class _StreamLog:
-    """The logged bundles of one stream, in order of their positions.
+class _CurrentValues:
+    """A bundle of retained values, or all pieces of a large one, with the topics that are not superseded yet."""
 
-    Uses two lists instead of a mapping, which would take 5 MB for 50,000 bundles.
+    __slots__ = ("entries", "topics")
 
-    Nearly every removal is of the oldest bundle. Its entry is only skipped at first, and the lists are compacted once a
-    sixteenth of the entries is skipped. Compacting on every removal doubled the cost of a publish with a log of 50,000
-    bundles (measured); a skipped position takes 100 bytes.
-    """
-
-    __slots__ = ("_first", "bundles", "positions", "stream", "weight_bytes")
-
-    def __init__(self, stream: Stream) -> None:
-        self.stream = stream
-        self.positions: list[Position] = []
-        self.bundles: list[_LogEntry | None] = []
-        """The bundle of each position; None if it was removed."""
-        self._first = 0
-        """Index of the first position that is not removed."""
-        self.weight_bytes = 0
-        """The total size of the stream's bundles, including expired bodies."""
-
-    def oldest(self) -> _LogEntry | None:
-        """Return the first bundle; None if there is none."""
-        return self.bundles[self._first] if self._first < len(self.bundles) else None
-
-    def insert(self, entry: _LogEntry) -> bool:
-        """Insert a bundle that is not the last one. Return False if it is here already."""
-        position, positions = entry.position, self.positions
-        at = bisect_left(positions, position, self._first)
-        if at < len(positions) and positions[at] == position:
-            return False
-        positions.insert(at, position)
-        self.bundles.insert(at, entry)
-        return True
-
-    def get(self, position: Position) -> _LogEntry | None:
-        """Return the bundle at a position, or None if it is not here."""
-        positions, first = self.positions, self._first
-        if first == len(positions):
-            return None
-        at = len(positions) - 1 - positions[-1][1] + position[1]  # the index if there is no gap
-        if not first <= at < len(positions) or positions[at] != position:
-            at = bisect_left(positions, position, first)
-            if at == len(positions) or positions[at] != position:
-                return None
-        return self.bundles[at]
-
-    def remove(self, position: Position) -> None:
-        """Remove the bundle at a position, which must be present."""
-        if position != self.positions[self._first]:
-            at = bisect_left(self.positions, position, self._first)
-            del self.positions[at], self.bundles[at]
-            return
-        self.bundles[self._first] = None
-        self._first += 1
-        if self._first * 16 > len(self.positions):
-            del self.positions[: self._first], self.bundles[: self._first]
-            self._first = 0
-
-    def between(self, after: Position, upto: Position) -> list[_LogEntry]:
-        """Return the bundles with positions in (after, upto], in order."""
-        first = bisect_right(self.positions, after, self._first)
-        end = bisect_right(self.positions, upto, first)
-        return [entry for entry in self.bundles[first:end] if entry is not None]
-
-    def newest_first(self) -> Iterator[_LogEntry]:
-        """Yield all bundles, the newest first."""
-        return (entry for entry in reversed(self.bundles) if entry is not None)
+    def __init__(self, entries: list[LogEntry], topics: set[str]) -> None:
+        self.entries = entries
+        self.topics = topics
 
 
 class BundleLog:
     """Holds reliable bundles by stream and position."""
 
-    __slots__ = ("_bytes", "_expiry", "_order", "_rows", "evicted", "floors")
+    __slots__ = (
+        "_bytes",
+        "_count",
+        "_expiry",
+        "_obsolete",
+        "_obsolete_bytes",
+        "_order",
+        "_rows",
+        "_skipped",
+        "_skipped_bytes",
+        "_skips",
+        "_values",
+        "changed",
+        "evicted",
+        "floors",
+        "keeps_obsolete",
+        "last_skipped",
+    )
 
     def __init__(self) -> None:
-        self._rows: dict[Stream, _StreamLog] = {}
-        self._order: deque[_LogEntry] = deque()
-        self._expiry: dict[int, dict[_LogEntry, None]] = {}
+        self._rows: dict[Stream, StreamLog] = {}
+        self._order: deque[LogEntry] = deque()
+        """The bundles in order of arrival, and some that were removed since."""
+        self._expiry: dict[int, dict[LogEntry, None]] = {}
         """By tick: the bundles that expire in that tick. Not a heap, because removed bundles must free their memory at
         once."""
-        self._bytes = 0
+        self._obsolete: deque[LogEntry] = deque()
+        """The obsolete bundles that can become skips, the oldest first, and some that were removed since."""
+        self._skips: dict[LogEntry, None] = {}
+        self._values: dict[str, _CurrentValues] = {}
+        """By topic: what carried its retained value. The retained map bounds the topics."""
+        self._count = self._bytes = self._obsolete_bytes = 0
         self.floors: dict[Stream, Position] = {}
-        """By stream: the last position that is no longer held. The log has every passed bundle after it."""
+        """By stream: the last position that is no longer held. The log has every passed bundle after it, or a skip."""
+        self.last_skipped: dict[Stream, Position] = {}
+        """By stream: the end of its last skip, which is the floor for neighbours that take no skips."""
+        self.changed: dict[Stream, None] = {}
+        """The streams whose position or floors have changed since the last digest; shared with the version vector."""
+        self.keeps_obsolete = False
+        """Whether obsolete bundles stay while there is room, since a neighbour takes no skips."""
         self.evicted = 0
+        self._skipped = self._skipped_bytes = 0
+        """The bundles that have become skips since `take_skips`, and their size on disk."""
 
     def __len__(self) -> int:
-        return len(self._order)
+        return self._count
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all headers and bodies."""
+        """Bytes of all headers and bodies, without those of skips."""
         return self._bytes
 
-    def add(self, stored: EncodedBundle) -> list[Stream]:
-        """Add a bundle. Returns the streams from which old bundles were removed."""
-        row = self._rows.get(stored.stream)
-        if row is None:
-            row = self._rows[stored.stream] = _StreamLog(stored.stream)
-        entry = _LogEntry(stored, row.stream, stored.position)
+    # Adding.
+
+    def add(self, stored: EncodedBundle) -> None:
+        """Add a bundle, and make room for it."""
+        row = self._rows.get(stored.stream) or self._new_row(stored.stream)
+        entry = LogEntry(row.stream, stored.position, stored.head, stored.hops)
+        entry.closes, entry.body = stored.header.closes, stored.body
+        entry.expires_ns = stored.expires_ns
         if not row.positions or entry.position > row.positions[-1]:  # the common case
             row.positions.append(entry.position)
-            row.bundles.append(entry)
+            row.entries.append(entry)
         elif not row.insert(entry):
-            return []
+            return
         self._order.append(entry)
         size = len(entry.head) + len(entry.body)
+        self._count += 1
         self._bytes += size
+        row.irreplaceable += 1
         row.weight_bytes += size if entry.body else entry.weight_bytes
-        if entry.expires_ns is not None and entry.body:
+        if not entry.body:
+            self._mark_obsolete(entry)
+        elif entry.expires_ns is not None:
             self._expiry.setdefault(entry.expires_ns // _TICK_NS, {})[entry] = None
-        lost: list[Stream] = []
-        while len(self._order) > LOG_BUNDLES_MAX or self._bytes > LOG_BYTES_MAX:
-            lost.append(self._evict_oldest())
-        return lost
+        while self._count > LOG_BUNDLES_MAX or self._bytes > LOG_BYTES_MAX:
+            if self._obsolete:
+                self._skip_oldest_obsolete()
+            else:
+                self._evict_oldest()
 
-    def is_over_quota(self, stream: Stream) -> bool:
-        """Return whether a stream exceeds its quota, LOG_STREAM_BYTES_MAX."""
-        return self._bytes > LOG_STREAM_BYTES_MAX < self._rows[stream].weight_bytes
+    def add_skip(self, stream: Stream, last: Position, skip: Skip) -> None:
+        """Add a skip in the place of the bundles that it covers, and merge it with those that it touches."""
+        row = self._rows.get(stream) or self._new_row(stream)
+        new = LogEntry(row.stream, last, skip.head, RESENT)
+        new.skip = skip
+        incarnation, before = new.before
+        for entry in row.between((incarnation, before - 1), (incarnation, last[1] + 1)):
+            if entry.skip is not None:
+                new.absorb(entry)
+                self._remove(entry)
+            elif before < entry.position[1] <= last[1]:
+                self._skipped += 1
+                self._skipped_bytes += entry.weight_bytes
+                self._remove(entry)
+        row.insert(new)
+        self._skips[new] = None
+        self.last_skipped[row.stream] = max(new.position, self.last_skipped.get(stream, START))
+        self.changed[row.stream] = None
+        if len(self._skips) > LOG_BUNDLES_MAX:  # each needs a bundle or a gap after it
+            self._evict(next(iter(self._skips)))
 
-    def trim(self, stream: Stream, upto: Position) -> None:
-        """Evict a stream's oldest bundles while the stream exceeds its quota, but none after `upto`."""
-        row = self._rows[stream]
-        while self.is_over_quota(stream):
-            entry = row.oldest()
-            if entry is None or entry.position > upto:
-                break
-            self._evict(entry)
-            entry.head = entry.body = (
-                b""  # `_order` keeps the entry until it is the oldest in the log
-            )
+    def _new_row(self, stream: Stream) -> StreamLog:
+        row = self._rows[stream] = StreamLog(stream)
+        return row
 
     def lower_floor(self, stream: Stream) -> bool:
         """Lower a stream's floor to include older bundles that were added. Return whether the floor changed."""
@@ -312,37 +272,104 @@ class BundleLog:
         self.floors[stream] = floor
         return floor != before
 
+    # Obsolete bundles.
+
     def expire(self, now_ns: int) -> None:
-        """Drop the bodies of expired bundles, at most a tick late. The headers remain."""
+        """Drop the bodies of expired bundles, at most a tick late, and keep the obsolete ones within their limits."""
         for tick in [tick for tick in self._expiry if (tick + 1) * _TICK_NS <= now_ns]:
             for entry in self._expiry.pop(tick):
-                self._bytes -= len(entry.body)
-                entry.body = b""
+                self._drop_body(entry)
+        bundles_max, bytes_max = OBSOLETE_BUNDLES_MAX, OBSOLETE_BYTES_MAX
+        if self.keeps_obsolete:
+            bundles_max, bytes_max = LOG_BUNDLES_MAX, LOG_BYTES_MAX // 2
+        while len(self._obsolete) > bundles_max or self._obsolete_bytes > bytes_max:
+            self._skip_oldest_obsolete()
 
     def drop_bodies(self, stream: Stream, after: Position, upto: Position) -> None:
         """Drop the bodies of the bundles in (after, upto], as if they had expired."""
-        for entry in self._between(stream, after, upto):
+        for entry in self._bundles(stream, after, upto):
             self._forget_expiry(entry)
-            self._bytes -= len(entry.body)
-            entry.body, entry.expires_ns = b"", 0
+            self._drop_body(entry)
+            entry.expires_ns = 0
+
+    def note_values(self, stream: Stream, last: Position, bundles: int, topics: set[str]) -> None:
+        """Note that some bundles up to `last` have only retained values, of which those on `topics` are current."""
+        entries = self._bundles(stream, (last[0], last[1] - bundles), last)
+        entries = [entry for entry in entries if entry.is_irreplaceable]
+        if not entries:
+            return
+        for entry in entries:
+            entry.is_value = True
+            self._rows[stream].irreplaceable -= 1
+            if not topics:
+                self._mark_obsolete(entry)
+        values = _CurrentValues(entries, topics)
+        for topic in sorted(topics):
+            self.supersede(topic)
+            self._values[topic] = values
+
+    def supersede(self, topic: str) -> None:
+        """Note that a topic's retained value was replaced or removed."""
+        values = self._values.pop(topic, None)
+        if values is not None:
+            values.topics.remove(topic)
+            if not values.topics:
+                for entry in values.entries:
+                    self._mark_obsolete(entry)
+
+    @property
+    def has_skips_to_store(self) -> bool:
+        """Whether skips have replaced so many bundles that the store should delete these, too."""
+        return (
+            self._skipped >= max(OBSOLETE_BUNDLES_MAX, len(self._skips))
+            or self._skipped_bytes >= OBSOLETE_BYTES_MAX
+        )
+
+    def take_skips(self) -> list[tuple[Stream, Skip]]:
+        """Return all skips with their streams, for the store."""
+        self._skipped = self._skipped_bytes = 0
+        return [(entry.stream, entry.skip) for entry in self._skips if entry.skip is not None]
+
+    def _drop_body(self, entry: LogEntry) -> None:
+        self._bytes -= len(entry.body)
+        entry.body = b""
+        self._mark_obsolete(entry)
+
+    def _mark_obsolete(self, entry: LogEntry) -> None:
+        if entry.is_obsolete or not entry.head:
+            return
+        if not entry.is_value:
+            self._rows[entry.stream].irreplaceable -= 1
+        entry.is_obsolete = True
+        if entry.position[1] > 1:
+            self._obsolete.append(entry)
+            self._obsolete_bytes += entry.weight_bytes
+
+    def _skip_oldest_obsolete(self) -> None:
+        entry = self._obsolete.popleft()
+        if entry.head:
+            skip = Skip(entry.head, 1, counted_messages(decode_header(entry.head)))
+            self.add_skip(entry.stream, entry.position, skip)
+
+    # Reading.
 
     def all(self) -> Iterator[EncodedBundle]:
         """Yield all present bundles, the oldest first, each decoded when it is reached."""
-        return (entry.stored for entry in list(self._order) if entry.head)
+        return (_decoded(entry) for entry in list(self._order) if entry.head)
 
     def search(self, text: bytes) -> Iterator[EncodedBundle | None]:
         """Yield each bundle that may contain `text`, and None for every other bundle, the latest arrival first."""
         for entry in reversed(list(self._order)):
             is_candidate = text in entry.body or (entry.body and is_compressed(entry.head))
-            yield entry.stored if is_candidate else None
+            yield _decoded(entry) if is_candidate else None
 
     def positions(self, stream: Stream, after: Position, upto: Position) -> list[Position]:
-        """Return the positions of a stream in (after, upto], in order."""
+        """Return the positions of the bundles and skips that fill (after, upto], in order."""
         return [entry.position for entry in self._between(stream, after, upto)]
 
     def between(self, stream: Stream, after: Position, upto: Position) -> list[EncodedBundle]:
         """Return the bundles of a stream in (after, upto], in order."""
-        return [entry.stored for entry in self._between(stream, after, upto)]
+        return [_decoded(entry) for entry in self._bundles(stream, after, upto)]
 
     def encoded(self, stream: Stream, after: Position, upto: Position) -> list[tuple[bytes, bytes]]:
         """Return header and body of the bundles in (after, upto] that have not expired, in order."""
@@ -358,38 +385,67 @@ class BundleLog:
         return gaps_between(((entry.before, entry.position) for entry in entries), after, upto)
 
     def count_messages(self, stream: Stream, after: Position, upto: Position) -> int | None:
-        """Return how many published messages follow `after` in a stream, up to `upto`; None if a bundle is not held.
+        """Return how many published messages follow `after` in a stream, up to `upto`; None if that is unknown.
 
-        The bundles are followed backwards, which leaves out those that an incarnation sent and its successor dropped.
+        The entries are followed backwards, which leaves out those that an incarnation sent and its successor dropped.
         """
         messages = 0
         while upto > after:
-            if (entry := self._get(stream, upto)) is None:
+            if (entry := self._get(stream, upto)) is None or entry.position != upto:
                 return None
-            messages, upto = messages + counted_messages(decode_header(entry.head)), entry.before
+            skip = entry.skip
+            count = counted_messages(decode_header(entry.head)) if skip is None else skip.messages
+            if count == UNCOUNTED:
+                return None
+            messages, upto = messages + count, entry.before
         return messages if upto == after else None
 
     def tail_start(self, stream: Stream, bytes_max: int, bundles_max: int) -> Position:
-        """Return the position after which a stream's newest bundles fit within both limits."""
+        """Return the position after which a stream's newest bundles fit within both limits.
+
+        The tail reaches further back for as many irreplaceable bundles as fit within the limits by themselves.
+        """
         row = self._rows.get(stream)
         if row is None:
             return START
+        start, left = START, row.irreplaceable
+        all_bytes = all_bundles = own_bytes = own_bundles = 0
         for entry in row.newest_first():
-            bytes_max -= entry.weight_bytes
-            bundles_max -= 1
-            if bytes_max < 0 or bundles_max < 0:
-                return entry.position
-        return START
+            weight_bytes = entry.weight_bytes if entry.skip is None else 0
+            all_bytes, all_bundles = all_bytes + weight_bytes, all_bundles + 1
+            if start == START and (all_bytes > bytes_max or all_bundles > bundles_max):
+                start = entry.position
+            if entry.is_irreplaceable:
+                own_bytes, own_bundles, left = own_bytes + weight_bytes, own_bundles + 1, left - 1
+                if own_bytes > bytes_max or own_bundles > bundles_max:
+                    break
+                start = START
+            if start != START and not left:
+                break
+        return start
 
     def get(self, stream: Stream, position: Position) -> EncodedBundle | None:
-        """Return a bundle, or None if it is not held."""
+        """Return the bundle at a position or the skip over it; None if neither is held."""
         entry = self._get(stream, position)
-        return entry.stored if entry is not None else None
+        return _decoded(entry) if entry is not None else None
 
     def hops(self, stream: Stream, position: Position) -> int | None:
         """Return the number of links that a bundle has crossed, or None if it is not held."""
         entry = self._get(stream, position)
         return entry.hops if entry is not None else None
+
+    def _get(self, stream: Stream, position: Position) -> LogEntry | None:
+        row = self._rows.get(stream)
+        return row.get(position) if row is not None else None
+
+    def _between(self, stream: Stream, after: Position, upto: Position) -> list[LogEntry]:
+        row = self._rows.get(stream)
+        return row.between(after, upto) if row is not None else []
+
+    def _bundles(self, stream: Stream, after: Position, upto: Position) -> list[LogEntry]:
+        return [entry for entry in self._between(stream, after, upto) if entry.skip is None]
+
+    # Replacing and removing.
 
     def replace_header(self, stored: EncodedBundle) -> None:
         """Replace the header of a bundle that is held."""
@@ -400,34 +456,36 @@ class BundleLog:
         entry.head = stored.head
 
     def replace(self, stream: Stream, old: list[EncodedBundle], new: list[EncodedBundle]) -> None:
-        """Replace bundles of a stream by others."""
+        """Replace the last bundles of an incarnation, and the skips behind them, by others."""
         if old:
-            entries = [self._get(stream, stored.position) for stored in old]
-            removed = {entry for entry in entries if entry is not None}
-            for entry in removed:
-                self._rows[stream].remove(entry.position)
-                self._release(entry)
-            self._order = deque(entry for entry in self._order if entry not in removed)
+            incarnation, sequence = old[0].position
+            for entry in self._between(stream, (incarnation, sequence - 1), (incarnation + 1, 0)):
+                self._remove(entry)
         for stored in new:
             self.add(stored)
 
+    def is_over_quota(self, stream: Stream) -> bool:
+        """Return whether a stream exceeds its quota, LOG_STREAM_BYTES_MAX."""
+        return self._bytes > LOG_STREAM_BYTES_MAX < self._rows[stream].weight_bytes
+
+    def trim(self, stream: Stream, upto: Position) -> None:
+        """Evict a stream's oldest bundles while the stream exceeds its quota, but none after `upto`."""
+        row = self._rows[stream]
+        while self.is_over_quota(stream):
+            entry = row.oldest()
+            if entry is None or entry.position > upto:
+                break
+            self._evict(entry)
+
     def forget(self, origins: set[str]) -> None:
-        """Remove all bundles and floors of some origins."""
+        """Remove all entries and floors of some origins."""
         for stream in [stream for stream in self._rows if stream[0] in origins]:
-            for entry in self._rows[stream].newest_first():
-                self._release(entry)
+            for entry in list(self._rows[stream].newest_first()):
+                self._remove(entry)
             del self._rows[stream]
-        self._order = deque(entry for entry in self._order if entry.stream[0] not in origins)
+            self.last_skipped.pop(stream, None)
         for stream in [stream for stream in self.floors if stream[0] in origins]:
             del self.floors[stream]
-
-    def _get(self, stream: Stream, position: Position) -> _LogEntry | None:
-        row = self._rows.get(stream)
-        return row.get(position) if row is not None else None
-
-    def _between(self, stream: Stream, after: Position, upto: Position) -> list[_LogEntry]:
-        row = self._rows.get(stream)
-        return row.between(after, upto) if row is not None else []
 
     def _evict_oldest(self) -> Stream:
         entry = self._order.popleft()
@@ -435,19 +493,36 @@ class BundleLog:
             self._evict(entry)
         return entry.stream
 
-    def _evict(self, entry: _LogEntry) -> None:
+    def _evict(self, entry: LogEntry) -> None:
+        """Remove an entry and the skip before it, and raise the floor above them."""
         stream, position = entry.stream, entry.position
-        self._rows[stream].remove(position)
-        self._release(entry)
+        if self._skips and (earlier := self._get(stream, entry.before)) and earlier.skip:
+            self._remove(earlier)
+        self._remove(entry)
         self.floors[stream] = max(position, self.floors.get(stream, START))
+        self.changed[stream] = None
         self.evicted += 1
 
-    def _release(self, entry: _LogEntry) -> None:
+    def _remove(self, entry: LogEntry) -> None:
+        row = self._rows[entry.stream]
+        row.remove(entry.position)
+        if entry.skip is not None:
+            del self._skips[entry]
+            return
+        weight_bytes = entry.weight_bytes
+        self._count -= 1
         self._bytes -= entry.size_bytes
-        self._rows[entry.stream].weight_bytes -= entry.weight_bytes
+        row.weight_bytes -= weight_bytes
+        if entry.is_irreplaceable:
+            row.irreplaceable -= 1
+        elif entry.is_obsolete and entry.position[1] > 1:
+            self._obsolete_bytes -= weight_bytes
         self._forget_expiry(entry)
+        entry.head = entry.body = b""
+        if len(self._order) > self._count + self._count // 8 + 64:
+            self._order = deque([each for each in self._order if each.head])
 
-    def _forget_expiry(self, entry: _LogEntry) -> None:
+    def _forget_expiry(self, entry: LogEntry) -> None:
         if entry.expires_ns is not None:
             tick = entry.expires_ns // _TICK_NS
             expiring = self._expiry.get(tick, {})

@@ -96,7 +96,7 @@ class ReliableStream:
         return AcceptResult.NEW, self.advance()
 
     def advance(self) -> list[EncodedBundle]:
-        """Pass the waiting bundles that are next, and return them in order. Needed only after `jump`."""
+        """Pass the waiting bundles that are next, and return them in order. Needed only after a jump or skip."""
         passed: list[EncodedBundle] = []
         while self.waiting:
             incarnation, sequence = self.position
@@ -135,6 +135,11 @@ class ReliableStream:
             to = min(to, first.header.previous)
         self.position = max(self.position, to)
         return self.position
+
+    def pass_obsolete(self, upto: Position) -> None:
+        """Pass all bundles up to a position, including those that wait and a large message in progress."""
+        self.position, self.large = upto, (START, START)
+        self._drop_passed()
 
     def end_rebuild(self) -> None:
         """Treat older bundles as duplicates again."""

@@ -112,6 +112,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     """Whether the sender accepts PACKED records. Releases up to 0.2.0 do not."""
     stamp: Count | None = None
     """The sender's monotonic time in nanoseconds. Releases up to 0.5.0 send none, and accept no TIMED records."""
+    skips: bool = False
+    """Whether the sender accepts SKIP records. Releases up to 0.6.0 do not."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):

@@ -68,6 +68,7 @@ TALLY_REQUEST: Final = 27
 TOTALS: Final = 28
 TIMED: Final = 29
 MUTES: Final = 30
+SKIP: Final = 31
 
 RESENT: Final = 255
 """Value of `hops` in a bundle that was resent on request: it does not describe a path from the origin."""

@@ -13,6 +13,12 @@ from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_va
 from flockmq_broker.storage.store.tables.mesh import MeshTable
 from flockmq_broker.storage.store.tables.relay import RelayTable
 from flockmq_broker.storage.store.tables.sessions import SessionTable
+from flockmq_broker.storage.store.tables.skips import (
+    SKIPS_SCHEMA,
+    SkippedBundles,
+    load_skips,
+    write_skips,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -64,6 +70,7 @@ class Database:
             "BEGIN;"
             + MeshTable.SCHEMA
             + RelayTable.SCHEMA
+            + SKIPS_SCHEMA
             + SessionTable.SCHEMA
             + LOG_SCHEMA
             + f"PRAGMA user_version = {VERSION}; COMMIT;"
@@ -110,6 +117,11 @@ class Database:
                     self._relay_table.postpone_expiries(connection, changes.postponed)
                 if changes.relayed:
                     self._relay_table.add(connection, changes.relayed)
+                if changes.skips is not None:
+                    write_skips(connection, changes.skips)
+                    skipped = SkippedBundles(changes.skips)
+                    self._mesh_table.delete_own(connection, skipped)
+                    self._relay_table.delete(connection, skipped)
                 self._session_table.write(connection, sessions.changes())
                 write_values(connection, sessions.log.values)
                 self._mesh_table.set_number(connection, "folded", upto)
@@ -121,6 +133,7 @@ class Database:
         """Load everything, and store the number of a new incarnation."""
         connection = self.connection
         restored = self._mesh_table.load(connection)
+        restored.skips = load_skips(connection)
         if self._relay_log_on_disk:
             restored.relayed = self._relay_table.load(connection)
             restored.keeps_relayed = True

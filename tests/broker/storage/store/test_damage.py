@@ -304,7 +304,7 @@ def test_damaged_database_never_prevents_a_start(tmp_path):
 
 def test_new_relay_log_after_damage_starts_empty(tmp_path, monkeypatch):
     """The size of the old one, which was measured before the damage was found, must not fill it."""
-    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BUNDLES_MAX", 3)
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.STORED_BUNDLES_MAX", 3)
     bundles = [RelayedBundle(b"h%d" % n, b"b", n) for n in range(5)]
     commit(tmp_path, MeshChanges(relayed=bundles[:4]), relay_log_on_disk=True)
     write = SessionTable.write

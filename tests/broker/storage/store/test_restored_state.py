@@ -124,7 +124,7 @@ def test_corrected_bundle_does_not_delete_the_newer_ones_before_it(tmp_path):
 
 
 def test_size_of_own_bundles_that_no_neighbour_has_is_limited(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.OWN_BYTES_MAX", 50_000)
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.STORED_BYTES_MAX", 50_000)
     bundles = [OwnBundle(lane, (1, n), b"h", bytes(1000)) for n in range(1, 101) for lane in (3, 5)]
     with closing(Store(tmp_path)) as store:
         store.boot()
@@ -137,7 +137,7 @@ def test_size_of_own_bundles_that_no_neighbour_has_is_limited(tmp_path, monkeypa
 
 
 def test_boot_restores_the_newest_own_bundles_of_all_lanes(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.LOG_BUNDLES_MAX", 4)
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.STORED_BUNDLES_MAX", 4)
     bundles = [OwnBundle(lane, (1, n), b"h", b"b") for n in range(1, 6) for lane in (3, 5)]
     with closing(Store(tmp_path)) as store:
         store.boot()
@@ -219,10 +219,8 @@ def test_relayed_bundles_are_restored_only_if_the_relay_log_is_on_disk(tmp_path)
 
 @pytest.mark.parametrize(("bytes_max", "bundles_max"), [(1_000, 100), (100_000, 9)])
 def test_full_relay_log_drops_the_oldest_bundles(tmp_path, monkeypatch, bytes_max, bundles_max):
-    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BYTES_MAX", bytes_max)
-    monkeypatch.setattr(
-        "flockmq_broker.storage.store.tables.relay.RELAYED_BUNDLES_MAX", bundles_max
-    )
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.STORED_BYTES_MAX", bytes_max)
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.STORED_BUNDLES_MAX", bundles_max)
     for first in (0, 200):  # the second boot measures what the first one left
         turns = [
             MeshChanges(relayed=[relayed(number + n) for n in range(5)])
@@ -234,7 +232,7 @@ def test_full_relay_log_drops_the_oldest_bundles(tmp_path, monkeypatch, bytes_ma
 
 
 def test_one_turn_can_relay_more_than_the_relay_log_holds(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BUNDLES_MAX", 3)
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.STORED_BUNDLES_MAX", 3)
     with closing(Store(tmp_path, relay_log_on_disk=True)) as store:
         store.boot()
         store.commit(MeshChanges(relayed=[relayed(number) for number in range(500)]))
@@ -245,7 +243,7 @@ def test_one_turn_can_relay_more_than_the_relay_log_holds(tmp_path, monkeypatch)
 
 
 def test_failed_checkpoint_adds_nothing_to_the_relay_log(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BYTES_MAX", 2_100_000)
+    monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.STORED_BYTES_MAX", 2_100_000)
     with closing(Store(tmp_path, relay_log_on_disk=True)) as store:
         store.boot()
         store.commit(MeshChanges(relayed=[relayed(1)]))

@@ -18,8 +18,8 @@ from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     CLOCK_SET_MS,
     INCARNATION_STEP,
-    LOG_BUNDLES_MAX,
-    LOG_BYTES_MAX,
+    STORED_BUNDLES_MAX,
+    STORED_BYTES_MAX,
     STREAMS_MAX,
     WILLS_KNOWN_MAX,
 )
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.events import MeshChanges
     from flockmq_broker.mesh.wire.bundle import Stream
+    from flockmq_broker.storage.store.tables.skips import SkippedBundles
 
 __all__ = ["MeshTable", "unstored_incarnation"]
 
@@ -43,9 +44,6 @@ TIMED_INCARNATION_MAX: Final = 1 << 30
 """The highest first incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
 JITTER_S: Final = 32
 """Range of the random part of a first incarnation. Two devices with one name that start together should differ."""
-
-OWN_BYTES_MAX: Final = LOG_BYTES_MAX
-"""Maximum size of own bundles that are stored until a neighbour has them. The mesh log could not load more at boot."""
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
@@ -227,10 +225,10 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
 
     @staticmethod
     def _load_own(database: sqlite3.Connection) -> list[OwnBundle]:
-        """Load the own bundles that no neighbour is known to have: the newest that fit into the log, in order."""
+        """Load the own bundles that no neighbour is known to have: the newest ones, in order."""
         held = {lane: upto for lane, *upto in database.execute("SELECT * FROM own_held")}
         rows = database.execute("SELECT bundles FROM own ORDER BY folded, lane")
-        newest: deque[OwnBundle] = deque(maxlen=LOG_BUNDLES_MAX)
+        newest: deque[OwnBundle] = deque(maxlen=STORED_BUNDLES_MAX)
         for (bundles,) in rows:
             newest += [
                 own for own in _decode_own(bundles) if list(own.position) > held.get(own.lane, [])
@@ -354,13 +352,29 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         )
 
     @staticmethod
+    def delete_own(database: sqlite3.Connection, skipped: SkippedBundles) -> None:
+        """Delete the own bundles that skips have replaced."""
+        for lane, folded, row in database.execute(
+            "SELECT lane, folded, bundles FROM own"
+        ).fetchall():
+            bundles = _decode_own(row)
+            rest = [own for own in bundles if not skipped.covers(own.head)]
+            if not rest:
+                database.execute("DELETE FROM own WHERE lane = ? AND folded = ?", (lane, folded))
+            elif len(rest) < len(bundles):
+                database.execute(
+                    "UPDATE own SET bundles = ? WHERE lane = ? AND folded = ?",
+                    (_encode(rest), lane, folded),
+                )
+
+    @staticmethod
     def _drop_oldest_own(database: sqlite3.Connection) -> None:
-        """Delete the oldest own bundles beyond OWN_BYTES_MAX, in whole rows."""
+        """Delete the oldest own bundles beyond STORED_BYTES_MAX, in whole rows."""
         rows = database.execute("SELECT folded, length(bundles) FROM own ORDER BY folded DESC")
         size_bytes = 0
         for folded, row_bytes in rows.fetchall():
             size_bytes += row_bytes
-            if size_bytes > OWN_BYTES_MAX:
+            if size_bytes > STORED_BYTES_MAX:
                 database.execute("DELETE FROM own WHERE folded < ?", (folded,))
                 return
 

@@ -1,7 +1,7 @@
 """Stores other devices' bundles in SQLite, as a bounded queue, if the relay log is configured to be on disk.
 
-The newest bundles are kept, up to RELAYED_BYTES_MAX and RELAYED_BUNDLES_MAX, which is as much as the log in memory can
-load at boot. The store calls this within a transaction, and calls `on_rollback` if the transaction fails.
+The newest bundles are kept, up to STORED_BYTES_MAX and STORED_BUNDLES_MAX. Obsolete ones are deleted before these
+limits are reached. The store calls this within a transaction, and calls `on_rollback` if the transaction fails.
 """
 
 from __future__ import annotations
@@ -9,18 +9,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import RelayedBundle
-from flockmq_broker.mesh.limits import CLOCK_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.limits import CLOCK_MAX, STORED_BUNDLES_MAX, STORED_BYTES_MAX
 from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 
 if TYPE_CHECKING:
     import sqlite3
 
+    from flockmq_broker.storage.store.tables.skips import SkippedBundles
+
 __all__ = ["RelayTable"]
 
-RELAYED_BYTES_MAX: Final = LOG_BYTES_MAX
-"""The mesh log could not load more at the next boot."""
-RELAYED_BUNDLES_MAX: Final = LOG_BUNDLES_MAX
-"""The mesh log could not load more bundles at the next boot."""
 _BATCH: Final = 64
 """Rows that are read at a time for eviction; a turn rarely adds more."""
 
@@ -53,18 +51,28 @@ CREATE TABLE IF NOT EXISTS relayed (
         insert_rows(database, "INSERT INTO relayed (head, body, expires) VALUES (?, ?, ?)", bundles)
         size_bytes += sum(len(bundle.head) + len(bundle.body) for bundle in bundles)
         count += len(bundles)
-        while size_bytes > RELAYED_BYTES_MAX or count > RELAYED_BUNDLES_MAX:
+        while size_bytes > STORED_BYTES_MAX or count > STORED_BUNDLES_MAX:
             oldest = database.execute(
                 "SELECT serial, length(head) + length(body) FROM relayed ORDER BY serial LIMIT ?",
                 (_BATCH,),
             ).fetchall()
             last = 0
             for serial, bundle_bytes in oldest:
-                if size_bytes <= RELAYED_BYTES_MAX and count <= RELAYED_BUNDLES_MAX:
+                if size_bytes <= STORED_BYTES_MAX and count <= STORED_BUNDLES_MAX:
                     break
                 last, size_bytes, count = serial, size_bytes - bundle_bytes, count - 1
             database.execute("DELETE FROM relayed WHERE serial <= ?", (last,))
         self._size = size_bytes, count
+
+    def delete(self, database: sqlite3.Connection, skipped: SkippedBundles) -> None:
+        """Delete the bundles that skips have replaced."""
+        rows = database.execute("SELECT serial, head FROM relayed").fetchall()
+        serials = [serial for serial, head in rows if skipped.covers(head)]
+        # One statement, since this thread reacquires the GIL for each.
+        database.execute(
+            "DELETE FROM relayed WHERE serial IN (SELECT value FROM json_each(?))", (str(serials),)
+        )
+        self._size = None
 
     @staticmethod
     def postpone_expiries(database: sqlite3.Connection, step: int) -> None:

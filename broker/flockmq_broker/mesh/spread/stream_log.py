@@ -1,0 +1,169 @@
+"""The part of the log (`log.py`) that holds one stream: its bundles and skips, in order of their positions."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.wire.bundle import START, read_body_bytes
+from flockmq_broker.mesh.wire.skip import UNCOUNTED, Skip
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+
+__all__ = ["LogEntry", "StreamLog"]
+
+
+class LogEntry:
+    """A bundle or a skip in the log, as encoded bytes and the few fields needed to find it."""
+
+    __slots__ = (
+        "body",
+        "closes",
+        "expires_ns",
+        "head",
+        "hops",
+        "is_obsolete",
+        "is_value",
+        "position",
+        "skip",
+        "stream",
+    )
+
+    def __init__(self, stream: Stream, position: Position, head: bytes, hops: int) -> None:
+        self.stream = stream
+        self.position = position
+        self.head = head
+        """The encoded header; empty once the entry is removed."""
+        self.hops = hops
+        self.closes: Position | None = None
+        self.body = b""
+        """The encoded body; empty once the bundle has expired."""
+        self.expires_ns: int | None = 0
+        self.skip: Skip | None = None
+        """Set if the entry is a skip, which ends at `position`."""
+        self.is_obsolete = False
+        """Whether the bundle has expired, or has only retained values that are superseded."""
+        self.is_value = False
+        """Whether the bundle has only retained values."""
+
+    @property
+    def before(self) -> Position:
+        """The position that precedes this entry in its stream."""
+        incarnation, sequence = self.position
+        if self.skip is not None:
+            return (incarnation, sequence - self.skip.bundles)
+        return (incarnation, sequence - 1) if sequence > 1 else self.closes or START
+
+    @property
+    def is_irreplaceable(self) -> bool:
+        """Whether the entry has messages that are still due, and that the retained map cannot supply."""
+        return self.skip is None and not (self.is_obsolete or self.is_value)
+
+    @property
+    def size_bytes(self) -> int:
+        """The bundle's current size in memory."""
+        return len(self.head) + len(self.body)
+
+    @property
+    def weight_bytes(self) -> int:
+        """The bundle's size on disk, where an expired body is not removed."""
+        return len(self.head) + (len(self.body) or read_body_bytes(self.head))
+
+    def absorb(self, other: LogEntry) -> None:
+        """Extend this skip by another one, which touches or overlaps it."""
+        mine, others = self.skip, other.skip
+        assert mine is not None
+        assert others is not None
+        last = self if self.position >= other.position else other
+        bundles = last.position[1] - min(self.before, other.before)[1]
+        messages = UNCOUNTED
+        if bundles == mine.bundles + others.bundles:
+            if UNCOUNTED not in (mine.messages, others.messages):
+                messages = mine.messages + others.messages
+        elif bundles in (mine.bundles, others.bundles):
+            messages = mine.messages if bundles == mine.bundles else others.messages
+        self.position, self.head = last.position, last.head
+        self.skip = Skip(last.head, bundles, messages)
+
+
+class StreamLog:
+    """The entries of one stream, in order of their positions.
+
+    Uses two lists instead of a mapping, which would take 5 MB for 50,000 bundles.
+
+    Many removals are of the oldest entry. Its slot is only emptied at first, and the lists are compacted once a
+    sixteenth of the slots is empty. Compacting on every removal doubled the cost of a publish with a log of 50,000
+    bundles (measured); an empty slot takes 100 bytes.
+    """
+
+    __slots__ = ("_first", "entries", "irreplaceable", "positions", "stream", "weight_bytes")
+
+    def __init__(self, stream: Stream) -> None:
+        self.stream = stream
+        self.positions: list[Position] = []
+        self.entries: list[LogEntry | None] = []
+        """The entry of each position; None if it was removed."""
+        self._first = 0
+        """Index of the first position that is not removed."""
+        self.weight_bytes = 0
+        """The total size of the stream's bundles, including expired bodies."""
+        self.irreplaceable = 0
+        """The number of entries for which `is_irreplaceable` holds."""
+
+    def oldest(self) -> LogEntry | None:
+        """Return the first entry; None if there is none."""
+        return self.entries[self._first] if self._first < len(self.entries) else None
+
+    def insert(self, entry: LogEntry) -> bool:
+        """Insert an entry. Return False if its position is filled already."""
+        if self.get(entry.position) is not None:
+            return False
+        at = bisect_left(self.positions, entry.position, self._first)
+        self.positions.insert(at, entry.position)
+        self.entries.insert(at, entry)
+        return True
+
+    def get(self, position: Position) -> LogEntry | None:
+        """Return the bundle at a position or the skip over it, or None."""
+        positions, first = self.positions, self._first
+        if first == len(positions):
+            return None
+        at = len(positions) - 1 - positions[-1][1] + position[1]  # the index if there is no gap
+        if not first <= at < len(positions) or positions[at] != position:
+            at = bisect_left(positions, position, first)
+            if at == len(positions):
+                return None
+            if positions[at] != position:
+                later = self.entries[at]
+                is_over = later is not None and later.skip is not None and later.before < position
+                return later if is_over else None
+        return self.entries[at]
+
+    def remove(self, position: Position) -> None:
+        """Remove the entry that ends at a position, which must be present."""
+        if position != self.positions[self._first]:
+            at = bisect_left(self.positions, position, self._first)
+            del self.positions[at], self.entries[at]
+            return
+        self.entries[self._first] = None
+        self._first += 1
+        if self._first * 16 > len(self.positions):
+            del self.positions[: self._first], self.entries[: self._first]
+            self._first = 0
+
+    def between(self, after: Position, upto: Position) -> list[LogEntry]:
+        """Return the entries that fill a part of (after, upto], in order."""
+        first = bisect_right(self.positions, after, self._first)
+        end = bisect_right(self.positions, upto, first)
+        if after < upto and end < len(self.entries):
+            later = self.entries[end]
+            if later is not None and later.skip is not None and later.before < upto:
+                end += 1
+        return [entry for entry in self.entries[first:end] if entry is not None]
+
+    def newest_first(self) -> Iterator[LogEntry]:
+        """Yield all entries, the newest first."""
+        return (entry for entry in reversed(self.entries) if entry is not None)

@@ -1,0 +1,71 @@
+"""Skips: one record in the place of consecutive bundles that nobody needs any more.
+
+A reliable stream has no gaps, so an expired or superseded bundle must still fill its position. A skip fills any number
+of them. It has the header of its last bundle, whose integrity tag proves that the origin has come so far. That the
+bundles are obsolete is the sender's word.
+
+A skip stays within one incarnation, and never covers its first bundle, which links it to the incarnation before.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final, NamedTuple
+
+from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX
+from flockmq_broker.mesh.wire.bundle import KEPT, Header, InvalidBundleError, decode_header
+from flockmq_broker.mesh.wire.frame import SKIP, InvalidFrameError, encode_record
+
+__all__ = ["UNCOUNTED", "Skip", "check_skip", "decode_skip", "encode_skip"]
+
+UNCOUNTED: Final = -1
+"""The value of `Skip.messages` if the number is unknown."""
+_FIELDS: Final = struct.Struct(">Qq")
+_MESSAGES_MAX: Final = 1 << 48
+"""More than a stream can publish in centuries, and low enough for sums of such numbers to fit a record."""
+
+
+class Skip(NamedTuple):
+    """Consecutive obsolete bundles of one stream."""
+
+    head: bytes
+    """The encoded header of the last bundle."""
+    bundles: int
+    messages: int
+    """How many published messages they held (`counting.py`), or UNCOUNTED."""
+
+
+def encode_skip(skip: Skip) -> bytes:
+    """Encode a SKIP record."""
+    messages = skip.messages if skip.messages < _MESSAGES_MAX else UNCOUNTED
+    return encode_record(SKIP, _FIELDS.pack(skip.bundles, messages) + skip.head)
+
+
+def decode_skip(data: bytes) -> tuple[Header, Skip]:
+    """Decode a SKIP record.
+
+    Raises:
+        InvalidFrameError: The record does not hold a valid skip.
+    """
+    if len(data) < _FIELDS.size:
+        raise InvalidFrameError("skip truncated")
+    bundles, messages = _FIELDS.unpack_from(data)
+    skip = Skip(data[_FIELDS.size :], bundles, messages)
+    try:
+        return check_skip(skip), skip
+    except InvalidBundleError as error:
+        raise InvalidFrameError(str(error)) from None
+
+
+def check_skip(skip: Skip) -> Header:
+    """Return the header of a skip's last bundle.
+
+    Raises:
+        InvalidBundleError: The header is invalid, or the numbers contradict it.
+    """
+    header = decode_header(skip.head)
+    if header.to or not header.lane & KEPT or not 0 < skip.bundles < header.sequence:
+        raise InvalidBundleError("a skip outside a reliable stream, or over its first bundle")
+    if not UNCOUNTED <= skip.messages <= min(skip.bundles * BUNDLE_MESSAGES_MAX, _MESSAGES_MAX):
+        raise InvalidBundleError("a skip with an impossible number of messages")
+    return header
