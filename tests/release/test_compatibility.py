@@ -7,8 +7,10 @@
 - `device.toml`: every key; from 0.3.0 on, those that are new.
 - `folders.tar.gz`, of 0.1.0 and 0.3.0: a fleet's authority, a device and an operator of it, and the device's state
   after `kill -9`. That of 0.1.0 also has users and a packed model. That of 0.4.0 is only a state, with a rule's
-  values; `tests/data/delivery-log` and `tests/data/moving` have its other new formats. `test_state_of_0_5.py`
-  describes that of 0.5.0.
+  values; `tests/data/delivery-log` and `tests/data/moving` have its other new formats. `test_state_of_0_5.py` and
+  `test_state_of_0_6.py` describe the later ones.
+- `manual.txt`, from 0.5.0 on: the device.toml files of the manual, with the tables that they rely on. A `complete` one
+  names no other file.
 
 The wire format has tests of its own, in `tests/broker/mesh/test_golden.py`.
 """
@@ -18,10 +20,13 @@ import inspect
 import re
 from contextlib import closing
 from importlib.util import find_spec
+from itertools import chain
 
 import pytest
 import typer.main
+from msgspec.structs import replace
 
+import flockmq
 from bench.common.archives import unpack
 from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.cli.program import program
@@ -46,7 +51,9 @@ RELEASE = DATA / "release-0.1.0"
 MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
-each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+each_release = pytest.mark.parametrize(
+    "release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"]
+)
 
 
 def lines(release, name):
@@ -196,6 +203,63 @@ def test_device_toml_of_release_0_5_0_has_the_same_meaning():
         None,
         None,
     )
+
+
+def test_device_toml_of_release_0_6_0_has_the_same_meaning():
+    config = load(DATA / "release-0.6.0" / "device.toml")
+    (bridge,), door, (by_model, by_curve) = config.bridge, config.sensor[0], config.command
+    assert (bridge.client_id, bridge.keep_alive_s, bridge.timeout_s) == ("thing-{device}", 1200, 15)
+    assert (config.broker.proxy_header_required, config.history.readings) == (True, False)
+    assert config.amqtt.config_file == str(DATA / "release-0.6.0" / "amqtt.yaml")
+    assert door.options["lens"] == str(DATA / "release-0.6.0" / "door.yaml")
+    assert (config.floor.body.radius_m, len(config.floor.walls), len(config.floor.solid)) == (
+        0.5,
+        4,
+        1,
+    )
+    assert (by_model.safe, by_model.watched.range_m, by_curve.pause.until) == ("low", 4, 0.3)
+
+
+def test_mappings_of_release_0_6_0_give_the_same_places():
+    messages = {
+        "tags-status": "up",
+        "tags/7": '{"x_cm": 420, "y_cm": 150, "map": "annex"}',
+        "agv/position": '{"x": 1, "y": 2, "theta": 0.5}',
+    }
+    config = DATA / "release-0.6.0" / "device.toml"
+    shown = output_of("messages", "map", "--config", config, *chain(*messages.items()))
+    assert "person tags/7 at (14.20, 1.50)" in shown
+    assert "pose at (1.00, 2.00), heading 0.50" in shown
+
+
+def manual_of(release, folder):
+    """Write the files of a release's manual, and yield the name and the path of each."""
+    text = (DATA / f"release-{release}" / "manual.txt").read_text()
+    for number, entry in enumerate(text.split("#### ")[1:]):
+        name, _, toml = entry.partition("\n")
+        path = folder / str(number) / "device.toml"
+        path.parent.mkdir()
+        path.write_text(toml)
+        yield name, path
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_files_of_the_manual_are_accepted(release, tmp_path):
+    assert len([load(path) for _, path in manual_of(release, tmp_path)]) > 40
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [pytest.param("0.5.0", marks=pytest.mark.long), "0.6.0"])
+async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
+    """The devices are not started, since the files name other machines."""
+    refused = {}
+    for name, path in manual_of(release, tmp_path):
+        if name.endswith("complete"):
+            try:
+                await flockmq.Device(replace(load(path), state=str(path.parent / "state"))).stop()
+            except flockmq.FlockmqError as error:
+                refused[name] = str(error)
+    assert not refused
 
 
 # Folders.
