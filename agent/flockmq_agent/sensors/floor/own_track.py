@@ -159,9 +159,6 @@ class OwnTrack:
         """Return the track after the scan at `at_ns`, rounded to centimetres."""
         own = self.filter
         xx, xy, yy, vv = _variance(own)
-        xx, yy, vv = _within(xx, 1e-3, 1e4), _within(yy, 1e-3, 1e4), _within(vv, 1e-3, 1e4)
-        xy_max = 0.99 * math.sqrt(xx * yy)
-        xy = _within(xy, -xy_max, xy_max)
         vx = _within(own.vx, -SPEED_MPS_MAX, SPEED_MPS_MAX)
         vy = _within(own.vy, -SPEED_MPS_MAX, SPEED_MPS_MAX)
         # `round` with digits goes through decimal text, which takes three times as long.
@@ -187,6 +184,8 @@ def _within(value: float, low: float, high: float) -> float:
 
 
 def _variance(own: ConstantVelocityFilter) -> tuple[float, float, float, float]:
-    """Return a filter's uncertainty as a `Track` states it."""
+    """Return a filter's uncertainty within the limits of a `Track`, which a distant object's thin ellipse exceeds."""
     xx, xy, yy = own.covariance
-    return xx + BIAS_M * BIAS_M, xy, yy + BIAS_M * BIAS_M, own.velocity_variance
+    xx, yy = _within(xx + BIAS_M * BIAS_M, 1e-3, 1e4), _within(yy + BIAS_M * BIAS_M, 1e-3, 1e4)
+    xy_max = 0.99 * math.sqrt(xx * yy)
+    return xx, _within(xy, -xy_max, xy_max), yy, _within(own.velocity_variance, 1e-3, 1e4)
