@@ -9,7 +9,7 @@ from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan
 from flockmq_agent.sensors.camera.geometry.bodies import BoxLocator
 from flockmq_agent.sensors.camera.geometry.fitting import fit_camera, may_be_squeezed
 from flockmq_agent.sensors.camera.geometry.ground import covered_ground, masked_ground
-from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt
+from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt, contradiction
 from flockmq_agent.sensors.camera.tracking.lens import HEIGHT_M
 from flockmq_agent.world.floor.state import kind_name
 
@@ -70,12 +70,13 @@ class FloorView:
         blind = tuple(
             filter(None, (masked_ground(camera, reach_m, each) for each in options.masks))
         )
-        self.doubt = calibration_doubt(options.floor, options.lens, camera) if covers else TOO_SMALL
+        flaw = contradiction(options.floor, options.lens) or ("" if covers else TOO_SMALL)
+        self.doubt = flaw or calibration_doubt(options.floor, options.lens, camera)
         self._scan = FloorScan(
             camera.pose,
             covers or None,
             blind,
-            is_whole=bool(covers),
+            is_whole=not flaw,
             moves_with_device=True,
             height_m=max(float(camera.position[2]) * (1 - camera.height_error), 0.0),
         )

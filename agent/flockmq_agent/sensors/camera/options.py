@@ -11,7 +11,7 @@ from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
 from flockmq_agent.core.interfaces.images import Intrinsics  # noqa: TC001 - msgspec reads the annotations
-from flockmq_agent.sensors.camera.geometry.point_checks import calibration_flaw
+from flockmq_agent.sensors.camera.geometry.point_checks import calibration_flaw, fatal_flaw
 from flockmq_agent.sensors.camera.geometry.polygons import image_flaw_of
 from flockmq_broker.api.topics import is_id
 
@@ -138,7 +138,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
         raise SensorError(
             "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
         )
-    check_geometry(chosen)
+    check_geometry(chosen, is_floor_new=False)
     return chosen
 
 
@@ -152,12 +152,16 @@ def read_with_lens(options: Mapping[str, Any], page: str) -> Options:
     return msgspec.structs.replace(chosen, lens=read_lens(path, chosen.rotate))
 
 
-def check_geometry(options: Options) -> None:
-    """Raise SensorError if the zones, lines, masks or floor points of a camera cannot be used."""
+def check_geometry(options: Options, *, is_floor_new: bool = True) -> None:
+    """Raise SensorError if the zones, lines, masks or floor points of a camera cannot be used.
+
+    Floor points in device.toml may be from an earlier release. Their lesser flaws are problems in the status instead.
+    """
     _check_regions("zones", options.zones)
     _check_regions("lines", options.lines)
     _check_regions("masks", {str(number): each for number, each in enumerate(options.masks, 1)})
-    if options.floor and (flaw := calibration_flaw(options.floor, options.lens)):
+    flaw_of = calibration_flaw if is_floor_new else fatal_flaw
+    if options.floor and (flaw := flaw_of(options.floor, options.lens)):
         raise SensorError(f"floor in [sensor] {flaw}; see docs/calibration.md")
 
 

@@ -36,7 +36,7 @@ def overridden(options: Options, values: Mapping[str, Any]) -> Options:
         changes = {key: getattr(given, key) for key in values}
         changes["masks"] = tuple(dict.fromkeys((*options.masks, *given.masks)))
         result = replace(options, **changes)
-        check_geometry(result)
+        check_geometry(result, is_floor_new="floor" in values or "lens" in values)
     except SensorError as error:
         problem = str(error).removeprefix("[sensor]: ").replace(" in [sensor]", "", 1)
         raise SettingKeysError(problem, *dependent) from None

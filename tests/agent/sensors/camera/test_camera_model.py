@@ -9,10 +9,11 @@ import pytest
 
 from bench.cameras.optics import ASPECT, Optics
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.errors import SensorError, SettingKeysError
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.floor_view import FloorView
+from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.camera.geometry.camera import Camera, axes_of, rays_of
 from flockmq_agent.sensors.camera.options import read_camera_options
 from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -113,13 +114,27 @@ def test_coverage_ends_where_people_are_too_small_for_the_detector():
     assert contains(view_of(pixels=sizes[1], pixels_min=10).scan((), (), ()).covers, 9, 0)
 
 
-def test_typo_and_mirrored_floor_are_named():
+def test_typo_and_mirrored_floor_are_refused_in_a_setting():
     mistyped = PAIRS.copy()
     mistyped[2, 3] += 2
-    with pytest.raises(SensorError, match=r"point 3, .* 2\.[0-2] m away"):
-        view_of(mistyped)
-    with pytest.raises(SensorError, match="mirrored"):
-        view_of(PAIRS * (1, 1, 1, -1))
+    with pytest.raises(SettingKeysError, match=r"point 3, .* 2\.[0-2] m away"):
+        overridden(options_of(), {"floor": mistyped.tolist()})
+    with pytest.raises(SettingKeysError, match="mirrored"):
+        overridden(options_of(), {"floor": (PAIRS * (1, 1, 1, -1)).tolist()})
+
+
+@pytest.mark.parametrize(
+    ("pairs", "doubt", "has_coverage"),
+    [
+        (PAIRS * (1, 1, 1, -1), "is mirrored", True),
+        (PAIRS + np.outer(np.arange(len(PAIRS)) == 4, (0, 0, 0, 1)), "put point 5", False),
+    ],
+)
+def test_flawed_file_of_release_0_5_loads_and_keeps_its_detections(pairs, doubt, has_coverage):
+    options = overridden(options_of(floor=pairs.tolist()), {"delay_ms": 5})
+    view = FloorView(options, 16 / 9)
+    scan = view.scan([Detection("person", 1, (0.3, 0.45, 0.6, 0.5))], (), ())
+    assert (doubt in view.doubt, scan.is_whole, len(scan.detections)) == (True, has_coverage, 1)
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,7 @@
-"""Checks the floor points of a calibration, and names the one that is wrong. This module does no I/O."""
+"""Checks the floor points of a calibration, and names the one that is wrong. This module does no I/O.
+
+Each check returns the end of a sentence with the remedy, or an empty text.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
     from flockmq_agent.sensors.camera.geometry.fitting import Pairs
 
-__all__ = ["calibration_doubt", "calibration_flaw", "misfits_m"]
+__all__ = ["calibration_doubt", "calibration_flaw", "contradiction", "fatal_flaw", "misfits_m"]
 
 PAIRS_MAX: Final = 32
 """Maximum point pairs. More than a dozen add little."""
@@ -49,7 +52,19 @@ MIRRORED: Final = (
 
 
 def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
-    """Return why point pairs give no camera, as the end of a sentence with the remedy; empty if they give one."""
+    """Return why new point pairs are refused."""
+    if flaw := _form_flaw(pairs) or contradiction(pairs, lens):
+        return flaw
+    # The four points in the manual of release 0.5.0 are mirrored.
+    return MIRRORED if len(pairs) > 4 and is_mirrored(np.array(pairs, np.float64), lens) else ""
+
+
+def fatal_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
+    """Return why the pairs in device.toml are refused. Any that a homography fits must load, as in release 0.5.0."""
+    return _form_flaw(pairs) or ("" if _fits_homography(pairs) else contradiction(pairs, lens))
+
+
+def _form_flaw(pairs: Pairs) -> str:
     if not 4 <= len(pairs) <= PAIRS_MAX:
         return f"has {len(pairs)} point pairs; give 4 to {PAIRS_MAX}, each as [x, y in the image, x, y in metres]"
     for pair in pairs:
@@ -64,6 +79,26 @@ def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
     for where, places in (("in the image", image), ("on the floor", floor)):
         if not _has_quadrilateral(places):
             return f"has its points in a line {where}; choose four of which no three are in a line, far apart"
+    return ""
+
+
+def _fits_homography(pairs: Pairs) -> bool:
+    """Return whether the direct linear transform fits all pairs. `homography` weighs them otherwise than 0.5.0 did."""
+    points = np.array(pairs, np.float64)
+    image, places = points[:, :2] - 0.5, points[:, 2:] - points[:, 2:].mean(axis=0)
+    places = np.c_[places / places.std(), np.ones(len(pairs))]
+    rows = [
+        np.kron(row, each)
+        for (u, v), each in zip(image, places, strict=True)
+        for row in ((1, 0, -u), (0, 1, -v))
+    ]
+    matrix = np.linalg.svd(np.array(rows))[2][-1].reshape(3, 3)
+    rays = places @ matrix.T * np.copysign(1, matrix[2, 2])
+    return bool((np.hypot(*(rays[:, :2] - image * rays[:, 2:]).T) <= MISFIT * rays[:, 2]).all())
+
+
+def contradiction(pairs: Pairs, lens: Intrinsics | None) -> str:
+    """Return why no camera explains all pairs, which are well formed."""
     points = np.array(pairs, np.float64)
     if typo := _typo(pairs, lens, GROSS):
         return typo
@@ -77,12 +112,11 @@ def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
             f"has pairs that contradict each other{' or lens' if lens else ''}, the worst by "
             f"{misfits_m(points, camera)[worst]:.1f} m: {list(pairs[worst])}; measure them again, on the floor itself"
         )
-    # Release 0.5.0 promised to check only five points or more, and the four in its manual are mirrored.
-    return MIRRORED if len(pairs) > 4 and is_mirrored(points, lens) else ""
+    return ""
 
 
 def calibration_doubt(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -> str:
-    """Return what is questionable about pairs that have no flaw, in the same form."""
+    """Return what is questionable about pairs that do not contradict each other."""
     points = np.array(pairs, np.float64)
     if is_mirrored(points, lens):
         return MIRRORED
