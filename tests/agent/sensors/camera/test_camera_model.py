@@ -13,9 +13,9 @@ from flockmq_agent.contract.errors import SensorError, SettingKeysError
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.floor_view import FloorView
-from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.camera.geometry.camera import Camera, axes_of, rays_of
 from flockmq_agent.sensors.camera.options import read_camera_options
+from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
 from flockmq_agent.world.floor.geometry import contains
