@@ -5,19 +5,28 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+import numpy as np
+
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan
 from flockmq_agent.sensors.camera.geometry.bodies import BoxLocator
 from flockmq_agent.sensors.camera.geometry.fitting import fit_camera, may_be_squeezed
-from flockmq_agent.sensors.camera.geometry.ground import covered_ground, masked_ground
+from flockmq_agent.sensors.camera.geometry.ground import (
+    covered_ground,
+    ground_in_tiles,
+    masked_ground,
+)
 from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt, contradiction
 from flockmq_agent.sensors.camera.tracking.lens import HEIGHT_M
+from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from flockmq_agent.contract.payloads.floor import Polygon
     from flockmq_agent.core.interfaces.sensor import FloorPlace
     from flockmq_agent.sensors.camera.detection.detections import Box, Detection
+    from flockmq_agent.sensors.camera.geometry.ground import Flags
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
@@ -93,7 +102,7 @@ class FloorView:
     ) -> FloorScan:
         """Return a frame's detections on the floor, each with the id of the image's track that it has continued."""
         ids = {track.box: track.id for track in tracks if not track.missed}
-        boxes, placed, self._scanned = [each.box for each in detections], [], {}
+        boxes, placed, unplaced, self._scanned = [each.box for each in detections], [], [], {}
         for kind, score, box in detections:
             name, is_weak = kind_name(kind), score < self._score_min
             places = self._scanned[kind, box] = self._locate(name, box, boxes)
@@ -102,12 +111,35 @@ class FloorView:
                 placed.append(
                     FloorDetection(name, *places[0], ids.get(box, ""), is_weak=is_weak, other=other)
                 )
-        return self._scan._replace(detections=tuple(placed), kinds=tuple(kinds))
+            elif not is_weak and self._ends_on_covered_ground(box):
+                unplaced.append(name)
+        return self._scan._replace(
+            detections=tuple(placed), kinds=tuple(kinds), unplaced=tuple(unplaced)
+        )
+
+    def ground_behind(self, tiles: Flags) -> tuple[Polygon, ...]:
+        """Return the ground that these tiles of the image show, as far as the coverage reaches."""
+        if not self._scan.covers or not tiles.any():
+            return ()
+        reach_m = max(math.dist(self.camera.position[:2], each) for each in self._scan.covers)
+        return ground_in_tiles(self.camera, reach_m, tiles)
+
+    def _ends_on_covered_ground(self, box: Box) -> bool:
+        if not self._scan.covers or _is_empty(box):
+            return False
+        _, left, bottom, right = box
+        return contains(
+            self._scan.covers, *self.camera.on_floor(np.array([(left + right) / 2, bottom]))
+        )
 
     def _locate(self, kind: str, box: Box, others: Sequence[Box]) -> list[FloorPlace]:
-        top, left, bottom, right = box
-        if min(bottom - top, right - left) < SIDE_MIN:
+        if _is_empty(box):
             return []
         if kind == "person":
             return self._locator.person(box, self._heights_m[kind], others)
         return self._locator.thing(box, self._heights_m.get(kind), others)
+
+
+def _is_empty(box: Box) -> bool:
+    top, left, bottom, right = box
+    return min(bottom - top, right - left) < SIDE_MIN

@@ -85,8 +85,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
     """The constant time from a frame's exposure to its arrival, which no time stamp shows."""
-    frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] = 1_400
-    """How long a camera on a floor may repeat a picture: by default longer than a second, in which a clock ticks."""
+    frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
+    """How long a camera on a floor may repeat a picture; default: 1,400, or 20,000 for a video with time stamps."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
     """Any text, such as a date. A new one says that the calibration fits the present view."""
     approaches: Annotated[

@@ -73,7 +73,7 @@ class Scene:
         self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)
         """The kinds that readings count, including kinds that were seen earlier."""
         self._frames = 0
-        self._floor: FloorView | None = None
+        self.floor: FloorView | None = None
         self.newest: FrameBoxes | None = None
         self.objects: list[Track] = []
         """The confirmed objects, including lost ones: these stay obstacles until they are gone, but do not count."""
@@ -82,7 +82,7 @@ class Scene:
 
     def configure(self, options: Options) -> None:
         """Take another geometry. Objects keep their ids, and lines their counts."""
-        self._options, self._floor = options, None
+        self._options, self.floor = options, None
         self._regions.redraw(options.zones, options.lines)
 
     def see(
@@ -108,16 +108,16 @@ class Scene:
         crossed = self._regions.see(self._tracker.tracks, captured_ns)
         self.crossed.update((line, direction) for line, direction, _ in crossed)
         self._crossed_by_kind.update(crossed)
-        if self._options.floor and (self._floor is None or self._floor.shape != (aspect, pixels)):
-            self._floor = FloorView(self._options, aspect, pixels)
-        self.newest = FrameBoxes(captured_ns, detections, aspect, self._options, self._floor)
-        scan = self._floor.scan(detections, tracks, self._wanted) if self._floor else None
+        if self._options.floor and (self.floor is None or self.floor.shape != (aspect, pixels)):
+            self.floor = FloorView(self._options, aspect, pixels)
+        self.newest = FrameBoxes(captured_ns, detections, aspect, self._options, self.floor)
+        scan = self.floor.scan(detections, tracks, self._wanted) if self.floor else None
         sightings = tuple(self._sighting(track, lens) for track in tracks)
         self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
         strong = [each for each in detections if each.score >= self._options.score_min]
         is_starting = strong and self._frames < self._options.frames_min
-        if is_starting and self._counts_kinds and self._floor is None:
+        if is_starting and self._counts_kinds and self.floor is None:
             return []
         counted = [track for track in tracks if not track.lost]
         readings: dict[str, Any] = {}
@@ -150,7 +150,7 @@ class Scene:
 
     def _sighting(self, track: Track, lens: Lens) -> Sighting:
         top, left, bottom, right = (round(min(max(float(each), 0.0), 1.0), 3) for each in track.box)
-        x_m, y_m = self._floor.place(track.kind, track.box) if self._floor else (None, None)
+        x_m, y_m = self.floor.place(track.kind, track.box) if self.floor else (None, None)
         return Sighting(
             track.id,
             track.kind,

@@ -41,6 +41,7 @@ from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.camera.sight.check import SightCheck
+from flockmq_agent.sensors.camera.sight.repeats import PAUSE_MS
 from flockmq_agent.sensors.camera.sight.view_file import ViewFile
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
@@ -343,7 +344,7 @@ class CameraSensor:
         if self._stall is not None:
             self._stall.cancel()
         if self._options.floor:
-            wait_s = max(self._options.frozen_ms / 1e3, STALL_FRAMES * gap_ns / 1e9)
+            wait_s = max((self._options.frozen_ms or PAUSE_MS) / 1e3, STALL_FRAMES * gap_ns / 1e9)
             self._stall = asyncio.get_running_loop().call_later(wait_s, self._on_stall)
 
     def _on_stall(self) -> None:
@@ -384,9 +385,9 @@ class CameraSensor:
         observations = self._scene.see(
             self._detections, lens, frame.captured_ns, frame.aspect, (width, height)
         )
-        self._newest = self._sight.credible(observations)
+        self._newest = self._sight.credible(observations, self._scene.floor)
         if self.pictures is not None:
-            self.pictures.fault = self._sight.fault.state if self._sight.fault else ""
+            self.pictures.fault = self._sight.state
             self.pictures.see(frame, self._scene.objects, self._scene.crossed)
         for observation in self._newest:
             self._counted.update(observation.counts)

@@ -1,12 +1,14 @@
-"""The ground that a camera covers, that its masks hide, and a grid on it. This module does no I/O."""
+"""The ground that a camera covers, that masks and loads hide, and a grid on it. This module does no I/O."""
 
 from __future__ import annotations
 
 import math
-from itertools import permutations
-from typing import TYPE_CHECKING, Final
+from itertools import groupby, permutations
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import numpy as np
+import numpy.typing as npt
+from numpy.lib.stride_tricks import sliding_window_view
 
 from flockmq_agent.contract.payloads.floor import BLIND_POINTS_MAX, BLIND_SPOTS_MAX
 from flockmq_agent.world.floor.geometry import cross_product
@@ -14,14 +16,12 @@ from flockmq_agent.world.floor.geometry import cross_product
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    import numpy.typing as npt
-
     from flockmq_agent.contract.payloads.floor import Point, Polygon
     from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
 
-    Flags = npt.NDArray[np.bool_]
+__all__ = ["Flags", "covered_ground", "floor_grid", "ground_in_tiles", "masked_ground"]
 
-__all__ = ["covered_ground", "floor_grid", "masked_ground"]
+Flags: TypeAlias = npt.NDArray[np.bool_]
 
 OUTLINE_POINTS_MAX: Final = 24
 """Maximum points of a coverage, which travels in every report."""
@@ -79,6 +79,27 @@ def masked_ground(camera: Camera, reach_m: float, mask: Sequence[Point]) -> Poly
 
     seeds = camera.on_floor(np.r_[mask, _lattice(np.array(mask))])
     return _outline(is_hidden, seeds, 2.4 * reach_m, BLIND_POINTS_MAX // BLIND_SPOTS_MAX)
+
+
+def ground_in_tiles(camera: Camera, reach_m: float, tiles: Flags) -> tuple[Polygon, ...]:
+    """Return the ground within reach that some tiles of the image show, with the gaps within each column of tiles."""
+    rows, columns = tiles.shape
+    corners = np.stack(np.meshgrid(np.linspace(0, 1, columns + 1), np.linspace(0, 1, rows + 1)), -1)
+    away = camera.on_floor(corners) - camera.position[:2]
+    distances = np.linalg.norm(away, axis=-1, keepdims=True)
+    places = camera.position[:2] + away / np.maximum(distances / (1.2 * reach_m), 1)
+    is_near = sliding_window_view(distances[..., 0] < reach_m, (2, 2)).any(axis=(2, 3))
+    spans = [np.flatnonzero(each) for each in (tiles & is_near).T]
+    polygons = []
+    for has_tiles, run in groupby(range(columns), key=lambda column: len(spans[column]) > 0):
+        if has_tiles:
+            sides = [(spans[column], column + side) for column in run for side in (0, 1)]
+            upper = [(span[0], at) for span, at in sides]
+            lower = [(span[-1] + 1, at) for span, at in reversed(sides)]
+            polygons.append(
+                tuple(tuple(places[each].tolist()) for each in dict.fromkeys(upper + lower))
+            )
+    return tuple(polygons)
 
 
 def floor_grid(camera: Camera, places: Array) -> list[list[list[float]]]:

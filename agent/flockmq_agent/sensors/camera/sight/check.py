@@ -1,7 +1,8 @@
-"""Decides for each frame whether its camera sees, and takes back what a blind one claims. This module does no I/O.
+"""Decides for each frame which ground its camera sees. Doubt takes away coverage, never a detection.
 
 A sudden fault counts from its first frame, which already lacks the people. A camera without a calibration claims no
 ground, and may be meant to pan or to stand in a dark shop. Its readings go on, and its fault is only a note.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,15 +16,25 @@ from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.camera.sight.faults import FROZEN, LATE, STALLED, Fault
+from flockmq_agent.sensors.camera.geometry.polygons import pixels_inside
+from flockmq_agent.sensors.camera.sight.faults import (
+    FROZEN,
+    LATE,
+    PARTLY_HIDDEN,
+    STALLED,
+    TURNED,
+    Fault,
+)
 from flockmq_agent.sensors.camera.sight.known_view import (
     KnownView,
+    View,
     background_of,
     is_crowded,
     view_of,
 )
-from flockmq_agent.sensors.camera.sight.repeats import Repeats
-from flockmq_agent.sensors.camera.sight.thumbnail import Thumbnail, unmasked
+from flockmq_agent.sensors.camera.sight.repeats import PAUSE_MS, VIDEO_PAUSE_MS, Repeats
+from flockmq_agent.sensors.camera.sight.shift import shift_of
+from flockmq_agent.sensors.camera.sight.thumbnail import TILES, Grid, Thumbnail, unmasked
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -32,6 +43,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.capture.reader import Frame
     from flockmq_agent.sensors.camera.detection.detections import Box
+    from flockmq_agent.sensors.camera.floor_view import FloorView
+    from flockmq_agent.sensors.camera.geometry.ground import Flags
     from flockmq_agent.sensors.camera.options import Options
 
 __all__ = ["SightCheck"]
@@ -46,6 +59,8 @@ SUDDEN: Final = 8
 """The mean change of brightness, of 255, at which a picture is examined at once. Noise and walkers cause less."""
 UNCALIBRATED_NS: Final = 5_000_000_000
 """The time between two examinations for a camera without a calibration, whose model mostly rests."""
+HIDDEN_S: Final = 2.0
+"""How long ground must be hidden to be a problem. A vehicle that passes hides it for less."""
 CALIBRATIONS_MAX: Final = 4
 """Calibrations whose views are kept, so that a return to an outdated one is noticed. An estimate."""
 
@@ -60,6 +75,7 @@ class SightCheck:
 
     def __init__(self, options: Options, views: dict[str, KnownView] | None) -> None:
         self.fault: Fault | None = None
+        """Why the camera sees no ground at all."""
         self.is_old = False
         """Whether the last frame only repeats a snapshot that is renewed slowly."""
         self._views = views
@@ -76,7 +92,17 @@ class SightCheck:
         self._shown = unmasked(options.masks)
         calibration = options.floor, options.view_checked
         self._calibration = short_hash(msgspec.json.encode(calibration).decode())
-        self._settling: tuple[KnownView, int] | None = None
+        self._settling: tuple[View, int] | None = None
+        self._zones = [pixels_inside(each, *TILES) for each in options.zones.values()]
+        self.hidden: Flags = np.zeros(TILES, bool)
+        """The tiles that something hides."""
+        self._is_partly_hidden = False
+
+    @property
+    def state(self) -> str:
+        """What the camera is, such as `dark`; empty if it sees all of its ground."""
+        fault = self.fault or (PARTLY_HIDDEN if self._is_partly_hidden else None)
+        return fault.state if fault else ""
 
     def see(self, frame: Frame, boxes: Iterable[Box]) -> None:
         """Judge a masked frame, given the boxes of its detections."""
@@ -89,11 +115,13 @@ class SightCheck:
             self._picture_fault = thumbnail.fault() or self._compare(thumbnail, boxes, now_ns)
             self._sample, self._checked_ns = sample, now_ns
         fault = self._picture_fault
-        frozen_ns = self._options.frozen_ms * 1_000_000
-        worth = self._repeats.judge(frame, frozen_ns) if self._options.floor else "fresh"
-        self.is_old = worth == "old"
-        if worth == "frozen":
-            fault = fault._replace(misplaces=True) if fault else FROZEN
+        pause_ms = self._repeats.pause_ms(frame) if self._options.floor else 0.0
+        is_frozen = pause_ms >= (
+            self._options.frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)
+        )
+        self.is_old = pause_ms >= PAUSE_MS and not frame.is_stamped and not is_frozen
+        if fault is None and is_frozen:
+            fault = FROZEN
         if fault is None and frame.lag_ns > self._options.deadline_ms * 1_000_000:
             fault = LATE
         if fault is not None:
@@ -106,18 +134,34 @@ class SightCheck:
         self.fault = STALLED
         return Observation(now_ns, None, floor=FloorScan(detections=(), is_whole=False))
 
-    def credible(self, observations: list[Observation]) -> list[Observation]:
-        """Return the last frame's observations. With a fault they cover no ground, and have no readings."""
-        if self.fault is None or not observations or observations[0].floor is None:
+    def credible(
+        self, observations: list[Observation], floor: FloorView | None
+    ) -> list[Observation]:
+        """Return the last frame's observations without the ground that it does not show.
+
+        A count says that nobody else is there, so a fault or a hidden zone ends the readings too.
+        """
+        if floor is None or (scan := observations[0].floor) is None:
             return observations
-        scan = observations[0].floor._replace(is_whole=False)
-        first = observations[0]._replace(reading=None, floor=scan)
-        if self.fault.misplaces or not scan.detections:
-            first = first._replace(sightings=None, floor=scan._replace(detections=()))
-        return [first]
+        first, *others = observations
+        if self.fault is None:
+            blind = floor.ground_behind(self.hidden)
+            first = first._replace(floor=scan._replace(blind=scan.blind + blind))
+            is_zone_hidden = any((self.hidden & each).any() for each in self._zones)
+            self._is_partly_hidden = bool(blind) or is_zone_hidden
+            return [first._replace(reading=None)] if is_zone_hidden else [first, *others]
+        scan = scan._replace(is_whole=False)
+        if self.fault is TURNED:
+            kinds = (each.kind for each in scan.detections or () if not each.is_weak)
+            scan = scan._replace(unplaced=(*scan.unplaced, *kinds))
+        return [first._replace(reading=None, sightings=first.sightings or None, floor=scan)]
 
     def problem(self, name: str) -> ProblemFinding | None:
         """Return the problem of the camera with this name, if it has one."""
+        if self.fault is None and self._is_partly_hidden:
+            state, why, do = PARTLY_HIDDEN
+            what = f"{name} is {state}, so it watches only a part of its ground"
+            return ProblemFinding("sensor", what, why, do, about=name, after_s=HIDDEN_S)
         if self.fault is None:
             return None
         effect, level = (
@@ -137,15 +181,25 @@ class SightCheck:
         """Compare a frame with the calibration's view, or learn that view."""
         if self._views is None or not self._options.floor:
             return None
-        background, passed_s = background_of(thumbnail, boxes), (now_ns - self._checked_ns) / 1e9
-        if known := self._views.get(self._calibration):
-            return known.compare(thumbnail, background, passed_s)
+        background = background_of(thumbnail, boxes)
+        known = self._views.get(self._calibration)
+        if is_crowded(thumbnail, background):
+            return known.fault if known else None
         view = view_of(thumbnail, background)
-        present = KnownView(view, view)
-        if self._settling is None or self._settling[0].compare(thumbnail, background, passed_s):
-            self._settling = present, now_ns
-        elif now_ns - self._settling[1] >= SETTLING_NS and not is_crowded(thumbnail, background):
-            self._views[self._calibration] = present
-            if len(self._views) > CALIBRATIONS_MAX:
-                del self._views[next(iter(self._views))]
-        return None
+        if known is None:
+            self._learn(self._views, view, background, now_ns)
+            return None
+        known.compare(view, background, (now_ns - self._checked_ns) / 1e9)
+        self.hidden = known.hidden()
+        return known.fault
+
+    def _learn(
+        self, views: dict[str, KnownView], view: View, background: Grid, now_ns: int
+    ) -> None:
+        """Keep a view as the calibration's, once it has stayed in place for a moment."""
+        if self._settling is None or shift_of(view.edges, self._settling[0].edges * background):
+            self._settling = view, now_ns
+        elif now_ns - self._settling[1] >= SETTLING_NS:
+            views[self._calibration] = KnownView(view, view)
+            if len(views) > CALIBRATIONS_MAX:
+                del views[next(iter(views))]

@@ -6,15 +6,15 @@ from typing import Final, NamedTuple
 
 __all__ = [
     "BLURRED",
-    "CHANGED",
     "COVERED",
     "DARK",
     "DAZZLED",
     "FROZEN",
     "LATE",
-    "PARTLY_COVERED",
+    "PARTLY_HIDDEN",
     "STALLED",
     "TURNED",
+    "UNRECOGNISED",
     "Fault",
 ]
 
@@ -25,11 +25,7 @@ class Fault(NamedTuple):
     state: str
     why: str
     do: str
-    misplaces: bool = False
-    """Whether detections are wrong too. Otherwise they still count, though others may be missing."""
 
-
-_CONFIRM: Final = "if its floor points still fit, confirm that on the page or with view_checked"
 
 DARK: Final = Fault("dark", "its picture is nearly black", "switch a light on, or uncover its lens")
 DAZZLED: Final = Fault(
@@ -41,8 +37,10 @@ COVERED: Final = Fault(
 BLURRED: Final = Fault(
     "blurred", "its picture has no sharp edges", "uncover, clean or focus its lens"
 )
-PARTLY_COVERED: Final = Fault(
-    "partly covered", "much of its view has lost its detail", f"clear or light its view; {_CONFIRM}"
+PARTLY_HIDDEN: Final = Fault(
+    "partly covered",
+    "a large part of its floor looks different, as behind a load",
+    "clear its view; if the floor itself has changed, confirm the view on the page or with view_checked",
 )
 LATE: Final = Fault(
     "late",
@@ -53,18 +51,14 @@ FROZEN: Final = Fault(
     "frozen",
     "it repeats a picture",
     "restart the camera; if it sends nothing new for a still room, shorten its key frame interval or raise frozen_ms",
-    misplaces=True,
 )
 STALLED: Final = Fault("frozen", "its frames have stopped", "check its power and its link")
 TURNED: Final = Fault(
-    "turned",
-    "its view has shifted since its calibration",
-    "turn it back, or calibrate it again",
-    misplaces=True,
+    "turned", "its view has shifted since its calibration", "turn it back, or calibrate it again"
 )
-CHANGED: Final = Fault(
+UNRECOGNISED: Final = Fault(
     "turned or covered",
     "it does not show the view of its calibration",
-    f"restore its view, or calibrate it again; {_CONFIRM}",
-    misplaces=True,
+    "restore its view, or calibrate it again; if its floor points still fit, confirm that on the page "
+    "or with view_checked",
 )

@@ -1,7 +1,7 @@
 """Compares a fixed camera's frames with the view that it was calibrated for. This module does no I/O.
 
-Light changes how strong edges are, and people hide some, but only a camera that turns moves them all. The usual view
-follows shadows and goods. The first view never changes, so that a mount which sags for weeks is noticed too.
+It asks whether the picture has shifted (`shift.py`), and which tiles show something else than before. The usual view
+follows shadows and daylight. The first view never changes, so that a mount which sags for weeks is noticed too.
 """
 
 from __future__ import annotations
@@ -11,59 +11,44 @@ from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 
-from flockmq_agent.sensors.camera.sight.faults import (
-    CHANGED,
-    DAZZLED,
-    PARTLY_COVERED,
-    TURNED,
-    Fault,
-)
-from flockmq_agent.sensors.camera.sight.thumbnail import (
-    CELLS,
-    DETAIL_MIN,
-    TILES,
-    WHITE,
-    Grid,
-    Thumbnail,
-    shrunk_to,
-)
+from flockmq_agent.sensors.camera.sight.faults import UNRECOGNISED, Fault
+from flockmq_agent.sensors.camera.sight.shift import shift_of
+from flockmq_agent.sensors.camera.sight.thumbnail import CELLS, TILES, shrunk_to, without_captions
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    import numpy.typing as npt
-
     from flockmq_agent.sensors.camera.detection.detections import Box
+    from flockmq_agent.sensors.camera.geometry.ground import Flags
+    from flockmq_agent.sensors.camera.sight.thumbnail import Grid, Thumbnail
 
 __all__ = ["KnownView", "View", "background_of", "is_crowded", "view_of"]
 
 FOLLOW_S: Final = 60.0
 """The time constant of the usual view: longer than people stay in one place, and shorter than shadows do."""
-MATCH_MIN: Final = 0.4
-"""The least correlation of two views' edges. Unrelated views have up to 0.2, and one view about the share of it that
-is unchanged."""
-SHIFT_GAIN: Final = 1.25
-"""How much better a shifted view must match. Shelves and tiles repeat, but match no better than in their own place."""
-TWISTS: Final = (-0.12, -0.05, 0.05, 0.12)
-"""The rolls in radians, and the zooms as shares, that are tried. Neither shifts the middle of a view."""
-FADED: Final = 0.3
-"""The share of its usual detail below which a tile has lost it."""
-FADED_MAX: Final = 0.2
-"""The share of the tiles with detail that may lose it at once, as when a vehicle passes. An estimate."""
-FADED_TILES_MIN: Final = 16
-"""Fewer tiles than this, a twelfth of the picture, may be a pallet that was taken from a bare floor."""
 BACKGROUND_MIN: Final = 0.2
 """The share of a view that a crowd must leave free for a comparison."""
+EDGES_MIN: Final = 0.25
+"""The mean square of a tile's edges, in two views together, below which it is bare and only its colour tells."""
+MATCH_MIN: Final = 0.4
+"""The least correlation of a tile's edges with its known ones."""
+COLOUR_MAX: Final = math.log(1.3)
+"""By how much a bare tile's red, green or blue may change, beyond the change of the light around it."""
+LOAD: Final = (5, 4)
+LOAD_TILES_MIN: Final = 14
+"""Changed tiles hide the floor if this many lie within these rows and columns: a fourteenth of the picture. Fewer may
+be a robot that the model does not know, which must not take away the ground around itself."""
 
 
 class View(NamedTuple):
-    """What a camera shows, whatever the light."""
+    """What a camera shows."""
 
     edges: Grid
-    """See `Thumbnail.edges`."""
-    detail: Grid
-    """`Thumbnail.detail` as a share of the brightness."""
+    """See `Thumbnail.edges`; 0 where the background is unknown."""
+    colours: Grid
+    """See `Thumbnail.colours`; NaN where the background is unknown."""
 
 
 def background_of(thumbnail: Thumbnail, boxes: Iterable[Box]) -> Grid:
@@ -83,7 +68,7 @@ def is_crowded(thumbnail: Thumbnail, background: Grid) -> bool:
 def view_of(thumbnail: Thumbnail, background: Grid) -> View:
     """Return the view in a frame's background."""
     is_free = shrunk_to(background, TILES) == 1
-    return View(thumbnail.edges() * background, thumbnail.detail / thumbnail.brightness * is_free)
+    return View(thumbnail.edges() * background, np.where(is_free, thumbnail.colours(), np.nan))
 
 
 class KnownView:
@@ -91,68 +76,69 @@ class KnownView:
 
     Args:
         first: The view when the calibration came into force.
-        usual: The mean of the recent views without a fault.
+        usual: The mean of the recent views, without what hid them.
     """
 
     def __init__(self, first: View, usual: View) -> None:
         self.first, self.usual = first, usual
-        self._fault: Fault | None = None
+        self.fault: Fault | None = None
+        self._changed: Flags = np.zeros(TILES, bool)
+        """A tile keeps its state while a detected object is in it."""
 
-    def compare(self, thumbnail: Thumbnail, background: Grid, passed_s: float) -> Fault | None:
-        """Return the fault of a frame, and learn from one that has none."""
-        if is_crowded(thumbnail, background):
-            return self._fault
-        view, is_free = view_of(thumbnail, background), shrunk_to(background, TILES) == 1
-        self._fault = self._displacement(view, background) or self._loss(thumbnail, is_free)
-        if self._fault is None:
-            share, (edges, detail) = min(passed_s, 1.0) / FOLLOW_S, self.usual
-            self.usual = View(
-                edges + share * background * (view.edges - edges),
-                detail + share * (view.detail - detail) * is_free,
-            )
-        return self._fault
-
-    def _displacement(self, view: View, background: Grid) -> Fault | None:
-        has_match = False
-        for known in (self.first, self.usual):
-            in_place, best = _matches(view.edges, known.edges * background)
-            if best >= max(MATCH_MIN, SHIFT_GAIN * in_place):
-                return TURNED
-            has_match = has_match or in_place >= MATCH_MIN
-        return None if has_match else CHANGED
-
-    def _loss(self, thumbnail: Thumbnail, is_free: npt.NDArray[np.bool_]) -> Fault | None:
-        # Detail that has gone slowly belonged to goods or shadows, unless the sun has crept over it.
-        is_white, first = shrunk_to(thumbnail.grey, TILES) > WHITE, self.first.detail
-        lasting = (
-            np.where(is_white, first, np.minimum(first, self.usual.detail)) * thumbnail.brightness
+    def compare(self, view: View, background: Grid, passed_s: float) -> None:
+        """Judge the view in a frame's background, and learn from its unchanged tiles."""
+        weights = without_captions(background)
+        self.fault = shift_of(view.edges * weights, self.first.edges * weights)
+        if self.fault is UNRECOGNISED:
+            self.fault = shift_of(view.edges * weights, self.usual.edges * weights)
+        if self.fault is not None:
+            return
+        self.first, self.usual = _completed(self.first, view), _completed(self.usual, view)
+        is_free = np.isfinite(view.colours[0])
+        differs = _differs(view, self.first) & _differs(view, self.usual)
+        self._changed = np.where(is_free, differs, self._changed)
+        shares = (is_free & ~differs) * np.float32(min(passed_s, 1.0) / FOLLOW_S)
+        edges, colours = self.usual
+        self.usual = View(
+            edges + _as_cells(shares) * (view.edges - edges),
+            colours + shares * np.nan_to_num(view.colours - colours),
         )
-        expected = is_free & (FADED * lasting >= DETAIL_MIN)
-        faded = expected & (thumbnail.detail_at_most < FADED * lasting)
-        if faded.sum() < max(FADED_MAX * expected.sum(), FADED_TILES_MIN):
-            return None
-        return DAZZLED if is_white[faded].mean() > 1 / 2 else PARTLY_COVERED
+
+    def hidden(self) -> Flags:
+        """Return the tiles that something large hides."""
+        is_load = sliding_window_view(self._changed, LOAD).sum(axis=(2, 3)) >= LOAD_TILES_MIN
+        around = np.pad(is_load, [(side - 1, side - 1) for side in LOAD])
+        return np.asarray(self._changed & sliding_window_view(around, LOAD).any(axis=(2, 3)))
 
 
-def _matches(edges: Grid, known: Grid) -> tuple[float, float]:
-    """Return the correlation of two views' edges in place, and at the best shift, roll or zoom if that could matter."""
-    scale = math.sqrt(float((edges * edges).sum() * (known * known).sum())) or 1.0
-    in_place = float((edges * known).sum()) / scale
-    if SHIFT_GAIN * in_place > 1:
-        return in_place, in_place
-    spectrum = (np.fft.rfft2(edges) * np.fft.rfft2(known).conj()).sum(axis=0)
-    twisted = np.einsum(
-        "ikn,in->k", known.reshape(2, -1).take(_twists(), axis=1), edges.reshape(2, -1)
+def _completed(known: View, view: View) -> View:
+    """Return a known view with the parts that were behind people or masks so far."""
+    return View(
+        np.where(known.edges.any(axis=0), known.edges, view.edges),
+        np.where(np.isnan(known.colours), view.colours, known.colours),
     )
-    return in_place, float(max(np.fft.irfft2(spectrum).max(), twisted.max())) / scale
+
+
+def _differs(view: View, known: View) -> Flags:
+    """Return the tiles that have other edges, or are bare and have another colour."""
+    strength = shrunk_to((view.edges**2 + known.edges**2).sum(axis=0), TILES)
+    agreement = 2 * shrunk_to((view.edges * known.edges).sum(axis=0), TILES)
+    change = view.colours - known.colours
+    is_bare = strength < EDGES_MIN
+    is_recognised = ~is_bare & (agreement >= MATCH_MIN * strength) & np.isfinite(change[0])
+    # Recognised tiles show the same surface as before, so their change is that of the light.
+    weights = _nearness()[is_recognised.ravel()]
+    light = change[:, is_recognised] @ weights / (weights.sum(axis=0) + 1e-9)
+    has_other_colour = abs(change - light.reshape(change.shape)).max(axis=0) > COLOUR_MAX
+    return np.asarray(np.where(is_bare, has_other_colour, ~is_recognised))
+
+
+def _as_cells(tiles: Grid) -> Grid:
+    return tiles.repeat(CELLS[0] // TILES[0], axis=0).repeat(CELLS[1] // TILES[1], axis=1)
 
 
 @cache
-def _twists() -> npt.NDArray[np.intp]:
-    """Return for each roll and zoom the cell that each cell then shows."""
-    rows, columns = np.indices(CELLS).reshape(2, -1) + 0.5
-    middle, factors = complex(*CELLS) / 2, np.exp(np.outer((1, 1j), TWISTS))
-    at = np.outer(factors, rows + 1j * columns - middle) + middle
-    return np.asarray(
-        np.ravel_multi_index((at.real.astype(int), at.imag.astype(int)), CELLS, mode="clip")
-    )
+def _nearness() -> Grid:
+    """Return for each pair of tiles the weight of inverse distance interpolation (Shepard 1968)."""
+    places = np.indices(TILES).reshape(2, -1, 1)
+    return np.asarray((1.0 + ((places - places.swapaxes(1, 2)) ** 2).sum(axis=0)) ** -2, np.float32)

@@ -1,4 +1,4 @@
-"""Reduces a frame to its brightness, detail and edges, and judges what one frame alone can tell. It does no I/O.
+"""Reduces a frame to its edges and colours, and judges what one frame alone can tell. It does no I/O.
 
 Whatever lies on a lens is far out of focus, so it has no detail. A sensor's noise is no detail either: unlike an edge,
 it does not continue in the next row or column.
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import Points
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["CELLS", "DETAIL_MIN", "TILES", "WHITE", "Grid", "Thumbnail", "shrunk_to", "unmasked"]
+__all__ = ["CELLS", "TILES", "Grid", "Thumbnail", "shrunk_to", "unmasked", "without_captions"]
 
 Grid: TypeAlias = npt.NDArray[np.float32]
 
@@ -30,7 +30,9 @@ PIXELS: Final = (96, 128)
 CELLS: Final = (48, 64)
 """The grid of edges. A cell spans about one degree, which is more than a mount vibrates."""
 TILES: Final = (12, 16)
-"""The grid of detail."""
+"""The grid of detail and colours."""
+CAPTION: Final = 0.1
+"""The share of a picture, at its top and at its bottom, into which cameras write their name and clock."""
 CONTRAST_MIN: Final = 24
 """The least range of brightness, of 255. Below about 20, YOLOX-Nano loses the distant people of PETS 2009."""
 BLACK: Final = 16
@@ -41,7 +43,7 @@ CLIPPED_MAX: Final = 0.7
 DETAIL_MIN: Final = 1.0
 """The detail of a tile that shows something: one level of brightness, which rounding cannot cause."""
 DETAILED_MIN: Final = 0.06
-"""The share of tiles that must have detail. One edge across the picture gives more, and a camera's clock less."""
+"""The share of tiles that must have detail. One edge across the picture gives more."""
 CHANCE: Final = 0.35
 """The share of noise that seems to continue in a tile: three standard deviations."""
 SHARPNESS_MIN: Final = 0.48
@@ -63,6 +65,13 @@ def unmasked(masks: Sequence[Points]) -> Grid:
     return np.asarray(~near, np.float32)
 
 
+def without_captions(grid: Grid) -> Grid:
+    """Return a grid with 0 in the rows of a caption, which stays sharp and in place whatever the camera sees."""
+    kept, rows = grid.copy(), round(CAPTION * len(grid))
+    kept[:rows] = kept[-rows:] = 0
+    return kept
+
+
 def shrunk_to(grid: Grid, shape: tuple[int, int]) -> Grid:
     """Return the means of a grid's blocks. Its sides are multiples of `shape`."""
     strips = grid.reshape(shape[0], -1, grid.shape[1]).mean(axis=1)
@@ -80,14 +89,8 @@ class Thumbnail:
 
     def __init__(self, picture: Picture, shown: Grid) -> None:
         self.shown = shown
-        self.grey = _grey(picture)
-        self._levels = np.sort(self.grey[::2, ::2][shown[::2, ::2] > 0])
-        self.brightness = max(float(self._levels.mean()), 1.0) if self._levels.size else 1.0
-        self._continued, total = _bends(self.grey, shown)
-        self.detail: Grid = np.sqrt(np.maximum(self._continued - CHANCE * total, 0))
-        """For each tile: the least strength of its fine edges, in levels of brightness."""
-        self.detail_at_most: Grid = np.sqrt(np.maximum(self._continued + CHANCE * total, 0))
-        """The same, with all that noise could hide."""
+        self._picture, self._grey = picture, _grey(picture)
+        self._levels = np.sort(self._grey[::2, ::2][shown[::2, ::2] > 0])
 
     def fault(self) -> Fault | None:
         """Return why a detector could miss people in this frame, whatever the camera looks at."""
@@ -95,33 +98,45 @@ class Thumbnail:
         if not levels.size:
             return COVERED
         outliers = levels.size // 50  # such as a lamp, or the camera's clock
-        usual, sharpness = levels[levels.size // 2], self._sharpness()
+        judged = without_captions(self.shown)
+        fine, total = _bends(self._grey, judged)
+        coarse, _ = _bends(shrunk_to(self._grey, CELLS), np.floor(shrunk_to(judged, CELLS)))
+        sharpness = math.sqrt(max(fine.sum(), 0) / max(coarse.sum(), DETAIL_MIN))
+        usual, has_detail = levels[levels.size // 2], fine - CHANCE * total >= DETAIL_MIN**2
         if (
             levels[-1 - outliers] - levels[outliers] < CONTRAST_MIN
             or np.mean((levels < BLACK) | (levels > WHITE)) > CLIPPED_MAX
-            or np.mean(self.detail >= DETAIL_MIN) < DETAILED_MIN * self.shown.mean()
+            or has_detail.mean() < DETAILED_MIN * judged.mean()
             or (usual < DIM and sharpness > SHARPNESS_MAX)
         ):
             return DARK if usual < DIM else DAZZLED if usual > WHITE else COVERED
         return BLURRED if sharpness < SHARPNESS_MIN else None
 
-    def _sharpness(self) -> float:
-        coarse, _ = _bends(shrunk_to(self.grey, CELLS), np.floor(shrunk_to(self.shown, CELLS)))
-        return math.sqrt(max(self._continued.sum(), 0) / max(coarse.sum(), DETAIL_MIN))
-
     def edges(self) -> Grid:
         """Return the direction of the edge in each cell, shape (2, *CELLS); shorter than 1 where it is faint."""
-        slopes = np.array(np.gradient(shrunk_to(self.grey, CELLS)))
-        edges: Grid = slopes / (np.hypot(*slopes) + EDGE_CONTRAST / 2 * self.brightness)
+        slopes = np.array(np.gradient(shrunk_to(self._grey, CELLS)))
+        edges: Grid = slopes / (np.hypot(*slopes) + EDGE_CONTRAST / 2 * max(self._levels.mean(), 1))
         return edges
+
+    def colours(self) -> Grid:
+        """Return the logarithm of each tile's mean colour, shape (3, *TILES), to which a change of light adds."""
+        rows, columns = _spread(CELLS, self._picture)
+        channels = self._picture[rows][:, columns].astype(np.float32).transpose(2, 0, 1)
+        colours: Grid = np.log(np.array([shrunk_to(each, TILES) for each in channels]) + BLACK)
+        return colours
+
+
+def _spread(counts: tuple[int, int], picture: Picture) -> list[npt.NDArray[np.intp]]:
+    """Return so many rows and columns of a picture, evenly spaced."""
+    return [
+        (2 * np.arange(count) + 1) * side // (2 * count)
+        for count, side in zip(counts, picture.shape[:2], strict=True)
+    ]
 
 
 def _grey(picture: Picture) -> Grid:
     """Return the mean brightness of about nine points in each pixel of the thumbnail."""
-    rows, columns = (
-        (2 * np.arange(3 * wanted) + 1) * given // (6 * wanted)
-        for wanted, given in zip(PIXELS, picture.shape[:2], strict=True)
-    )
+    rows, columns = _spread((3 * PIXELS[0], 3 * PIXELS[1]), picture)
     # Adding whole slices is several times faster than a sum along an inner axis.
     strips = picture[rows].reshape(PIXELS[0], 3, -1).sum(axis=1, dtype=np.uint16)
     grey = (strips[:, 0::3] + strips[:, 1::3] + strips[:, 2::3])[:, columns]

@@ -1,11 +1,13 @@
 """Keeps a camera's known views in the state folder, so that one which was turned while it was off is noticed.
 
-The file has coarse edges without masks and detected objects, and no picture.
+The file has coarse edges and 192 mean colours, without masks and detected objects, and no picture. Release 0.6.0 stored
+each tile's detail in place of its colours, which are then learnt from the next frames.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -26,7 +28,7 @@ logger = get_logger(__name__)
 CHECK_S: Final = 1.0
 """How soon a new calibration's view is written, or a failed write is repeated."""
 REFRESH_S: Final = 900.0
-"""How often the usual view is written: 25 KB for each calibration, which spares SD cards."""
+"""How often the usual view is written: 27 KB for each calibration, which spares SD cards."""
 
 _StoredView = tuple[bytes, bytes]
 _Stored = dict[str, tuple[_StoredView, _StoredView]]
@@ -84,9 +86,11 @@ class ViewFile:
 
 
 def _encoded(view: View) -> _StoredView:
-    return view.edges.astype("<f2").tobytes(), view.detail.astype("<f2").tobytes()
+    return view.edges.astype("<f2").tobytes(), view.colours.astype("<f2").tobytes()
 
 
 def _decoded(stored: _StoredView) -> View:
-    edges, detail = (np.frombuffer(each, "<f2").astype(np.float32) for each in stored)
-    return View(edges.reshape(2, *CELLS), detail.reshape(TILES))
+    edges, colours = (np.frombuffer(each, "<f2").astype(np.float32) for each in stored)
+    if colours.size == math.prod(TILES):  # release 0.6.0
+        colours = np.full((3, *TILES), np.nan, np.float32)
+    return View(edges.reshape(2, *CELLS), colours.reshape(3, *TILES))
