@@ -25,6 +25,7 @@ from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
@@ -78,6 +79,7 @@ class FleetClient:
         self._confirming: asyncio.TimerHandle | None = None
         """Timer of the next check; set until the device is known to have received everything that was published."""
         self.world = World(site, node.device)
+        self._halls = Halls(self.world)
         self.calls = Calls(inner, site)
         self._changes = WorldChanges(self.world, inner.subscribe)
         self._here = LocalDevice(inner, site)
@@ -155,6 +157,7 @@ class FleetClient:
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
     def _apply_batch(self, batch: list[Delivered]) -> None:
+        self._halls.hear(batch)
         self.world.apply_batch(batch, time.monotonic_ns())
 
 

@@ -18,7 +18,7 @@ from typer.models import CommandInfo
 __all__ = ["program"]
 
 _COMMANDS: Final = ("run", "broker", "doctor", "demo", "sub", "pub", "trace", "status", "stops", "release")  # fmt: skip
-_GROUPS: Final = ("messages", "fleet", "model", "setting", "user")
+_GROUPS: Final = ("messages", "fleet", "hall", "model", "setting", "user")
 _ALIASES: Final = {
     "ca": ("fleet", ""),
     "detect": ("model", "detect"),

@@ -145,6 +145,8 @@ class World:
         self.floor_state = FloorState(self._views["obstacle"], self._views["floor"], device)
         self.settings: View[str, Any] = View()
         """The fleet-wide settings. The device writes them here after checking their signatures."""
+        self.unconfirmed: set[str] = set()
+        """The names of the settings that await confirmation, since their operator is revoked."""
         pools = {"kept": self._kept, "fresh": self._fresh, "expiring": self._obstacles}
         self._pools = {name: pools[row.held] for name, row in CLASSES.items()}
         self._pools["tracks"] = self._reports

@@ -1,4 +1,4 @@
-"""Reads device.toml into a table."""
+"""Reads device.toml, or the file of a hall, into a table."""
 
 from __future__ import annotations
 
@@ -19,16 +19,22 @@ _BYTES_MAX: Final = 1024 * 1024
 """Maximum file size: ten times the largest useful configuration."""
 
 
-def read_table(path: Path) -> dict[str, Any]:
-    """Return the contents of device.toml.
+def read_table(
+    path: Path, what: str = "the configuration", advice: str = "name your device.toml with --config"
+) -> dict[str, Any]:
+    """Return the contents of a TOML file.
+
+    Args:
+        path: The file.
+        what: Names its contents in messages.
+        advice: The remedy if there is no such file.
 
     Raises:
         ConfigError: The file cannot be read, or is not TOML.
     """
     try:
-        text = read_text(path, "the configuration", bytes_max=_BYTES_MAX)
+        text = read_text(path, what, bytes_max=_BYTES_MAX)
     except OSError as error:
-        advice = "name your device.toml with --config"
         if isinstance(error, PermissionError):
             advice = "let the user who runs flockmq read it"
         raise ConfigError(f"{path} cannot be read: {error.strerror}; {advice}") from None

@@ -1,16 +1,28 @@
-"""The settings that override keys of one device's device.toml: the zones of its floor, and its cameras' geometry."""
+"""The settings that flockmq itself reads: the site's halls, and the zones and cameras' geometry of one device."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
+from flockmq_agent.contract.payloads.hall import HALL_PREFIX
 from flockmq_agent.contract.text.names import UNNAMED
 
-__all__ = ["CAMERA_PREFIX", "ZONES_SETTING", "ApplyOverride", "camera_setting", "is_override"]
+__all__ = [
+    "CAMERA_PREFIX",
+    "OWN_SETTINGS",
+    "ZONES_SETTING",
+    "ApplyOverride",
+    "camera_setting",
+    "is_hall",
+    "is_override",
+    "is_saved_work",
+    "is_unknown",
+]
 
 ZONES_SETTING: Final = "flockmq-zones"
 CAMERA_PREFIX: Final = "flockmq-camera-"
+OWN_SETTINGS: Final = f"{HALL_PREFIX}FRAME, {ZONES_SETTING} and {CAMERA_PREFIX}NAME"
 
 ApplyOverride: TypeAlias = Callable[[Mapping[str, Any]], None]
 """Puts a setting's keys in place of the file's; all other keys return to the file's values. If the values cannot be
@@ -23,5 +35,20 @@ def camera_setting(sensor: str) -> str:
 
 
 def is_override(name: str) -> bool:
-    """Return whether the setting of this name overrides device.toml."""
+    """Return whether the setting of this name overrides the device.toml of one device."""
     return name == ZONES_SETTING or name.startswith(CAMERA_PREFIX)
+
+
+def is_hall(name: str) -> bool:
+    """Return whether the setting of this name holds a hall."""
+    return name.startswith(HALL_PREFIX)
+
+
+def is_saved_work(name: str) -> bool:
+    """Return whether a setting outlasts the revocation of its operator, since its end could start a machine."""
+    return is_override(name) or is_hall(name)
+
+
+def is_unknown(name: str) -> bool:
+    """Return whether a setting is named like one of flockmq's own, and is none."""
+    return name.startswith("flockmq-") and not is_saved_work(name)

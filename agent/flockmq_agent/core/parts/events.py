@@ -21,6 +21,7 @@ __all__ = [
     "CountEvent",
     "DecisionEvent",
     "ForecastScoredEvent",
+    "HallChangedEvent",
     "LinkChangedEvent",
     "ModelActiveEvent",
     "NoResultEvent",
@@ -130,6 +131,10 @@ class ReleasedEvent(PartEvent, frozen=True):
 
     by: str
     """Who has asked, and at which device if the request named the robot."""
+
+
+class HallChangedEvent(PartEvent, frozen=True):
+    """A setting has changed `Floor.hall` of a frame."""
 
 
 class NoResultEvent(PartEvent, frozen=True):

@@ -34,6 +34,7 @@ class ProblemFinding(NamedTuple):
         if self.kind == "link":  # both ends report a link
             first, second = sorted((self.device, self.about))
             return self.kind, first, second
-        if self.kind in {"certificate", "signed", "zones"}:  # many devices report the same object
+        # Many devices report the same object.
+        if self.kind in {"certificate", "hall", "signed", "zones"}:
             return self.kind, "", self.about
         return self.kind, self.device, self.about

@@ -108,7 +108,7 @@ class ConflictTracker:
         topic = f"flock/v1/{self._here.site}/{kind}/{name}"
         try:
             version = read_document(self._trust, topic, payload).version
-            is_new = await asyncio.to_thread(self._history.store_superseded, name, version)
+            is_new = await asyncio.to_thread(self._history.store_superseded, name, version, payload)
         except (ManifestSignatureError, SecretUnusable) as error:
             logger.warning("%s: cannot record superseded %s: %s", self._here.device, topic, error)
             return

@@ -65,16 +65,16 @@ class DeviceDocuments:
         """Keys of the current problems, which have already been logged."""
 
     def problems(self, more: Iterable[ProblemFinding] = ()) -> list[ProblemFinding]:
-        """Return `more`, followed by a problem for each document of a revoked operator. Log each problem once."""
+        """Return `more`, followed by a problem for each other document of a revoked operator. Log each once."""
         kind, findings = self._kind, [*more]
+        given = {each.key for each in findings}
         for key, last in self.history.of_revoked().items():
             what = kind.is_revoked.format(
                 by=last.operator, version=last.version, about=format_key(key)
             )
             do = f"let another operator run `{kind.command}`"
-            findings.append(
-                ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
-            )
+            found = ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
+            findings += [] if found.key in given else [found]
         for each in findings:
             if each.key not in self._logged:
                 logger.warning("%s: %s: %s", self._node.device, each.what, each.do)

@@ -23,12 +23,13 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import asdict, replace
 
+from flockmq_agent.core.signed_documents.past_values import PastValues, values_in, within_limit
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import StateFile
 from flockmq_broker.api.security import manifest_in, read_envelope
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
 __all__ = [
@@ -98,6 +99,11 @@ class PastVersion(msgspec.Struct, frozen=True):
     """Digest of the document that the operator meant to replace."""
 
     @property
+    def is_shortened(self) -> bool:
+        """Whether `version` has only the beginning of a setting's value."""
+        return self.version.endswith("…")
+
+    @property
     def order(self) -> tuple[int, str]:
         """The sort key for conflicts: the document with the greater key wins."""
         return self.counter, self.sha256
@@ -148,6 +154,8 @@ class _History(msgspec.Struct):
     """By model: the trial that was started last."""
     past: dict[str, Annotated[list[PastVersion], Meta(max_length=PAST_MAX)]] = {}
     """By model: the past versions, newest last."""
+    values: PastValues = {}
+    """The whole values of the replaced settings that `past` shortens."""
 
 
 class ManifestHistory:
@@ -198,6 +206,10 @@ class ManifestHistory:
     def past(self) -> dict[str, list[PastVersion]]:
         """Return the last versions of each model that this device has accepted, newest last."""
         return self._history.past
+
+    def values(self, key: str) -> dict[str, str]:
+        """Return, by digest, the whole values that are still known of a setting's shortened versions."""
+        return _whole_values(self._history, key, self.past().get(key, []), self.taken(key))
 
     def tried(self) -> dict[str, list[TriedVersion]]:
         """Return the versions of `past`, each with its failure state on this device."""
@@ -254,6 +266,7 @@ class ManifestHistory:
                 taken={**old.taken, model: payload},
                 earlier={**old.earlier, model: earlier},
                 past={**old.past, model: past},
+                values=_with_value(old, model, past, before or b""),
             )
             if counts_at_once:
                 self._history = new
@@ -261,7 +274,7 @@ class ManifestHistory:
         if past is not known and known and is_concurrent_with(version, known[-1]):
             self.on_conflict(model, old.taken.get(model, b""))
 
-    def store_superseded(self, model: str, version: PastVersion) -> bool:
+    def store_superseded(self, model: str, version: PastVersion, payload: bytes = b"") -> bool:
         """Insert a manifest that lost a conflict into the history, before the winner. Return False if known.
 
         Raises:
@@ -274,9 +287,9 @@ class ManifestHistory:
                 return False
             earlier = [each for each in known if each.order < version.order]
             past = [*earlier, version, *(each for each in known if each not in earlier)]
-            self._commit(
-                replace(old, past={**old.past, model: _latest(past, old.floors.get(model, {}))})
-            )
+            past = _latest(past, old.floors.get(model, {}))
+            values = _with_value(old, model, past, payload)
+            self._commit(replace(old, past={**old.past, model: past}, values=values))
             return True
 
     def good(self, model: str) -> bytes | None:
@@ -359,6 +372,20 @@ class ManifestHistory:
         except (OSError, ValueError) as error:
             self._file.keep_damaged(str(error))
             return _History()
+
+
+def _whole_values(
+    history: _History, key: str, past: list[PastVersion], payloads: Iterable[bytes]
+) -> dict[str, str]:
+    """Return the stored values of the shortened versions in `past`, and those that the payloads have."""
+    wanted = {each.sha256 for each in past if each.is_shortened}
+    known = history.values.get(key, {}) | (values_in(payloads, wanted) if wanted else {})
+    return {digest: value for digest, value in known.items() if digest in wanted}
+
+
+def _with_value(history: _History, key: str, past: list[PastVersion], payload: bytes) -> PastValues:
+    """Return the stored values after a document has become a past version."""
+    return within_limit(history.values | {key: _whole_values(history, key, past, [payload])})
 
 
 def _latest(past: list[PastVersion], floors: Mapping[str, CounterFloor]) -> list[PastVersion]:

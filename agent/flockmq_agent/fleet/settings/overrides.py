@@ -37,14 +37,18 @@ class Overrides:
         self._device = device
         self._followers = followers
         self._values: dict[str, Any] = {}
+        self._confirmed: dict[str, bool] = {}
         self._applied: dict[str, Any] = {}
         self._refused: dict[str, str] = {}
 
-    def take(self, name: str, value: Any) -> None:
+    def take(self, name: str, value: Any, *, is_confirmed: bool = True) -> None:
         """Take the value that a setting has on this device; None if it has none."""
-        if not is_override(name) or value == self._values.get(name):
+        is_same = value == self._values.get(name) and is_confirmed == self._confirmed.get(
+            name, True
+        )
+        if is_same or not is_override(name):
             return
-        self._values[name] = value
+        self._values[name], self._confirmed[name] = value, is_confirmed
         self._refused.pop(name, None)
         while value is not None:  # each refusal removes at least one key
             try:

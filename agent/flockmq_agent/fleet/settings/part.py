@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, ApplyOverride
+from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, ApplyOverride, is_hall
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import NoteEvent
+from flockmq_agent.core.parts.events import HallChangedEvent, NoteEvent
 from flockmq_agent.core.parts.protocols import OverridesConfig
 from flockmq_agent.core.signed_documents.kinds import SETTING
+from flockmq_agent.fleet.settings.halls import Halls
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import CurrentValues, Listeners
@@ -35,6 +36,10 @@ class SettingsPart(Part, OverridesConfig):
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._state = Path(context.config.state)
         self._note = lambda text: context.parts.emit(NoteEvent(text))
+        self._emit = context.parts.emit
+        self._halls = Halls(context.world, context.config.floor)
+        self._hall_keys: dict[str, list[str]] = {}
+        """By the setting of each hall: the keys of `[floor]` that it replaces."""
         self._settings: SettingStore | None = None
         self._overrides: Overrides | None = None
         self._followers: dict[str, ApplyOverride] = {}
@@ -74,6 +79,7 @@ class SettingsPart(Part, OverridesConfig):
     def report(self, report: dict[str, Any]) -> None:
         keys: dict[str, list[str]] = {name: [] for name in self._followers if name != ZONES_SETTING}
         keys |= self._overrides.in_force() if self._overrides else {}
+        keys |= {name: each for name, each in self._hall_keys.items() if each}
         report |= {"overrides": keys} if keys else {}
 
     async def stop(self) -> None:
@@ -92,6 +98,19 @@ class SettingsPart(Part, OverridesConfig):
         if self._settings is not None:
             self._settings.take(message.topic, message.payload)
 
+    def _on_value(self, name: str, value: Any) -> None:
+        from flockmq_agent.fleet.settings.hall_checks import read_plan  # noqa: PLC0415 - most fleets have no settings
+
+        is_confirmed = name not in self._world.unconfirmed
+        if is_hall(name):
+            self._halls.put(name, value and read_plan(value), is_confirmed=is_confirmed)
+            self._hall_keys[name] = [
+                key for key in ("walls", "solid", "zones") if key in (value or ())
+            ]
+            self._emit(HallChangedEvent())
+        elif self._overrides is not None:
+            self._overrides.take(name, value, is_confirmed=is_confirmed)
+
     def _loaded(self) -> SettingStore:
         if self._settings is None:
             from flockmq_agent.fleet.settings.overrides import Overrides  # noqa: PLC0415 - most fleets have none
@@ -99,6 +118,6 @@ class SettingsPart(Part, OverridesConfig):
 
             self._overrides = Overrides(self._here.device, self._followers)
             self._settings = SettingStore(
-                self._here, self._world, self._trust, self._state, self._note, self._overrides.take
+                self._here, self._world, self._trust, self._state, self._note, self._on_value
             )
         return self._settings

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -12,10 +13,19 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.core.interfaces.commissioning import (
+    OWN_SETTINGS,
+    is_hall,
+    is_saved_work,
+    is_unknown,
+)
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session
-from flockmq_agent.core.signed_documents.kinds import SETTING
+from flockmq_agent.core.signed_documents.kinds import SETTING, key_of
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
+from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
+from flockmq_agent.fleet.settings.hall_checks import checked_hall
+from flockmq_agent.fleet.settings.report import KnownSetting
 from flockmq_agent.fleet.settings.setting import (
     SETTINGS_MAX,
     WHEN_FULL,
@@ -25,6 +35,7 @@ from flockmq_agent.fleet.settings.setting import (
     read_setting,
 )
 from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, parse, setting_topic
 
 if TYPE_CHECKING:
@@ -66,6 +77,14 @@ class SettingResult(msgspec.Struct, omit_defaults=True):
     device: str | None = None
 
 
+class _Unconfirmed(NamedTuple):
+    """The saved work of a revoked operator, which a change replaces."""
+
+    sha256: str
+    counter: int
+    value: object
+
+
 async def publish_setting(access: FleetAccess, change: SettingChange) -> SettingResult:
     """Publish a setting in one site, through any of its devices.
 
@@ -75,20 +94,22 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
         NoDevice: No device answers, or the device refuses the setting.
         FlockmqError: The identity cannot be used.
     """
-    check_name(change.name)
-    value = encode_value(change.value)
+    value = _checked(change)
     fleet = await fetch_retained(access, [*SIGNED_TOPICS, SETTINGS_TOPIC, DEVICES])
     if SETTINGS_TOPIC not in fleet.retained:
         raise NoDevice(
             f"{fleet.device} on {access} runs an earlier release, which knows no settings; connect to another device"
         )
-    _check_device(change, fleet.site, fleet.retained)
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
+    unconfirmed = _unconfirmed_at_device(topic, fleet.retained[SETTINGS_TOPIC])
+    if unconfirmed is None:  # saved work may have outlasted its device
+        _check_device(change, fleet.site, fleet.retained)
     _check_capacity([topic], fleet.retained)
     signer = await asyncio.to_thread(Signer, access.identity, fleet.retained)
-    signer.check_after(topic, change.after)
+    if unconfirmed is None or change.after != unconfirmed.counter:
+        signer.check_after(topic, change.after)
     counter = signer.highest_counter(topic) + 1
-    payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter)
+    payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter, unconfirmed)
     signer.check_conflicts(
         topic, payload, await publish_retained(access, topic, payload, "setting")
     )
@@ -106,8 +127,7 @@ async def publish_setting_to_sites(
         NoDevice: The broker does not answer, or knows no such site.
         FlockmqError: The identity cannot be used.
     """
-    check_name(change.name)
-    value = encode_value(change.value)
+    value = _checked(change)
     async with open_backbone_session(access, SETTING, sites) as session:
         topics = [
             setting_topic(site=site, name=change.name, device=change.device)
@@ -120,7 +140,15 @@ async def publish_setting_to_sites(
         _check_capacity(topics, session.retained)
         counter = session.next_counter(topics)
         signed = {
-            topic: await asyncio.to_thread(_sign, session.signer, topic, change, value, counter)
+            topic: await asyncio.to_thread(
+                _sign,
+                session.signer,
+                topic,
+                change,
+                value,
+                counter,
+                _unconfirmed_at_backbone(topic, session.signer, session.retained),
+            )
             for topic in topics
         }
         await session.publish(signed)
@@ -128,6 +156,43 @@ async def publish_setting_to_sites(
     return [
         SettingResult(change.name, site, counter, change.device or None) for site in session.chosen
     ]
+
+
+def _checked(change: SettingChange) -> bytes:
+    """Return the value of a change as compact JSON. Raises SettingError."""
+    check_name(change.name)
+    value = encode_value(change.value, change.name)
+    if value == b"null":
+        return value
+    if is_unknown(change.name):
+        raise SettingError(
+            f"flockmq has no setting {change.name}; it reads {OWN_SETTINGS}. Name your own without flockmq-"
+        )
+    if is_hall(change.name):
+        if change.device:
+            raise SettingError("a hall is for all devices; leave out --device")
+        checked_hall(change.name, json.loads(value))
+    return value
+
+
+def _unconfirmed_at_device(topic: str, report: bytes) -> _Unconfirmed | None:
+    with contextlib.suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
+        known = msgspec.json.decode(report, type=dict[str, KnownSetting]).get(key_of(topic))
+        if known is not None and (version := known.unconfirmed) is not None:
+            return _Unconfirmed(version.sha256, version.counter, json.loads(bytes(known.value)))
+    return None
+
+
+def _unconfirmed_at_backbone(
+    topic: str, signer: Signer, retained: Mapping[str, bytes]
+) -> _Unconfirmed | None:
+    """Return saved work whose signature no longer counts. That broker checks nothing, so it has kept it."""
+    if is_saved_work(parse(topic)["name"]) and signer.current(topic) is None:
+        with contextlib.suppress(ManifestSignatureError, SettingError):
+            document = read_document(None, topic, retained.get(topic, b""))
+            value = read_setting(document.data).read()
+            return _Unconfirmed(document.version.sha256, document.version.counter, value)
+    return None
 
 
 def _check_capacity(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
@@ -172,12 +237,29 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
     return statuses
 
 
-def _sign(signer: Signer, topic: str, change: SettingChange, value: bytes, counter: int) -> bytes:
+def _sign(
+    signer: Signer,
+    topic: str,
+    change: SettingChange,
+    value: bytes,
+    counter: int,
+    unconfirmed: _Unconfirmed | None,
+) -> bytes:
     """Encode and sign a setting, and return the payload to publish."""
     site, now_ms, replaces = parse(topic)["site"], wall_ms(), signer.replaces(topic)
+    if unconfirmed is not None:
+        replaces = unconfirmed.sha256
     if change.revise is not None:
         current = None
-        if (document := signer.current(topic)) is not None:
+        if unconfirmed is not None:
+            current = unconfirmed.value
+            # To keep the other keys would confirm them unseen, and to drop them would lift privacy masks.
+            if isinstance(current, dict) and (others := current.keys() - json.loads(value)):
+                raise SettingError(
+                    f"a revoked operator has saved {', '.join(sorted(others))} in {change.name}; run `flockmq setting "
+                    "confirm` first, or give these keys too"
+                )
+        elif (document := signer.current(topic)) is not None:
             with contextlib.suppress(SettingError):  # devices have ignored it, too
                 current = read_setting(document.data).read()
         value = encode_value(change.revise(current))

@@ -17,6 +17,7 @@ from msgspec import Meta
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.text.written_values import value_of
 from flockmq_agent.core.config.error_messages import normalised_number
+from flockmq_agent.core.interfaces.commissioning import is_hall
 from flockmq_broker.api.topics import COUNTER_MAX, Id, is_id
 
 __all__ = [
@@ -40,6 +41,8 @@ WHEN_FULL: Final = (
 VALUE_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a value. Every device holds all settings in memory, and each change crosses all links. The value is
 an estimate, not measured."""
+HALL_BYTES_MAX: Final = 224 * 1024
+"""Maximum size of a hall, which with its signature fills a message: over 2,000 shelves with heights."""
 SHOWN_CHARACTERS: Final = 100
 """Maximum length of a value as shown in lists and in the history."""
 _COMMA: Final = re.compile(r"[+-]?\d+(?:[, '_]\d+)+")
@@ -95,8 +98,9 @@ def read_setting(manifest: bytes) -> Setting:
         setting.read()
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise SettingError(f"this is not a valid setting: {error}") from None
-    if len(bytes(setting.value)) > VALUE_BYTES_MAX:
-        raise SettingError(f"{setting.name} has more than {VALUE_BYTES_MAX} bytes")
+    bytes_max = HALL_BYTES_MAX if is_hall(setting.name) else VALUE_BYTES_MAX
+    if len(bytes(setting.value)) > bytes_max:
+        raise SettingError(f"{setting.name} has more than {bytes_max} bytes")
     return setting
 
 
@@ -117,8 +121,8 @@ def check_name(name: str) -> None:
     )
 
 
-def encode_value(text: str) -> bytes:
-    """Convert a value typed by a user to compact JSON.
+def encode_value(text: str, name: str = "") -> bytes:
+    """Convert a value typed by a user to compact JSON, for the setting of this name.
 
     Raises:
         SettingError: The value is not JSON, or is too large.
@@ -131,7 +135,11 @@ def encode_value(text: str) -> bytes:
         raise SettingError("the value is nested too deep; make it flatter") from None
     except ValueError as error:
         raise SettingError(f"the value is not JSON: {error}; {_advice(text)}") from None
-    if len(data) > VALUE_BYTES_MAX:
+    if is_hall(name) and len(data) > HALL_BYTES_MAX:
+        raise SettingError(
+            f"the hall has {len(data):,} bytes, and may have {HALL_BYTES_MAX:,}; give each row of shelves as one solid"
+        )
+    if not is_hall(name) and len(data) > VALUE_BYTES_MAX:
         raise SettingError(
             f"the value has {len(data):,} bytes, and a setting at most {VALUE_BYTES_MAX:,}; publish large data on a "
             "topic of its own, and its name as the setting"

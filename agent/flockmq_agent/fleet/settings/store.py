@@ -4,12 +4,16 @@
 that loses a conflict is recorded in the history as superseded. A revoked operator's setting is withdrawn at once, and
 the last value from another operator applies again. Without identities, a device accepts settings from any program.
 
+Saved work is the exception, since an earlier zone or calibration could start a machine. It stays, marked as
+unconfirmed, until another operator signs a successor. The mesh drops it, so only the devices that had it keep it.
+
 Values appear in `Snapshot.settings`, and are retained on `local/flockmq/setting/{name}`. An invalid setting is logged
 and ignored. A value that cannot be stored still takes effect, and the write is retried until it succeeds.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from contextlib import suppress
 from functools import partial
@@ -20,10 +24,15 @@ import msgspec
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.local_topics import SETTING_TOPIC
 from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.interfaces.commissioning import (
+    OWN_SETTINGS,
+    is_hall,
+    is_saved_work,
+    is_unknown,
+)
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
-from flockmq_agent.core.signed_documents.history import PastVersion  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.core.signed_documents.kinds import SETTING, format_key, key_of
 from flockmq_agent.core.signed_documents.selection import (
     DocumentRefusedError,
@@ -31,6 +40,8 @@ from flockmq_agent.core.signed_documents.selection import (
     SupersededError,
     read_document,
 )
+from flockmq_agent.fleet.settings.hall_checks import checked_hall
+from flockmq_agent.fleet.settings.report import KnownSetting
 from flockmq_agent.fleet.settings.setting import SETTINGS_MAX, WHEN_FULL, Setting, read_setting
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import describe_common_prefix, get_logger, start_task
@@ -38,16 +49,16 @@ from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, setting_topic
 
 if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.signed_documents.history import PastVersion
     from flockmq_agent.core.signed_documents.selection import Document
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["SETTINGS_MAX", "KnownSetting", "SettingStore"]
+__all__ = ["SETTINGS_MAX", "SettingStore"]
 
 logger = get_logger(__name__)
 
@@ -56,21 +67,14 @@ WAITING_MAX: Final = 256
 again later."""
 
 
-class KnownSetting(msgspec.Struct, frozen=True):
-    """A setting, as a device reports it."""
-
-    value: msgspec.Raw
-    history: list[PastVersion]
-    """The setting's past versions, newest last."""
-    counter: int = 0
-    """The counter of the current value; 0 if there is no value, or the device runs release 0.3.0."""
-
-
 class _CurrentSetting(NamedTuple):
     """The setting that is currently in effect for a key, with its published payload."""
 
     setting: Setting
     payload: bytes
+    version: PastVersion
+    is_confirmed: bool = True
+    """False for saved work whose operator is revoked."""
 
 
 class SettingStore:
@@ -82,7 +86,8 @@ class SettingStore:
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
         note: Called with a sentence about each change, for the events of the live page.
-        on_value: Called with the name of a setting that may have changed, and its value on this device.
+        on_value: Called with the name of a setting that may have changed, and its value on this device. The
+            world's `unconfirmed` is up to date by then.
     """
 
     def __init__(
@@ -112,6 +117,8 @@ class SettingStore:
         """Topics of the messages dropped from the full queue; bounded by the number of topics that the mesh retains."""
         self._task: asyncio.Task[None] | None = None
         """The task that processes the queue."""
+        self._refused: dict[str, tuple[bytes, str]] = {}
+        """The payload and the flaw of each invalid hall that the mesh retains."""
         self._late_writes = WriteRetrier()
         self._load_stored()
         if trust is not None:
@@ -128,14 +135,21 @@ class SettingStore:
     def report(self) -> bytes:
         """Return all settings with their history, as JSON."""
         past = self._history.past()
-        known = {key: KnownSetting(msgspec.Raw(b"null"), past[key]) for key in past}
-        for key, (setting, _) in self._current.items():
-            known[key] = KnownSetting(setting.value, past.get(key, []), setting.counter)
-        return msgspec.json.encode(dict(sorted(known.items())))
+        known = {}
+        for key in sorted({*past, *self._current}):
+            current = self._current.get(key)
+            known[key] = KnownSetting(
+                current.setting.value if current else msgspec.Raw(b"null"),
+                past.get(key, []),
+                current.setting.counter if current else 0,
+                {digest: msgspec.Raw(each) for digest, each in self._history.values(key).items()},
+                current.version if current and not current.is_confirmed else None,
+            )
+        return msgspec.json.encode(known)
 
     def problems(self) -> list[ProblemFinding]:
-        """Return problems for settings withdrawn because their operator is revoked, and for a full table."""
-        found = self._documents.problems()
+        """Return problems for settings of revoked operators, for those that cannot be used, and for a full table."""
+        found = self._documents.problems(self._own_problems())
         if len(self._current) >= SETTINGS_MAX:
             what = "the table of settings is full"
             found.append(
@@ -159,30 +173,66 @@ class SettingStore:
 
     # Internal.
 
+    def _own_problems(self) -> Iterator[ProblemFinding]:
+        for key, (setting, _, version, is_confirmed) in self._current.items():
+            name, about = format_key(key), f"setting {key}"
+            if not is_confirmed:
+                yield ProblemFinding(
+                    "signed", f"{name} awaits confirmation, so its ground counts as unwatched",
+                    f"{version.operator} has saved it, and is revoked",
+                    f"let another operator check it, and run `flockmq setting confirm {version.operator}`",
+                    about=about,
+                )  # fmt: skip
+            elif is_unknown(setting.name) and setting.read() is not None:
+                yield ProblemFinding(
+                    "signed", f"the setting {name} has no effect", f"flockmq reads only {OWN_SETTINGS}",
+                    "set it to null", NOTE, about=about,
+                )  # fmt: skip
+        for key, (payload, flaw) in self._refused.items():
+            if self._node.retained_value(self._topic(key)) == payload:
+                yield ProblemFinding(
+                    "hall", f"the setting {format_key(key)} is refused, so the hall before it stays", flaw,
+                    "correct it, and run `flockmq hall set`", about=f"setting {key}",
+                )  # fmt: skip
+
     def _load_stored(self, ended: Iterable[str] = ()) -> None:
         """Load the winning stored setting for each key that has no current one.
 
         `ended` names further keys whose setting was just withdrawn, and may not be in the history yet.
         """
+        revoked = self._history.of_revoked()
         for key in sorted({*self._history.past(), *ended} - self._current.keys()):
-            floor = self._history.floor(key)
+            unconfirmed = revoked.get(key) if is_saved_work(_name_of(key)) else None
+            wanted = unconfirmed or self._history.floor(key)
             for payload in self._history.taken(key):
                 with suppress(
                     SettingError, ManifestSignatureError
                 ):  # the device's site may have changed
                     document = read_document(None, self._topic(key), payload)
-                    if floor is not None and document.version.sha256 == floor.sha256:
-                        self._current[key] = self._decode(key, payload, document.data)
+                    if wanted is not None and document.version.sha256 == wanted.sha256:
+                        _check_hall(key, document)
+                        self._current[key] = self._decode(key, document)._replace(
+                            version=self._signed(key, document), is_confirmed=unconfirmed is None
+                        )
             self._expose(key)
             if self._trust is not None:
                 self._restore(key, b"")
 
     def _on_revocation(self) -> None:
-        """Withdraw the settings of revoked operators."""
+        """Withdraw the settings of revoked operators, and mark their saved work as unconfirmed."""
         ended = [key for key, each in self._current.items() if self._is_revoked(key, each)]
         for key in ended:
-            del self._current[key]
+            if not is_saved_work(_name_of(key)):
+                del self._current[key]
+            elif self._current[key].is_confirmed:
+                self._current[key] = self._current[key]._replace(is_confirmed=False)
+                self._expose(key)
         self._load_stored(ended)
+
+    def _signed(self, key: str, document: Document) -> PastVersion:
+        """Return the history's entry of a stored document, which names its operator."""
+        past, version = self._history.past().get(key, []), document.version
+        return next((each for each in past if each.sha256 == version.sha256), version)
 
     def _is_revoked(self, key: str, current: _CurrentSetting) -> bool:
         try:
@@ -203,22 +253,34 @@ class SettingStore:
                 self._documents.conflicts.take(topic, payload)
             elif payload:
                 try:
+                    if is_hall(_name_of(key)):
+                        await self._check(key, read_document(self._trust, topic, payload))
+                    # The operator may have been revoked during that check.
                     await self._apply(key, read_document(self._trust, topic, payload))
                 except (SettingError, ManifestSignatureError, DocumentRefusedError) as error:
                     logger.warning("%s: setting %s: %s", self._node.device, key, error)
             elif self._trust is not None:  # the mesh has dropped a revoked operator's setting
                 self._restore(key, b"")
 
-    def _decode(self, name: str, payload: bytes, data: bytes) -> _CurrentSetting:
+    async def _check(self, key: str, document: Document) -> None:
+        """Check a hall in a thread, since a large one would delay commands. Raises SettingError."""
+        self._refused.pop(key, None)
+        try:
+            await asyncio.to_thread(_check_hall, key, document)
+        except SettingError as error:
+            self._refused[key] = document.payload, str(error)
+            raise
+
+    def _decode(self, name: str, document: Document) -> _CurrentSetting:
         """Decode a setting from its signed bytes, and check that it matches its topic.
 
         Raises:
             SettingError: The setting is invalid, or is for another key or site.
         """
-        setting = read_setting(data)
+        setting = read_setting(document.data)
         if (setting.site, setting.key) != (self._here.site, name):
             raise SettingError(f"it is for {setting.key} of site {setting.site}")
-        return _CurrentSetting(setting, payload)
+        return _CurrentSetting(setting, document.payload, document.version)
 
     async def _apply(self, key: str, document: Document) -> None:
         """Apply a setting if it wins against the known ones; otherwise record it as superseded.
@@ -227,9 +289,11 @@ class SettingStore:
             DocumentRefusedError: The signing key has been replaced.
             SettingError: The setting is invalid, or there are too many settings.
         """
-        new, current = self._decode(key, document.payload, document.data), self._current.get(key)
+        new, current = self._decode(key, document), self._current.get(key)
         if current is not None and current.payload == new.payload:
             return
+        if current is not None and not (current.is_confirmed or _succeeds(new, current)):
+            return  # an earlier value, from a device that never had the revoked operator's
         try:
             self._rules.was_accepted(key, document)
         except SupersededError:
@@ -247,16 +311,19 @@ class SettingStore:
 
     def _restore(self, key: str, loser: bytes) -> None:
         """Republish the winning setting while its topic retains the losing payload."""
-        if key in self._current:
+        if key in self._current and self._current[key].is_confirmed:
             self._documents.restore(self._topic(key), self._current[key].payload, loser)
 
     def _expose(self, key: str) -> None:
         """Expose the effective value of a changed setting to programs. A device-specific value takes precedence."""
-        name = key.rpartition("/")[2]
+        name = _name_of(key)
         own, general = (self._current.get(each) for each in (f"{self._node.device}/{name}", name))
         effective = own if own is not None and own.setting.read() is not None else general
         value = None if effective is None else effective.setting.read()
         self._world.settings.set(name, value)
+        self._world.unconfirmed.discard(name)
+        if any(each and not each.is_confirmed for each in (own, effective)):
+            self._world.unconfirmed.add(name)
         self._on_value(name, value)
         payload = b"" if value is None or effective is None else bytes(effective.setting.value)
         try:
@@ -267,3 +334,18 @@ class SettingStore:
     def _topic(self, key: str) -> str:
         device, _, name = key.rpartition("/")
         return setting_topic(site=self._here.site, name=name, device=device)
+
+
+def _name_of(key: str) -> str:
+    return key.rpartition("/")[2]
+
+
+def _check_hall(key: str, document: Document) -> None:
+    """Raise `SettingError` if a setting should be a hall, and is none."""
+    if is_hall(_name_of(key)) and (value := read_setting(document.data).read()) is not None:
+        checked_hall(_name_of(key), value)
+
+
+def _succeeds(new: _CurrentSetting, old: _CurrentSetting) -> bool:
+    """Return whether a setting was signed after another. A stolen key may have used a counter that none exceeds."""
+    return new.version.counter > old.version.counter or new.version.replaces == old.version.sha256

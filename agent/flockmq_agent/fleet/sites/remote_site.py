@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.fleet.sites.messages import PREFIX, decode_summary, summary_topic
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.node import MS, wall_ms_of
@@ -53,6 +54,7 @@ class RemoteSiteView:
         self._now_ns = now_ns
         self._clock = clock
         self._world = World(name, "")
+        self._halls = Halls(self._world)
         self._next: World | None = None
         """The world being rebuilt since `begin`. It replaces the shown world at the first heartbeat, and is None
         afterwards."""
@@ -114,6 +116,7 @@ class RemoteSiteView:
         """Start rebuilding the world, because a page has opened the site and the full state will be resent."""
         self._began_ns = self._now_ns()
         self._next = World(self.name, "")
+        self._halls = Halls(self._next)
         if not self._heard_ns:
             self._world = self._next
 
@@ -137,6 +140,7 @@ class RemoteSiteView:
             batch.append(Delivered(origin, 0, self.received, 0, topic, payload, is_state, False))  # noqa: FBT003 - `Delivered` is built by position, as in the mesh
         if is_heard:
             self._note_heartbeat(now_ns)
+        self._halls.hear(batch)
         (self._next or self._world).apply_batch(batch, now_ns)
         for deliver in self._deliver:
             deliver(batch)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
+from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.sensors.floor.event_sightings import EventSightings
 from flockmq_agent.sensors.floor.landmarks import LANDMARKS_MAX, LandmarkKeeper
 from flockmq_agent.sensors.floor.own_track import KEEP_S
@@ -90,6 +91,8 @@ class FloorObserver:
         self, sightings: Sequence[Sighting], scan: FloorScan | None, captured_ns: int
     ) -> TrackedScan:
         """Track one scan and publish its report. Pass the result to `follow_up` before the next scan."""
+        if scan is not None and camera_setting(self._name) in self._world.unconfirmed:
+            scan = scan._replace(is_whole=False)
         placed = self._placer.place(sightings, scan, captured_ns)
         if placed.is_blind:  # the last objects expire, but the coverage ends at once
             self._publish_report(self._pacer.blind_report(placed.frame, time.monotonic_ns()))

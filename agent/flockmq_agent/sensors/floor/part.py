@@ -11,25 +11,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import orjson
 
 from flockmq_agent.contract.local_topics import FLOOR_TOPIC
-from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
-from flockmq_agent.contract.payloads.floor import FloorLayout
+from flockmq_agent.contract.messages import PayloadInvalid, encode_reading
 from flockmq_agent.contract.payloads.problem import NOTE
-from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import HallChangedEvent
 from flockmq_agent.core.parts.protocols import AnswersFloorQueries, OverridesConfig
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.sensors.floor.own_layout import OwnLayout, frame_level
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.unused_kinds import UnusedKinds
 from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Need, Sector
-from flockmq_agent.world.floor.hall import Hall, Shelf
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.summary import (
     around_summary,
@@ -75,35 +74,30 @@ class FloorPart(Part, AnswersFloorQueries):
         self._unused_kinds = UnusedKinds(config, self._world)
         if config.body is not None:
             self._world.floor_state.set_own_body(config.body.kind, config.body.radius_m)
-        if config.walls or config.solid:
-            hall = Hall(config.walls, map(Shelf, config.solid))
-            self._world.floor_state.set_hall(config.frame, hall)
         self._changed = asyncio.Event()
         self._answers: dict[str, bytes] = {}
         """By topic: the last answer, so that an unchanged one is not repeated."""
-        self._zones = config.zones
-        """The zones in force, which a setting may have changed."""
-        context.parts.require(OverridesConfig).follow(ZONES_SETTING, self._override_zones)
+        self._layout = OwnLayout(self._here, self._world, config)
+        context.parts.require(OverridesConfig).follow(ZONES_SETTING, self._layout.override_zones)
 
     def listens(self) -> Listeners:
-        listeners: dict[str, Callable[..., None]] = dict.fromkeys(
+        listeners: dict[str | type, Callable[..., None]] = dict.fromkeys(
             ("tracks", "landmark", "floor", "obstacle"), self._on_change
         )
+        listeners[HallChangedEvent] = self._on_hall
         return listeners | ({"sensor": self._on_reading} if self._pose_topic else {})
 
     def reads(self, topic: str) -> bool:
         return "/tracks/" in topic and any(each.endswith("/objects") for each in self._answers)
 
     async def start(self) -> None:
-        if self.names():
-            self._publish_layout()
+        self._layout.publish()
 
     def runs(self) -> PartTasks:
         return {"floor": self._serve}
 
     def names(self) -> Mapping[str, Collection[str]]:
-        has_layout = self._zones or isinstance(self._config.pose, tuple)
-        return {"floor": (_level(self._config.frame),)} if has_layout else {}
+        return {"floor": self._layout.levels}
 
     def current(self, topic_filter: str) -> CurrentValues:
         if self._world.floors():
@@ -123,8 +117,7 @@ class FloorPart(Part, AnswersFloorQueries):
                 do,
                 after_s=2.0 if own else START_S,
             )
-        if self._zones:
-            yield from self._zone_problems()
+        yield from self._layout.problems()
         if self._is_configured:
             yield from self._frame_problems()
         yield from self._unused_kinds.problems(time.monotonic_ns())
@@ -151,23 +144,6 @@ class FloorPart(Part, AnswersFloorQueries):
                 self.poses.refuse(error, captured_ns)
             self._share_pose()
 
-    def _override_zones(self, values: Mapping[str, Any]) -> None:
-        from flockmq_agent.sensors.floor.zone_setting import overridden_zones  # noqa: PLC0415 - few devices have the setting
-
-        self._zones = overridden_zones(self._config, values)
-        self._publish_layout()
-
-    def _publish_layout(self) -> None:
-        config, here = self._config, self._here
-        layout = FloorLayout(frame=config.frame, zones=self._zones, pose=config.fixed_pose)
-        topic = topic_names.floor_topic(
-            site=here.site, device=here.device, name=_level(config.frame)
-        )
-        if not self.names():
-            here.delete(topic)
-        elif here.node.retained_value(topic) != encode(layout):
-            here.publish(topic, layout)
-
     def _frame_problems(self) -> Iterator[ProblemFinding]:
         """Yield a frame that nobody else has."""
         frame, device = self._config.frame, self._here.device
@@ -182,23 +158,9 @@ class FloorPart(Part, AnswersFloorQueries):
                 "write the same frame in [floor] on all devices of one floor", NOTE, after_s=START_S,
             )  # fmt: skip
 
-    def _zone_problems(self) -> Iterator[ProblemFinding]:
-        """Yield each zone of this device that another defines differently, or that is not watched."""
-        floor = self._world.floor(self._config.frame)
-        conflicts = floor.disputed_zones
-        for name in self._zones:
-            if name in conflicts:
-                yield ProblemFinding(
-                    "zones", f"the zone {name} has different outlines on {' and '.join(conflicts[name][:2])}",
-                    "it counts as not watched until they agree",
-                    "define it on one device only, or rename one of the zones", about=name,
-                )  # fmt: skip
-            elif name in floor.outlines and not floor.zone(name).is_watched():
-                yield ProblemFinding(
-                    "zone", f"the zone {name} is not watched", "living observers do not cover all of it",
-                    "look at the map; an observer that is no camera needs range_m or covers in [floor.observers]",
-                    NOTE, about=name, after_s=START_S,
-                )  # fmt: skip
+    def _on_hall(self, _: HallChangedEvent) -> None:
+        self._layout.publish()
+        self._changed.set()
 
     def _on_change(self, *_: object) -> None:
         self._changed.set()
@@ -239,7 +201,7 @@ class FloorPart(Part, AnswersFloorQueries):
     def _answer(self, is_wanted: Callable[[str], object]) -> Iterator[tuple[str, bytes]]:
         """Yield topic and payload of each query that is wanted. Nothing is computed for the others."""
         for frame, floor in self._world.floors().items():
-            yield from self._answer_for(f"{FLOOR_TOPIC}{_level(frame)}/", floor, is_wanted)
+            yield from self._answer_for(f"{FLOOR_TOPIC}{frame_level(frame)}/", floor, is_wanted)
 
     def _answer_for(
         self, prefix: str, floor: Floor, is_wanted: Callable[[str], object]
@@ -254,11 +216,6 @@ class FloorPart(Part, AnswersFloorQueries):
         for name in floor.outlines:
             if is_wanted(topic := f"{prefix}zone/{name}"):
                 yield topic, orjson.dumps(zone_summary(floor.zone(name)))
-
-
-def _level(frame: str) -> str:
-    """Return a frame's name as a level of a topic."""
-    return as_id(frame) or "frame"
 
 
 def _nothing_known(topic: str) -> bytes:

@@ -12,11 +12,15 @@ from flockmq_agent.core.config.device_config import BrokerConfig, Config, Neighb
 from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
 from flockmq_agent.core.signed_documents.history import PAST_MAX, ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import key_of, kind_of
+from flockmq_agent.core.signed_documents.past_values import within_limit
 from flockmq_agent.core.signed_documents.selection import DocumentValidator, read_document
 from flockmq_agent.core.signed_documents.signer import Signer, trust_of
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.settings.part import SettingsPart
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.inference.models.manifest import encode_manifest
+from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.services.credentials import pem_payload
@@ -42,7 +46,7 @@ def signed(fleet, who, topic, counter, value=1):
     if topic == MODEL:
         data = encode_manifest(manifest(counter=counter, made_ms=now_ms, expires_ms=now_ms + 1))
     else:
-        raw = msgspec.Raw(b"%d" % value)
+        raw = msgspec.Raw(json.dumps(value))
         data = msgspec.json.encode(Setting("town", key_of(topic), counter, now_ms, raw))
     return Signer(fleet.directory / who, {}).sign(topic, data, now_ms)
 
@@ -130,3 +134,37 @@ async def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet
         await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
         await until(lambda: a.report()["identity"]["revoked"], "the revocation")
         assert a.setting("speed") is None
+
+
+async def test_saved_hall_stays_unconfirmed_until_a_successor_is_signed(fleet):
+    topic = SPEED.replace("speed", "flockmq-hall-map")
+    draft, real = ({"zones": {"press": [[0, 0], [side, 0], [0, side]]}} for side in (1, 4))
+
+    def state(device):
+        hall = device.world.floor("map").hall
+        return hall.zones and (hall.zones["press"][1][0], hall.is_confirmed)
+
+    earlier = signed(fleet, "anna", topic, 1, draft)
+    async with running(fleet, "a") as a:
+        await a.node.publish(topic, signed(fleet, "bert", topic, COUNTER_MAX, real))
+        await until(lambda: state(a) == (4, True), "the hall of bert")
+        await until((fleet.directory / "state-a" / "settings.json").exists, "the write")
+        await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+        await until(lambda: state(a) == (4, False), "the doubt")
+    async with running(fleet, "a") as a:
+        assert state(a) == (4, False), "also after a restart"
+        await a.node.publish(topic, earlier)  # as a device does that never had the hall of bert
+        await a.node.publish(SPEED, signed(fleet, "anna", SPEED, 1))
+        await until(lambda: a.setting("speed"), "the setting after it")
+        assert state(a) == (4, False)
+        access = NodeAccess(
+            a.node, fleet.directory / "anna", a._parts.require(SettingsPart).current
+        )
+        await publish_setting(access, SettingChange("flockmq-hall-map", json.dumps(real)))
+        await until(lambda: state(a) == (4, True), "the confirmation")
+
+
+def test_large_past_values_do_not_displace_small_ones():
+    halls = {str(number): "x" * 200_000 for number in range(20)}
+    kept = within_limit({"camera": {"first": "y" * 500}, "hall": halls})
+    assert (list(kept["camera"]), list(kept["hall"])) == (["first"], list(halls)[10:])

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 
@@ -139,3 +140,54 @@ def test_one_command_sets_something_in_all_sites(here, call, kind):
     assert (first[0], first[1].count("speed is set at site")) == (0, 2)
     assert (second[0], in_north) == (0, 6)
     assert third[1].startswith("speed is set for device till-1 at site south, counter ")
+
+
+@pytest.mark.slow
+def test_saved_work_is_listed_at_a_revocation_confirmed_and_restored(here, call):
+    assert call("fleet", "init", "town")[0] == call("fleet", "issue", "shop")[0] == 0
+    for name in ("desk", "fitter"):
+        output_of("fleet", "issue", name, "--role", "operator")
+    ground = [[-9, -9], [9, -9], [9, 9], [-9, 9]]
+    config = member_toml(here, "shop")
+    config.write_text(f"{config.read_text()}[floor.observers.eye]\ncovers = {ground}\n")
+    first, second = (
+        {
+            name: [[0.125, 0.125], [side, 0.125], [side, side], [0.125, side]]
+            for name in ("a", "b", "c")
+        }
+        for side in (1.125, 4.125)
+    )
+    with device(config, cwd=here) as (_, plain, secured):
+        desk, fitter = (
+            ("-p", secured, "--identity", f"identity-{who}") for who in ("desk", "fitter")
+        )
+
+        def is_watched():
+            output_of("pub", "-p", plain, "local/flockmq/scan/eye", "[]")
+            zone = output_of("sub", "-p", plain, "local/flockmq/floor/map/zone/a", "-C", "1")
+            return '"watched":true' in zone
+
+        for zones in (first, second):
+            output_of(
+                "setting", "set", "flockmq-zones", json.dumps(zones), "--device", "shop", *fitter
+            )
+        output_of("setting", "set", "speed", "5", *fitter)
+        poll_until(is_watched, bool)
+        said = output_of("fleet", "revoke", "fitter", "--via", f"127.0.0.1:{secured}")
+        assert re.search(
+            r"confirm fitter`:\n  flockmq-zones for shop: .*\n.* end, .*\n  speed: 5", said
+        )
+        poll_until(is_watched, lambda watched: not watched)
+
+        done = call("setting", "set", "flockmq-zones", '{"a": []}', "--device", "shop", *desk)
+        assert_one_line(done, "revoked operator has saved b, c")
+        assert_one_line(call("setting", "confirm", "anna", *desk), "those of fitter do")
+        assert "counter 3" in output_of("setting", "confirm", "fitter", *desk)
+        poll_until(is_watched, bool)
+
+        assert_one_line(
+            call("setting", "restore", "flockmq-zones", "1", *desk), "for shop with --device"
+        )
+        output_of("setting", "restore", "flockmq-zones", "1", "--device", "shop", *desk)
+        history = json.loads(output_of("setting", "history", "--json", *desk))["shop/flockmq-zones"]
+        assert [each["value"] for each in history] == [first, second, second, first]

@@ -8,6 +8,7 @@ import pytest
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX, FloorLayout
 from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
+from flockmq_agent.world.floor.hall import Hall
 from tests.agent.sensors.floor.simulation import FRAME, HALL, SCAN_S, Simulation, box, walker
 from tests.agent.world.world_inputs import SITE
 
@@ -30,6 +31,22 @@ async def test_observers_that_see_things_at_the_same_instant_give_each_one_id(is
     for device in simulation.devices.values():
         assert set(device.floor.objects) == set(map(simulation.id_of, simulation.things))
     assert {each.observers for each in simulation.reader.floor.objects.values()} == {(*"abc",)}
+
+
+@pytest.mark.parametrize("doubted", ["calibration", "hall"])
+async def test_unconfirmed_work_ends_the_coverage_and_keeps_the_detections(doubted):
+    simulation = Simulation()
+    simulation.things["anna"] = "person", 2, 2
+    world = simulation.add("a", is_camera=True).world
+    await asyncio.sleep(1)
+    assert simulation.reader.floor.is_watched(5, 5)
+    if doubted == "hall":
+        world.floor_state.set_hall(FRAME, Hall(is_confirmed=False))
+    else:
+        world.unconfirmed.add("flockmq-camera-sensor")
+    await asyncio.sleep(3)
+    assert not simulation.reader.floor.is_watched(5, 5)
+    assert simulation.objects_at("anna")
 
 
 async def test_object_has_the_velocity_and_less_error_with_more_observers():

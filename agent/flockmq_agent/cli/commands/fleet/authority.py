@@ -13,17 +13,19 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_agent.cli.arguments import TLS_PORT
-from flockmq_agent.cli.connection.connect import Target, connect
+from flockmq_agent.cli.commands.fleet.saved_work import print_saved_work
+from flockmq_agent.cli.connection.connect import WAIT_S, Target, connect
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
 from flockmq_broker.api.errors import AuthorityUnusable, FlockmqError
@@ -56,7 +58,7 @@ from flockmq_broker.api.security import (
 from flockmq_broker.api.topics import certificate_topic, fleet_key_topic, revocation_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 
     from flockmq_agent.cli.connection.device_client import DeviceClient
 
@@ -275,11 +277,13 @@ def rotate_key(directory: Path, via: str | None, publisher: PublishFunction | No
 def revoke(
     directory: Path, name: str, via: str | None, publisher: PublishFunction | None = None
 ) -> None:
-    """Revoke all certificates of a member, change the fleet key, and publish both; see `renew`."""
-    now_ms = wall_ms()
-    with Authority.at(directory, now_ms) as authority:
+    """Revoke all certificates of a member, change the fleet key, and publish both; see `renew`.
+
+    For an operator, list the settings that it has saved.
+    """
+    with Authority.at(directory, wall_ms()) as authority:
         has_sites = authority.names_sites
-        is_member = any(name in {each.name, each.full_name} for each in authority.members(now_ms))
+        is_member = _member(authority, name) is not None
     if via is not None and (has_sites or not is_member):
         # Publish first, which also updates the authority's records. An outdated copy of the folder may lack the member,
         # or know only an earlier member of this name. Within a site this is repaired afterwards, but other sites do not
@@ -287,6 +291,7 @@ def revoke(
         with suppress(NoDevice):  # reported below, when the revocation is published
             (publisher or publish)(directory, via)
     with Authority.at(directory, wall_ms()) as authority:
+        member = _member(authority, name)
         count = authority.revoke(name, wall_ms())
     print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
     if has_sites:
@@ -295,6 +300,23 @@ def revoke(
         )
     warn_if_clock_unsynchronised()
     _publish_or_explain(directory, via, publisher)
+    if member is None or member.role is Role.OPERATOR:
+        report = None
+        if via is not None and publisher is None:
+            with suppress(NoDevice, TimeoutError):
+                report = asyncio.run(_settings_report(directory, *parse_address(via, TLS_PORT)))
+        print_saved_work(member.name if member else name, report)
+
+
+def _member(authority: Authority, name: str) -> IssuedCertificate | None:
+    members = authority.members(wall_ms())
+    return next((each for each in members if name in {each.name, each.full_name}), None)
+
+
+async def _settings_report(directory: Path, host: str, port: int) -> bytes | None:
+    """Return a device's report of its settings; None if its release has none."""
+    async with _as_operator(directory, host, port) as (client, _), asyncio.timeout(WAIT_S):
+        return (await _retained(client, SETTINGS_TOPIC)).get(SETTINGS_TOPIC)
 
 
 def publish(directory: Path, via: str) -> str:
@@ -340,8 +362,11 @@ def _publish_or_explain(
         print_line((publisher or publish)(directory, via))
 
 
-async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
-    """Publish through a device. Return the device's site, and whether the fleet has other sites."""
+@asynccontextmanager
+async def _as_operator(
+    directory: Path, host: str, port: int
+) -> AsyncIterator[tuple[DeviceClient, str]]:
+    """Connect to a device with a temporary operator certificate. Yield the client and the device's site."""
     now_ms = wall_ms()
     with temporary_folder() as folder:
         with Authority.at(directory, now_ms) as authority:
@@ -358,12 +383,18 @@ async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
                 f"nothing was published through {host}:{port}: {error}; "
                 "`flockmq fleet publish --via HOST` publishes all changes through another device"
             ) from None
-        site = identified.introduction.site
         tls = FleetTls(trust, identified.introduction.device)
         async with connect(Target(host, port, tls)) as client:
-            await catch_up(directory, partial(_retained, client), site, now_ms)
-            for topic, payload in values_for(directory, [site], now_ms).items():
-                await client.publish(topic, payload, retained=True)
+            yield client, identified.introduction.site
+
+
+async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
+    """Publish through a device. Return the device's site, and whether the fleet has other sites."""
+    async with _as_operator(directory, host, port) as (client, site):
+        now_ms = wall_ms()
+        await catch_up(directory, partial(_retained, client), site, now_ms)
+        for topic, payload in values_for(directory, [site], now_ms).items():
+            await client.publish(topic, payload, retained=True)
     with Authority.at(directory, now_ms) as authority:
         return site, any(each.site not in {"", site} for each in authority.members(now_ms))
 

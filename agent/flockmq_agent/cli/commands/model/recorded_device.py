@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
+from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
@@ -78,6 +80,8 @@ class RecordedDevice:
         site, device = config.site, config.device
         self._model, self._floor_config = config.model, config.floor or FloorConfig()
         self._world = World(site, device)
+        self._halls = Halls(self._world, self._floor_config)
+        self._halls.put(hall_setting(self._floor_config.frame), None)
         if body := self._floor_config.body:
             self._world.floor_state.set_own_body(body.kind, body.radius_m)
         if config.keeps_lost_objects:
@@ -138,6 +142,7 @@ class RecordedDevice:
         """Apply messages that came together. Return whether the model runs."""
         world = self._world
         world.expire_until(self._now_ns)
+        self._halls.hear(batch)
         outcomes = world.apply_batch(batch, self._now_ns)
         applied = [
             each

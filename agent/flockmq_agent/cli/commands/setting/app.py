@@ -7,7 +7,7 @@ import typer
 from flockmq_agent.cli.arguments import Json
 from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
 
-__all__ = ["app"]
+__all__ = ["After", "Sites", "app"]
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -16,6 +16,16 @@ app = typer.Typer(
 )
 
 OnlyName = Annotated[str | None, typer.Argument(help="Show only this setting.")]
+After = Annotated[
+    int | None,
+    typer.Option(min=0, help="Change it only if its counter still has this value; 0 means unset."),
+]
+Sites = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="Set it in this site through the backbone broker at --host; all: in every site. May be repeated."
+    ),
+]
 
 
 @app.command("set", context_settings={"ignore_unknown_options": True})
@@ -26,19 +36,8 @@ def set_setting(
         str, typer.Argument(help="Any JSON, such as 5, true or '\"slow\"'; null unsets it.")
     ],
     connection: ConnectionOptions,
-    after: Annotated[
-        int | None,
-        typer.Option(
-            min=0, help="Change it only if its counter still has this value; 0 means unset."
-        ),
-    ] = None,
-    site: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="Set it in this site through the backbone broker at --host; all: in every site. May be "
-            "repeated."
-        ),
-    ] = None,
+    after: After = None,
+    site: Sites = None,
     device: Annotated[
         str,
         typer.Option(
@@ -72,7 +71,39 @@ def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = Fals
 @app.command()
 @connects_to_any_device
 def history(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
-    """Show who changed which setting, and when."""
+    """Show who changed which setting, and when. With --json, each value is whole."""
     from flockmq_agent.cli.commands.setting.settings import history as setting_history
 
     setting_history(connection.target(), name, as_json=json)
+
+
+@app.command()
+@connects_to_any_device
+def restore(
+    name: Annotated[str, typer.Argument(help="Name of the setting.")],
+    counter: Annotated[int, typer.Argument(help="A counter that `flockmq setting history` shows.")],
+    connection: ConnectionOptions,
+    device: Annotated[str, typer.Option(help="The device, if the setting is for one only.")] = "",
+    json: Json = False,
+) -> None:
+    """Give a setting one of its earlier values again, such as a calibration or a hall."""
+    from flockmq_agent.cli.commands.setting.settings import restore as restore_setting
+    from flockmq_agent.cli.output.text import print_result
+
+    target = connection.target()
+    print_result(lambda: restore_setting(target, name, device, counter), as_json=json)
+
+
+@app.command()
+@connects_to_any_device
+def confirm(
+    operator: Annotated[str, typer.Argument(help="The revoked operator.")],
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Sign the halls, zones and calibrations of a revoked operator, so that their ground is watched again."""
+    from flockmq_agent.cli.commands.setting.settings import confirm as confirm_settings
+    from flockmq_agent.cli.output.text import print_result
+
+    target = connection.target()
+    print_result(lambda: confirm_settings(target, operator), as_json=json)

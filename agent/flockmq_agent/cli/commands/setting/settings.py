@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+import msgspec
 from rich.table import Table
 
 from flockmq_agent.cli.commands.model.history import print_history
@@ -13,15 +14,15 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.interfaces.commissioning import is_override
+from flockmq_agent.core.interfaces.commissioning import is_hall, is_override
 from flockmq_agent.core.signed_documents.kinds import format_key
-from flockmq_agent.fleet.settings.store import KnownSetting
+from flockmq_agent.fleet.settings.report import KnownSetting
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.fleet.settings.publishing import SettingChange, SettingResult
 
-__all__ = ["history", "set_for_all", "show"]
+__all__ = ["confirm", "history", "known_settings", "restore", "set_for_all", "show"]
 
 
 def set_for_all(
@@ -32,12 +33,68 @@ def set_for_all(
     Raises:
         FlockmqError: The setting was not published.
     """
-    from flockmq_agent.fleet.settings import publishing  # noqa: PLC0415 - the signing code takes 0.1 s to import
-
     if is_override(change.name):
         from flockmq_agent.sensors.commissioning import as_override  # noqa: PLC0415 - it imports the signing code
 
         change = as_override(change)
+    return _publish(target, change, sites)
+
+
+def restore(target: Target, name: str, device: str, counter: int) -> list[SettingResult]:
+    """Publish an earlier value of a setting again, in place of all keys of the present one.
+
+    Raises:
+        FlockmqError: The device does not have that value, or it was not published.
+    """
+    from flockmq_agent.fleet.settings.publishing import SettingChange  # noqa: PLC0415 - the signing code takes 0.1 s to import
+
+    known, key = known_settings(target), f"{device}/{name}" if device else name
+    if key not in known:
+        others = [format_key(each) for each in known if each.rpartition("/")[2] == name]
+        hint = (
+            f"choose among {', '.join(others)} with --device"
+            if others
+            else "see `flockmq setting history`"
+        )
+        raise SettingError(f"{format_key(key)} has no history; {hint}")
+    versions = {each.counter: each for each in known[key].history}  # a conflict's winner is last
+    if counter not in versions:
+        counters = ", ".join(map(str, versions))
+        raise SettingError(f"{format_key(key)} has no counter {counter}; it has {counters}")
+    if (value := known[key].whole_value(versions[counter])) is None:
+        raise SettingError(
+            f"the device on {target} has only the beginning of that value; try another device with --host"
+        )
+    return _publish(target, SettingChange(name, bytes(value).decode(), device=device))
+
+
+def confirm(target: Target, operator: str) -> list[SettingResult]:
+    """Publish the saved work of a revoked operator again, with the signature of this one.
+
+    Raises:
+        FlockmqError: Nothing of that operator awaits confirmation, or a setting was not published.
+    """
+    from flockmq_agent.fleet.settings.publishing import SettingChange  # noqa: PLC0415 - the signing code takes 0.1 s to import
+
+    known = known_settings(target)
+    waiting = {key: each.unconfirmed for key, each in known.items() if each.unconfirmed}
+    done = []
+    for key, version in waiting.items():
+        if version.operator == operator:
+            (device, _, name), value = key.rpartition("/"), bytes(known[key].value).decode()
+            done += _publish(target, SettingChange(name, value, version.counter, device))
+    if not done:
+        others = ", ".join(sorted({each.operator for each in waiting.values()}))
+        hint = f"; those of {others} do" if others else ""
+        raise SettingError(f"no settings of {operator} await confirmation on {target}{hint}")
+    return done
+
+
+def _publish(
+    target: Target, change: SettingChange, sites: tuple[str, ...] = ()
+) -> list[SettingResult]:
+    from flockmq_agent.fleet.settings import publishing  # noqa: PLC0415 - the signing code takes 0.1 s to import
+
     if sites:
         done = asyncio.run(publishing.publish_setting_to_sites(target.at_backbone(), change, sites))
     else:
@@ -55,7 +112,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
         NoDevice: No device answers.
         SettingError: The named setting is not set.
     """
-    known = _known(target)
+    known = known_settings(target)
     chosen = {each: known[each] for each in known if name in {None, each.rpartition("/")[2]}}
     if name is not None and not chosen:
         names = ", ".join(sorted({each.rpartition("/")[2] for each in known}))
@@ -72,6 +129,8 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
         counter = setting.counter or (setting.history[-1].counter if setting.history else "")
         device, _, about = each.rpartition("/")
         value = bytes(setting.value).decode()
+        if is_hall(about) and value != "null":
+            value = "see `flockmq hall show`"
         table.add_row(escaped(about), escaped(device) or "all", str(counter), escaped(value))
     console_for_tables().print(table)
 
@@ -83,17 +142,28 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
         NoDevice: No device answers.
     """
     known = {
-        each: setting.history
-        for each, setting in _known(target).items()
+        each: setting
+        for each, setting in known_settings(target).items()
         if name in {None, each.rpartition("/")[2]}
     }
     if as_json:
-        print_json(known)
+        print_json({key: _with_values(setting) for key, setting in known.items()})
         return
-    print_history({format_key(each): known[each] for each in known}, None, ("setting", "value"))
+    print_history(
+        {format_key(key): known[key].history for key in known}, None, ("setting", "value")
+    )
 
 
-def _known(target: Target) -> dict[str, KnownSetting]:
+def _with_values(setting: KnownSetting) -> list[dict[str, object]]:
+    """Return the entries of a history, each with its `value` if the device still has all of it."""
+    entries = [
+        (msgspec.structs.asdict(each), setting.whole_value(each)) for each in setting.history
+    ]
+    return [entry | ({} if value is None else {"value": value}) for entry, value in entries]
+
+
+def known_settings(target: Target) -> dict[str, KnownSetting]:
+    """Return the settings that a device knows, by key. Raises NoDevice."""
     payload = asyncio.run(first_payload(target, [SETTINGS_TOPIC], WAIT_S))
     if payload is None:
         raise NoDevice(f"the device on {target} runs an earlier release, which knows no settings")

@@ -1,0 +1,50 @@
+"""Tells, after a revocation, which settings the operator has saved, and what becomes of them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.core.interfaces.commissioning import is_saved_work
+from flockmq_agent.core.signed_documents.kinds import format_key
+from flockmq_agent.fleet.settings.report import KnownSetting
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["print_saved_work"]
+
+
+def print_saved_work(operator: str, report: bytes | None) -> None:
+    """Print the settings whose last change is this operator's, given a device's report; None if no device was asked."""
+    for line in _lines(operator, report):
+        print_line(line)
+
+
+def _lines(operator: str, report: bytes | None) -> Iterator[str]:
+    confirm = f"another operator runs `flockmq setting confirm {operator}`"
+    if report is None:
+        yield (
+            f"halls, zones and calibrations that {operator} has saved stay, but their ground counts as unwatched "
+            f"until {confirm}; `flockmq status` then lists them"
+        )
+        return
+    known = msgspec.json.decode(report, type=dict[str, KnownSetting]).items()
+    last = {key: each.history[-1] for key, each in known if each.history}
+    saved = [key for key, version in last.items() if version.operator == operator]
+    kept = [key for key in saved if is_saved_work(key.rpartition("/")[2])]
+    ended = [key for key in saved if key not in kept]
+    for keys, heading in (
+        (
+            kept,
+            f"these settings of {operator} stay, but their ground counts as unwatched until {confirm}:",
+        ),
+        (ended, f"these settings of {operator} end, and another operator's earlier value returns:"),
+    ):
+        if keys:
+            yield heading
+            yield from (f"  {format_key(key)}: {last[key].version}" for key in keys)
+    if not saved:
+        yield f"{operator} has saved no setting that is in force"

@@ -1,0 +1,1 @@
+"""`flockmq hall`: sets and shows the walls, shelves and zones of a site."""

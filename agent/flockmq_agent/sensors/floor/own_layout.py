@@ -1,0 +1,150 @@
+"""Publishes what a device adds to the floor: its zones, its fixed pose, and which hall it has. Names what disagrees."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.contract.messages import encode
+from flockmq_agent.contract.payloads.floor import FloorLayout
+from flockmq_agent.contract.payloads.hall import HallPlan
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.fleet.settings.halls import hall_in_force
+from flockmq_agent.world.floor.geometry import shape_of
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.world.floor.view import Floor
+    from flockmq_agent.world.reducer import World
+
+__all__ = ["OwnLayout", "frame_level"]
+
+SETTLE_S: Final = 10.0
+"""How long another device may take to send its first report, or to apply a new hall."""
+NAMED_MAX: Final = 4
+"""Devices that a problem names for each hall, and halls that it names."""
+
+
+def frame_level(frame: str) -> str:
+    """Return a frame's name as a level of a topic."""
+    return as_id(frame) or "frame"
+
+
+class OwnLayout:
+    """The layouts of one device: that of its own frame, and one for each other frame whose hall it has.
+
+    Args:
+        here: This device.
+        world: Its world, which gets the walls and shelves of `config`.
+        config: Its `[floor]`.
+    """
+
+    def __init__(self, here: LocalDevice, world: World, config: FloorConfig) -> None:
+        self._here, self._world, self._config = here, world, config
+        self._zones = config.zones
+        """The zones in force, which a setting may have changed."""
+        self._unconfirmed: tuple[str, ...] = ()
+        self.levels: set[str] = set()
+        """The last levels of the topics that have a layout."""
+        world.floor_state.set_hall(config.frame, hall_in_force(config, HallPlan(config.frame)))
+
+    def override_zones(self, values: Mapping[str, Any]) -> None:
+        """Apply the setting with this device's zones; see `ApplyOverride`."""
+        from flockmq_agent.sensors.floor.zone_setting import overridden_zones  # noqa: PLC0415 - few devices have the setting
+
+        self._zones = overridden_zones(self._config, values)
+        doubted = values if ZONES_SETTING in self._world.unconfirmed else ()
+        self._unconfirmed = tuple(name for name in self._zones if name in doubted)
+        self.publish()
+
+    def publish(self) -> None:
+        """Publish the layouts that have changed, and delete those that have become empty."""
+        config, here = self._config, self._here
+        digests = {frame: floor.hall.digest for frame, floor in self._world.floors().items()}
+        layouts = {
+            frame_level(frame): FloorLayout(frame=frame, hall=digest)
+            for frame, digest in digests.items()
+            if digest
+        }
+        if self._zones or config.fixed_pose:
+            layouts[frame_level(config.frame)] = FloorLayout(
+                frame=config.frame,
+                zones=self._zones,
+                pose=config.fixed_pose,
+                unconfirmed=self._unconfirmed,
+                hall=digests.get(config.frame, ""),
+            )
+        before, self.levels = self.levels, set(layouts)
+        for level in sorted(before | self.levels):
+            topic = topic_names.floor_topic(site=here.site, device=here.device, name=level)
+            if level not in layouts:
+                here.delete(topic)
+            elif here.node.retained_value(topic) != encode(layouts[level]):
+                here.publish(topic, layouts[level])
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield the halls about which devices disagree, and this device's zones that do not work."""
+        if self.levels:
+            for floor in self._world.floors().values():
+                yield from self._hall_problems(floor)
+            yield from self._zone_problems(self._world.floor(self._config.frame))
+
+    def _hall_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
+        """Compare the living devices that have a hall, or an observer whose view one would end."""
+        placed = (
+            each.device for each in floor.observers if each.report.pose and each.report.covers
+        )
+        digests = dict.fromkeys(placed, "")
+        digests |= {
+            device: each.hall for device, each in floor.layouts.by_device.items() if each.hall
+        }
+        if len(set(digests.values())) < 2:
+            return
+        alive = {self._here.device, *self._world.snapshot().alive(time.monotonic_ns())}
+        groups: dict[str, list[str]] = {}
+        for device in sorted(digests.keys() & alive):
+            groups.setdefault(digests[device], []).append(device)
+        if len(groups) < 2:
+            return
+        without = groups.pop("", [])
+        first, *others = sorted(groups.values(), key=len, reverse=True)[:NAMED_MAX]
+        parts = [f"one is on {_listed(first)}", *(f"another on {_listed(each)}" for each in others)]
+        parts += [f"none on {_listed(without)} (or a release before 0.7.0)"] if without else []
+        yield ProblemFinding(
+            "hall", f"devices disagree about the walls and shelves of the frame {floor.frame}", "; ".join(parts),
+            "give all devices one hall with `flockmq hall set FILE`", about=frame_level(floor.frame), after_s=SETTLE_S,
+        )  # fmt: skip
+
+    def _zone_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
+        for name, outline in self._zones.items():
+            if name in floor.hall.zones and shape_of(outline) != shape_of(floor.hall.zones[name]):
+                yield ProblemFinding(
+                    "zone", f"the hall replaces its zone {name}", "the two have different outlines",
+                    "change the zone in the hall's file, and remove it from this device", NOTE, about=name,
+                )  # fmt: skip
+            elif devices := floor.disputed_zones.get(name):
+                yield ProblemFinding(
+                    "zones", f"the zone {name} has different outlines on {' and '.join(devices[:2])}",
+                    "it counts as not watched until they agree",
+                    "define it on one device only, or rename one of the zones", about=name,
+                )  # fmt: skip
+            elif name in floor.layouts.doubts:
+                continue  # the setting that awaits confirmation has its own problem
+            elif name in floor.outlines and not floor.zone(name).is_watched():
+                yield ProblemFinding(
+                    "zone", f"the zone {name} is not watched", "living observers do not cover all of it",
+                    "look at the map; an observer that is no camera needs range_m or covers in [floor.observers]",
+                    NOTE, about=name, after_s=SETTLE_S,
+                )  # fmt: skip
+
+
+def _listed(devices: list[str]) -> str:
+    more = f" and {len(devices) - NAMED_MAX} more" if len(devices) > NAMED_MAX else ""
+    return ", ".join(devices[:NAMED_MAX]) + more
