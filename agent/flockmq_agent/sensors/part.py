@@ -140,6 +140,8 @@ class SensorsPart(Part, ReadsClientTopics):
         for sensor in self._context.sensors.values():
             if isinstance(sensor, FindsProblems):
                 yield from sensor.find_problems()
+        for each in self._sensors.values():
+            yield from each.problems()
         why, times = self._refused_scan
         if times:
             why, _, do = why.rpartition("; ")

@@ -20,6 +20,7 @@ from flockmq_agent.contract.text.names import (
 )
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
 from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, ObstaclePublishedEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.floor.part import FloorPart
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
@@ -46,6 +47,8 @@ EARLY_NS: Final = 1_000_000_000
 """How far `captured_ns` may be in the future: a sensor may report a planned time, and timers fire slightly early."""
 COUNT_AT_ONCE_MAX: Final = 1_000_000
 """Maximum increment per count, so that a buggy sensor does not push a counter to its limit, where it would stick."""
+UNPLACED_AFTER_S: Final = 2.0
+"""How long detections must lack a place to be a problem. A single one counts for a second."""
 
 
 class PublishingSensor:
@@ -100,6 +103,17 @@ class PublishingSensor:
             await self.runner.run()
         finally:
             self._catch_up()
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield that the sensor detects something that it cannot place, which keeps robots off its ground."""
+        if self._observer and self._observer.has_unplaced:
+            name, state = self._name or UNNAMED, self.runner.report()
+            yield ProblemFinding(
+                "unplaced", f"the observer {name} cannot place a detection, so its view counts as unwatched",
+                (state and state.last_problem) or "a sighting has no position in the floor's frame",
+                "correct what it reports, and state its view in [floor.observers]",
+                about=name, after_s=UNPLACED_AFTER_S,
+            )  # fmt: skip
 
     async def _take(self, observation: Observation) -> None:
         """Publish an observation."""
@@ -172,7 +186,8 @@ class PublishingSensor:
     def _is_on_floor(self, observation: Observation) -> bool:
         """Return whether an observation is a scan of a floor. A sensor stays an observer from its first one on."""
         if observation.sightings is None:  # the coverage may end, while the obstacles stay
-            return bool(self._observer and observation.floor and not observation.floor.is_whole)
+            scan = observation.floor
+            return bool(scan and (scan.unplaced or (self._observer and not scan.is_whole)))
         if self._observer is not None or observation.floor is not None:
             return True
         frames = {each.frame for each in observation.sightings if each.x_m is not None}
@@ -257,6 +272,9 @@ class ObservationPublisher:
         if sensor and scan is not None and scan.detections:
             named = (each._replace(id=_prefixed(sensor, each.id)) for each in scan.detections)
             scan = scan._replace(detections=tuple(named))
+        if scan is not None and scan.gone:
+            ids = (_topic_id(str(each)) for each in scan.gone)
+            scan = scan._replace(gone=tuple(_prefixed(sensor, i) if sensor else i for i in ids))
         if sensor:
             name = sensor if name == SENSOR_NAME else _prefixed(sensor, name)
         return observation._replace(name=name, sightings=sightings, floor=scan)

@@ -10,11 +10,15 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
+from flockmq_agent.sensors.floor.doubts import RecentUnplaced
 from flockmq_agent.sensors.floor.event_sightings import EventSightings
+from flockmq_agent.sensors.floor.held_ids import HeldIds
 from flockmq_agent.sensors.floor.landmarks import LANDMARKS_MAX, LandmarkKeeper
 from flockmq_agent.sensors.floor.own_track import KEEP_S
 from flockmq_agent.sensors.floor.report_pacer import ReportPacer
@@ -27,7 +31,7 @@ from flockmq_broker.api.topics import topic_names
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Track, TrackReport
+    from flockmq_agent.contract.payloads.floor import Track, TrackReport, Unplaced
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -86,6 +90,8 @@ class FloorObserver:
         self._pacer = ReportPacer(ttl_ms)
         self._landmarks = LandmarkKeeper(self._standing)
         self._events = EventSightings(name)
+        self._unplaced = RecentUnplaced()
+        self._held = HeldIds()
 
     def see(
         self, sightings: Sequence[Sighting], scan: FloorScan | None, captured_ns: int
@@ -94,8 +100,12 @@ class FloorObserver:
         if scan is not None and camera_setting(self._name) in self._world.unconfirmed:
             scan = scan._replace(is_whole=False)
         placed = self._placer.place(sightings, scan, captured_ns)
+        self._held.note(placed, self._tracker.tracks.values() if self._tracker else ())
+        unplaced = self._unplaced.update(placed.unplaced, time.monotonic_ns())
         if placed.is_blind:  # the last objects expire, but the coverage ends at once
-            self._publish_report(self._pacer.blind_report(placed.frame, time.monotonic_ns()))
+            self._publish_report(
+                self._pacer.blind_report(placed.frame, time.monotonic_ns()), unplaced
+            )
             return TrackedScan(placed)
         tracker = self._tracker = self._tracker or self._new_tracker(is_camera=placed.is_camera)
         self._world.expire_until(time.monotonic_ns())
@@ -107,26 +117,32 @@ class FloorObserver:
                 f"an id jumped further than a {tracker.jumped[0].kind} can move, so its position was used instead; "
                 "send ids that stay with their objects, or none",
             )
-        if tracker.skipped:
-            self._reject(
-                "sighting", f"an observer follows at most {TRACKS_MAX} objects; send fewer"
-            )
-            placed = placed._replace(covers=None, is_partial=True)
         tracks = tuple(
             [
-                tracker.reported(each, floor, self._events.obstacle_id(each, placed))
+                self._held.marked(
+                    tracker.reported(each, floor, self._events.obstacle_id(each, placed)), each
+                )
                 for each in tracker.tracks.values()
             ]
         )
-        sent = tracks_that_fit(tracks, placed)
-        if len(sent) < len(tracks):
+        sent = tracks_that_fit(tracks, placed, unplaced)
+        if tracker.skipped or len(sent) < len(tracks):
             self._reject(
                 "sighting",
-                f"only {len(sent)} objects fit into a report; send fewer, or shorter ids and kinds",
+                f"an observer follows at most {TRACKS_MAX} objects; send fewer"
+                if tracker.skipped
+                else f"only {len(sent)} objects fit into a report; send fewer, or shorter ids and kinds",
             )
-            placed = placed._replace(covers=None, is_partial=True)
-        self._publish_report(self._pacer.report(placed, sent, time.monotonic_ns()))
+            placed = self._placer.overflowing(placed)
+            unplaced = self._unplaced.update(placed.unplaced, time.monotonic_ns())
+            sent = tracks_that_fit(tracks, placed, unplaced)
+        self._publish_report(self._pacer.report(placed, sent, time.monotonic_ns()), unplaced)
         return TrackedScan(placed, tracks, floor)
+
+    @property
+    def has_unplaced(self) -> bool:
+        """Whether the sensor has just detected something that has no usable position."""
+        return self._unplaced.update(None, time.monotonic_ns()) is not None
 
     def follow_up(self, scan: TrackedScan) -> list[Sighting]:
         """Publish a scan's landmarks, and return its sightings for obstacle events, in floor coordinates."""
@@ -153,8 +169,10 @@ class FloorObserver:
         settings = TrackerSettings(*(DETECTOR if is_camera else PROGRAM), witness, accelerations)
         return FloorTracker(self._here.device, self._name, settings, self._here.node.incarnation)
 
-    def _publish_report(self, report: TrackReport | None) -> None:
+    def _publish_report(self, report: TrackReport | None, unplaced: Unplaced | None) -> None:
         if report is not None:
+            if unplaced is not None:
+                report = replace(report, unplaced=unplaced)
             here, sensor = self._here, self._name or UNNAMED
             here.publish(
                 topic_names.tracks_topic(site=here.site, device=here.device, sensor=sensor), report

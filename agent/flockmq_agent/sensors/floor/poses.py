@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import math
 import sys
+from contextlib import suppress
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
 from flockmq_agent.sensors.floor.headings import HeadingCheck
-from flockmq_agent.sensors.floor.position_keys import PlacementError, check_pose_keys, read_meaning
+from flockmq_agent.sensors.floor.position_keys import (
+    Meaning,
+    PlacementError,
+    check_localised,
+    read_age_ms,
+    read_frame,
+    read_stamp,
+)
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 
@@ -20,22 +28,10 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
-    from flockmq_agent.sensors.floor.position_keys import Meaning
 
-__all__ = ["PlacementError", "PoseHistory", "PoseReader", "check_same_angle"]
+__all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 
-SAME_ANGLE_RAD: Final = 0.06
-"""By how much an angle in radians may differ from the same in degrees, if it is rounded to one decimal."""
 _WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"
-
-
-def check_same_angle(name: str, radians: float, degrees: float) -> None:
-    """Raise PlacementError if an angle is given in both units, and these contradict each other."""
-    if (
-        abs(math.remainder(radians % math.tau - math.radians(degrees % 360), math.tau))
-        > SAME_ANGLE_RAD
-    ):
-        raise PlacementError(f"{name}_rad is {radians:g}, but {name}_deg is {degrees:g}; give one")
 
 
 class PoseReader:
@@ -46,25 +42,22 @@ class PoseReader:
         self._headings = HeadingCheck()
 
     def read(self, fields: Mapping[str, Any], frame: str, at_ns: int) -> tuple[Pose, Meaning]:
-        """Return the pose in a JSON object, with its heading from -π to π, and what the other keys say about it.
+        """Return the pose in a JSON object, with its heading from -π to π, and its age and time stamp.
 
         Raises:
             PlacementError: A field is missing, is no number or is evidently in another unit, or the frame is another.
         """
-        check_pose_keys(fields)
-        meaning = read_meaning(fields)
-        # ROS 1 writes a slash before the name of a frame.
-        if meaning.frame not in {"", frame, f"/{frame}"}:
+        check_localised(fields)
+        named, meaning = read_frame(fields), Meaning(read_age_ms(fields), read_stamp(fields))
+        if not _is_in(frame, named):
             raise PlacementError(
-                f'the pose is in the frame {meaning.frame!r:.40}; give it in "{frame}", or set frame in [floor]'
+                f'the pose is in the frame {named!r:.40}; give it in "{frame}", or set frame in [floor]'
             )
         x, y = _number(fields, "x_m"), _number(fields, "y_m")
         if fields.get("heading_deg") is None:
             heading = _number(fields, "heading_rad")
         else:
-            heading = math.radians((degrees := _number(fields, "heading_deg")) % 360)
-            if fields.get("heading_rad") is not None:
-                check_same_angle("heading", _number(fields, "heading_rad"), degrees)
+            heading = math.radians(_number(fields, "heading_deg") % 360)
         return self.checked((x, y, heading), at_ns), meaning
 
     def checked(self, pose: Pose, at_ns: int) -> Pose:
@@ -94,6 +87,8 @@ class PoseHistory:
         self._repetitions = Repetitions()
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
+        self._was_known = False
+        """Whether the robot has had a pose, and has not named another frame since."""
 
     @property
     def problem(self) -> str:
@@ -113,9 +108,12 @@ class PoseHistory:
             pose, meaning = self._reader.read(fields, self._config.frame, at_ns)
         except PlacementError as error:
             self.refuse(error, at_ns)
+            with suppress(PlacementError):
+                self._was_known &= _is_in(self._config.frame, read_frame(fields))
             return
-        if self._repetitions.is_repeated(pose, meaning.stamps, at_ns):
+        if self._repetitions.is_repeated(pose, meaning.stamp, at_ns):
             return
+        self._was_known = True
         at_ns -= int(meaning.age_ms * 1e6)
         if self.own is None or self.problem:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
@@ -144,6 +142,10 @@ class PoseHistory:
             raise PlacementError(self.why_unknown())
         return self.own.at(at_ns)
 
+    def last_known(self, at_ns: int) -> Pose | None:
+        """Return a robot's pose by the last one that was accepted, however old; None if it is not on this floor."""
+        return self.own.at(at_ns) if self.own and self._was_known else None
+
     def why_unknown(self) -> str:
         """Return the cause and the remedy for a robot that has no current pose."""
         name = self._config.pose_reading
@@ -155,6 +157,10 @@ class PoseHistory:
             self.problem
             or f'the pose is too old; publish the reading "{name}" at least once a second'
         )
+
+
+def _is_in(frame: str, named: str) -> bool:
+    return named in {"", frame, f"/{frame}"}  # ROS 1 writes a slash before the name
 
 
 def _number(fields: Mapping[str, Any], name: str) -> float:

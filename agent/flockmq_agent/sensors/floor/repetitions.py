@@ -22,17 +22,17 @@ class Repetitions:
     """
 
     def __init__(self) -> None:
-        self._last: tuple[object, list[object]] | None = None
+        self._last: tuple[object, object] | None = None
         self._since_ns = 0
         self.is_frozen = False
 
-    def is_repeated(self, values: object, stamps: list[object], at_ns: int) -> bool:
+    def is_repeated(self, values: object, stamp: object, at_ns: int) -> bool:
         """Note a message, and return whether it is the same measurement as the one before."""
-        if not stamps or (values, stamps) != self._last:
-            self._last, self._since_ns, self.is_frozen = (values, stamps), at_ns, False
+        if stamp is None or (values, stamp) != self._last:
+            self._last, self._since_ns, self.is_frozen = (values, stamp), at_ns, False
             return False
         self.is_frozen = at_ns - self._since_ns > SAME_SECOND_NS
-        return self.is_frozen or any(map(_splits_seconds, stamps))
+        return self.is_frozen or _splits_seconds(stamp)
 
 
 def _splits_seconds(stamp: object) -> bool:

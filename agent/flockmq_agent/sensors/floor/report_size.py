@@ -11,19 +11,21 @@ from msgspec.structs import replace
 from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.payloads.floor import Track
+    from flockmq_agent.contract.payloads.floor import Track, Unplaced
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
 
 __all__ = ["tracks_that_fit"]
 
 HEADER_BYTES: Final = 512
-"""Room for the fields of a report besides its tracks, coverage and kinds, which take up to about 400 bytes."""
+"""Room for the fields of a report besides its tracks, polygons and kinds, which take up to about 400 bytes."""
 _encode: Final = Encoder(enc_hook=float).encode  # a sensor's polygon may hold numpy's floats
 
 
-def tracks_that_fit(tracks: tuple[Track, ...], scan: PlacedScan) -> tuple[Track, ...]:
+def tracks_that_fit(
+    tracks: tuple[Track, ...], scan: PlacedScan, unplaced: Unplaced | None = None
+) -> tuple[Track, ...]:
     """Return the tracks for a report. If they are too long, give up their smoothing, and then those missed longest."""
-    room = PAYLOAD_BYTES_MAX - HEADER_BYTES - len(_encode(scan.covers or scan.kinds))
+    room = PAYLOAD_BYTES_MAX - HEADER_BYTES - len(_encode((scan.covers or scan.kinds, unplaced)))
     if len(_encode(tracks)) <= room:
         return tracks
     short = sorted(map(_at_detection, tracks), key=lambda each: each.age_ms)

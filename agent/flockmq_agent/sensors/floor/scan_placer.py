@@ -1,6 +1,6 @@
 """Puts a whole scan on the floor: finds its frame and pose, and sorts out the sightings that have no place there.
 
-A scan of which anything was refused claims no coverage: the observer cannot say that the rest of its view is empty.
+The scans of cameras, mappings and programs all pass here, and here the rule of `doubts.py` decides what they cover.
 This module does no I/O.
 """
 
@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.sensors.floor.doubts import ANY_KIND, Doubts
+from flockmq_agent.sensors.floor.last_view import LastView
 from flockmq_agent.sensors.floor.placement import (
     carried,
     coverage_of,
@@ -60,15 +62,18 @@ class PlacedScan(NamedTuple):
     floor."""
     is_camera: bool
     is_partial: bool
-    """Whether a part of the scan was left out, or it is unknown where the observer has looked."""
+    """Whether the scan is in doubt, or it is unknown where the observer has looked."""
     kinds: tuple[str, ...] = ()
     """The kinds that the observer detects; empty: all."""
     held_ms: float = 0.0
     """See `FloorScan.held_ms`."""
+    unplaced: Unplaced | None = None
+    gone: tuple[str, ...] | None = None
+    """See `FloorScan.gone`."""
 
     @property
     def is_blind(self) -> bool:
-        """Whether a part of the scan was left out, and no detection remains."""
+        """Whether the scan is in doubt, and has no placed detection."""
         return self.is_partial and not self.detections
 
 
@@ -80,6 +85,8 @@ class _Viewpoint(NamedTuple):
     """The time between the scan and the nearest pose that the robot has given."""
     problem: str = ""
     """Why a robot has no pose."""
+    last_pose: Pose | None = None
+    """The last pose of a robot that has none now. Its own detections are placed from there, so that they stop it."""
 
 
 class ScanPlacer:
@@ -107,6 +114,7 @@ class ScanPlacer:
         self._frame = floor.frame if floor else ""
         self._scan_poses = PoseReader(self._floor.extent_m)
         self._hall_of, self._occluders = hall_of, Occluders(NO_HALL)
+        self._view = LastView(config, poses if self._floor.pose_reading else None)
         self._renames = {kind_name(old): kind_name(new) for old, new in config.rename.items()}
 
     def place(
@@ -122,47 +130,63 @@ class ScanPlacer:
         else:
             viewpoint = self._viewpoint(scan, at_ns)
         covers, is_view_known = self._coverage(scan, viewpoint)
+        doubts = Doubts(self._reject)
         if scan.detections is not None:  # a camera has placed both itself
-            detections = [each for each in scan.detections if self._is_within_extent(each)]
-            is_whole = scan.is_whole and len(detections) == len(scan.detections)
+            detections = [each for each in scan.detections if self._is_within_extent(each, doubts)]
             placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
         else:
-            detections, placed = self._place_all(sightings, viewpoint, covers, is_strict=is_strict)
-            is_whole = scan.is_whole and len(detections) == len(sightings)
+            detections, placed = self._place_all(
+                sightings, viewpoint, covers, doubts, is_strict=is_strict
+            )
         if problem := self._frame_problem(scan.frame):
-            self._reject("scan", problem)
-            is_whole = False
-        is_whole = is_whole and is_view_known
-        covers = covers if is_whole else None
-        is_camera = scan.detections is not None
-        detections = [with_invertible_error(each) for each in detections]
+            doubts.doubt(problem, "scan")
+        self._view.note(None if problem else covers, viewpoint.pose)
+        scan = doubts.added_to(scan)
+        is_whole = scan.is_whole and is_view_known
         return PlacedScan(
             self._frame,
             at_ns,
             viewpoint.pose,
-            covers,
-            detections,
+            covers if is_whole else None,
+            [with_invertible_error(each) for each in detections],
             placed,
-            is_camera,
+            scan.detections is not None,
             not is_whole,
             scan.kinds,
             scan.held_ms,
+            self._unplaced(scan.unplaced) if scan.unplaced else None,
+            scan.gone,
         )
+
+    def overflowing(self, scan: PlacedScan) -> PlacedScan:
+        """Return the last scan as it counts if not all of its detections fit into a report."""
+        return scan._replace(covers=None, is_partial=True, unplaced=self._unplaced([ANY_KIND]))
+
+    def _unplaced(self, kinds: Sequence[str]) -> Unplaced | None:
+        """Return where the last scan's unplaced detections may be; None if its robot is not on this floor."""
+        if not self._view.is_on_floor:
+            return None
+        names = () if ANY_KIND in kinds else {kind_name(self._renamed(str(each))) for each in kinds}
+        return Unplaced(self._view.ground(), tuple(sorted(names)))
 
     def _from_robot(
         self, sightings: Sequence[Sighting], scan: FloorScan, at_ns: int
     ) -> tuple[Sequence[Sighting], FloorScan, _Viewpoint]:
-        """Move what a robot's camera has placed onto the floor. Without a pose, nothing has a place."""
+        """Move what a robot's camera has placed onto the floor. If it never had a pose, nothing has a place."""
         mount, moved = self._viewpoint(FloorScan(), at_ns), []
+        pose = mount.pose or mount.last_pose
         for each in sightings:
             x_m = y_m = None
-            if mount.pose and each.x_m is not None and each.y_m is not None:
-                x_m, y_m = from_pose(mount.pose, each.x_m, each.y_m)
+            if pose and each.x_m is not None and each.y_m is not None:
+                x_m, y_m = from_pose(pose, each.x_m, each.y_m)
             moved.append(each._replace(x_m=x_m, y_m=y_m))
         if mount.pose is None:
+            kinds = (each.kind for each in scan.detections or () if not each.is_weak)
+            scan = scan._replace(unplaced=(*scan.unplaced, *kinds))
+        if pose is None:
             return moved, scan._replace(detections=()), mount
-        scan = carried(scan, mount.pose, mount.gap_s)
-        return moved, scan, mount._replace(pose=scan.pose)
+        scan = carried(scan, pose, mount.gap_s)
+        return moved, scan, mount._replace(pose=mount.pose and scan.pose)
 
     def _in_fleet_words(
         self, sightings: Sequence[Sighting], scan: FloorScan
@@ -202,7 +226,8 @@ class ScanPlacer:
                 return _Viewpoint(self._scan_poses.checked(scan.pose, at_ns))
             pose, own = mounted(self._poses.at(at_ns), self._config.mount), self._poses.own
         except PlacementError as error:
-            return _Viewpoint(None, problem=str(error))
+            last = self._poses.last_known(at_ns) if scan.pose is None else None
+            return _Viewpoint(None, 0.0, str(error), last and mounted(last, self._config.mount))
         return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0)
 
     def _coverage(self, scan: FloorScan, viewpoint: _Viewpoint) -> tuple[Coverage | None, bool]:
@@ -228,9 +253,9 @@ class ScanPlacer:
             self._reject("coverage", str(error))
             return None, False
 
-    def _is_within_extent(self, detection: FloorDetection) -> bool:
+    def _is_within_extent(self, detection: FloorDetection, doubts: Doubts) -> bool:
         if problem := place_problem(detection.x_m, detection.y_m, self._floor.extent_m):
-            self._reject("sighting", f"a {detection.kind} {problem}")
+            doubts.unplace(detection.kind, f"a {detection.kind} {problem}")
         return not problem
 
     def _place_all(
@@ -238,6 +263,7 @@ class ScanPlacer:
         sightings: Iterable[Sighting],
         viewpoint: _Viewpoint,
         covers: Coverage | None,
+        doubts: Doubts,
         *,
         is_strict: bool,
     ) -> tuple[list[FloorDetection], list[Sighting]]:
@@ -247,31 +273,54 @@ class ScanPlacer:
         for sighting in sightings:
             has_place = sighting.x_m is not None and sighting.y_m is not None
             if not has_place or not (is_strict or sighting.frame == self._frame):
+                doubts.unplace(sighting.kind)
                 placed.append(sighting)
                 continue
             try:
-                detection = self._detection(sighting, viewpoint, covers, extent_m)
+                detection = self._lenient_detection(sighting, viewpoint, covers, extent_m, doubts)
             except PlacementError as error:
-                self._reject("sighting", str(error))
+                doubts.unplace(sighting.kind, error)
                 if sighting.id and sighting.frame not in ("", self._frame):
                     placed.append(sighting)  # the sighting is an obstacle in its own frame
                 continue
+            if sighting.frame == OWN_FRAME and viewpoint.pose is None:
+                doubts.unplace(sighting.kind, viewpoint.problem)  # its place is only a guess
             detections.append(detection)
-            if sighting.id:
+            if detection.id:
                 x_m, y_m = detection.x_m, detection.y_m
                 placed.append(sighting._replace(x_m=x_m, y_m=y_m, frame=self._frame, tracked=True))
         return detections, placed
 
+    def _lenient_detection(
+        self,
+        sighting: Sighting,
+        viewpoint: _Viewpoint,
+        covers: Coverage | None,
+        extent_m: float,
+        doubts: Doubts,
+    ) -> FloorDetection:
+        """Return a sighting's detection, if need be from its kind and position alone. Raises PlacementError."""
+        try:
+            return self._detection(sighting, viewpoint, covers, extent_m)
+        except PlacementError as error:
+            bare = sighting._replace(id="", error_m=None, other_m=None)
+            detection = self._detection(bare, viewpoint, covers, extent_m)
+            doubts.doubt(error)
+            return detection
+
     def _detection(
         self, sighting: Sighting, viewpoint: _Viewpoint, covers: Coverage | None, extent_m: float
     ) -> FloorDetection:
-        (pose, gap_s, no_pose), is_relative = viewpoint, sighting.frame == OWN_FRAME
+        pose, is_relative = viewpoint.pose or viewpoint.last_pose, sighting.frame == OWN_FRAME
+        no_pose = "" if pose else viewpoint.problem
         if problem := no_pose if is_relative else self._frame_problem(sighting.frame):
             raise PlacementError(problem)
         detection = detection_of(sighting, pose, self._config, extent_m)
         if covers and (problem := pixel_problem(detection, covers, self._config.range_m)):
             raise PlacementError(problem)
-        return with_pose_error(detection, pose, gap_s) if is_relative and pose else detection
+        return (
+            with_pose_error(detection, pose, viewpoint.gap_s) if is_relative and pose else detection
+        )
 
     def _frame_problem(self, frame: object) -> str:
         if frame in ("", OWN_FRAME, self._frame, f"/{self._frame}"):  # ROS 1 writes the slash

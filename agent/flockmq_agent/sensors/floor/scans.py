@@ -2,9 +2,9 @@
 
     [{"kind": "person", "x": 12.5, "y": 7.5}, {"id": "Pallet_7", "kind": "pallet", "x": 3, "y": 4}]
 
-A scan may also be an object with the list in `objects`, and with `frame`, `pose` and `covers`. An entry that cannot be
-read is refused with its reason, and the others count. A scan that cannot be read ends the observer's coverage. An empty
-payload ends the observer. docs/floor.md has all fields.
+A scan may also be an object with the list in `objects`, and with `frame`, `pose` and `covers`. What cannot be
+read is passed on with its reason, by the rule in `doubts.py`. An empty payload ends the observer. docs/floor.md has all
+fields.
 """
 
 from __future__ import annotations
@@ -12,23 +12,24 @@ from __future__ import annotations
 import asyncio
 import codecs
 import json
-import math
 import time
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
-from flockmq_agent.core.config.tables.floor import HEADING_RAD_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
-from flockmq_agent.sensors.floor.placement import check_polygon, event_distance_m
-from flockmq_agent.sensors.floor.poses import PoseReader, check_same_angle
+from flockmq_agent.sensors.floor.doubts import ANY_KIND, Doubts
+from flockmq_agent.sensors.floor.placement import check_polygon
+from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import (
+    MEANING_KEYS,
+    SIGHTING_AGE_KEYS,
     PlacementError,
-    is_common_key,
-    read_meaning,
-    read_number,
-    read_text,
+    read_age_ms,
+    read_frame,
+    read_stamp,
 )
 from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.sensors.floor.sightings import EXAMPLE, kind_of, read_sighting
 from flockmq_agent.world.floor.geometry import from_pose, opened
 
 if TYPE_CHECKING:
@@ -45,11 +46,12 @@ SCAN_BYTES_MAX: Final = 256 * 1024
 """A kilobyte for each of the most objects that an observer follows."""
 AGE_SPREAD_MS: Final = 200
 """By how much the ages within one scan may differ: a turn of a slow LiDAR, in which a walker moves 0.3 m."""
-SAME_M: Final = 0.06
-"""By how much `x` and `x_m` may differ, if one is rounded to one decimal."""
 FROZEN: Final = "it is repeated with the same time stamp; check the sensor and its driver"
-_EXAMPLE: Final = '[{"kind": "person", "x": 1.5, "y": 2}]'
 _SCAN_KEYS: Final = frozenset({"objects", "frame", "pose", "covers", "age_ms"})
+_ALLOWED_KEYS: Final = (
+    _SCAN_KEYS | MEANING_KEYS | {"seq", "sequence", "headerId", "stamp", "time", "ts"}
+)
+"""Any other key of a scan may be a misspelling."""
 
 
 class RepeatedScanError(Exception):
@@ -106,7 +108,9 @@ class ScanSensor:
                     self.reject("scan", FROZEN)
             except PlacementError as error:
                 self.reject("scan", str(error))
-                yield Observation(arrived_ns, None, floor=FloorScan(is_whole=False))
+                yield Observation(
+                    arrived_ns, None, floor=FloorScan(is_whole=False, unplaced=(ANY_KIND,))
+                )
 
 
 def read_scan(
@@ -118,60 +122,60 @@ def read_scan(
     repetitions: Repetitions | None = None,
 ) -> Observation:
     """Return a published scan as an observation; see `scan_of`."""
-    return scan_of(_decoded(payload), arrived_ns, config, reject, poses, repetitions)
+    return scan_of(_decoded(payload), arrived_ns, config, Doubts(reject), poses, repetitions)
 
 
 def scan_of(
     scan: Mapping[str, Any],
     arrived_ns: int,
     config: FloorConfig,
-    reject: Callable[[str, str], None],
+    doubts: Doubts,
     poses: PoseReader | None,
     repetitions: Repetitions | None,
 ) -> Observation:
-    """Return a scan as an observation, without the entries that are passed to `reject`.
+    """Return a scan as an observation, with every entry that has a usable position.
 
     The scan is as old as its oldest sighting. `poses` and `repetitions` know the observer's earlier scans.
 
     Raises:
-        PlacementError: The scan as a whole cannot be read.
+        PlacementError: It has no list of objects.
         RepeatedScanError: It is the same measurement as the one before.
     """
     entries = scan.get("objects")
     if not isinstance(entries, list):
-        raise PlacementError(f"it has no list of objects; send {_EXAMPLE}, or [] for an empty view")
-    if unknown := sorted(key for key in scan.keys() - _SCAN_KEYS if not is_common_key(key)):
-        raise PlacementError(
-            f"it has the unknown key {unknown[0]!r:.40}; use {', '.join(sorted(_SCAN_KEYS))}"
-        )
-    if len(entries) > TRACKS_MAX:
-        raise PlacementError(f"it has {len(entries)} objects; send at most {TRACKS_MAX}")
-    frame, age_ms, stamps = read_meaning(scan, may_count_images=True)
-    frame, pose = frame or config.frame, None
+        raise PlacementError(f"it has no list of objects; send {EXAMPLE}, or [] for an empty view")
+    if unknown := sorted(scan.keys() - _ALLOWED_KEYS):
+        known = ", ".join(sorted(_SCAN_KEYS))
+        doubts.doubt(f"it has the unknown key {unknown[0]!r:.40}; use {known}", "scan")
+    age_ms = doubts.optional(read_age_ms, scan) or 0.0
+    try:
+        frame = read_frame(scan, may_count_images=True) or config.frame
+    except PlacementError as error:
+        doubts.doubt(error, "scan")
+        for entry in entries:
+            doubts.unplace(kind_of(entry))
+        return Observation(arrived_ns, None, floor=doubts.added_to(FloorScan()))
+    pose, no_pose = None, ""
     if scan.get("pose") is not None:
-        pose, meaning = (poses or PoseReader(config.extent_m)).read(
-            _pose_fields(scan["pose"]), config.frame if frame == OWN_FRAME else frame, arrived_ns
+        poses, pose_frame = (
+            poses or PoseReader(config.extent_m),
+            config.frame if frame == OWN_FRAME else frame,
         )
-        if meaning.age_ms > age_ms + AGE_SPREAD_MS:
-            raise PlacementError(
-                f"the pose has age_ms {meaning.age_ms:g}, but the scan {age_ms:g}; give the pose during the scan"
-            )
-    aged = []
-    for entry in entries:
         try:
-            sighting, own_ms = _sighting(entry, frame, pose)
-            aged.append((sighting, max(own_ms, age_ms)))
+            pose = _pose(scan["pose"], poses, pose_frame, arrived_ns, age_ms)
         except PlacementError as error:
-            reject("sighting", str(error))
-    sightings, age_ms = _of_one_moment(aged, reject) if aged else ([], age_ms)
+            doubts.doubt(no_pose := str(error), "scan")
+    sightings, age_ms = _sightings(entries, frame, pose, no_pose, age_ms, doubts)
     places = [(each.kind, each.x_m, each.y_m) for each in sightings]
-    if repetitions and repetitions.is_repeated((len(entries), places), stamps, arrived_ns):
+    if repetitions and repetitions.is_repeated(
+        (len(entries), places), read_stamp(scan), arrived_ns
+    ):
         raise RepeatedScanError
-    covers = _covers(scan.get("covers"), frame, pose, config.extent_m)
-    floor = FloorScan(
-        frame=frame, pose=pose, covers=covers, is_whole=len(sightings) == len(entries)
-    )
-    return Observation(arrived_ns - int(age_ms * 1e6), None, tuple(sightings), floor=floor)
+    covers = doubts.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
+    floor = doubts.added_to(FloorScan(frame=frame, pose=pose, covers=covers))
+    # A scan of which nothing is left does not show that the observer's obstacles have gone.
+    found = tuple(sightings) if sightings or floor.is_whole else None
+    return Observation(arrived_ns - int(age_ms * 1e6), None, found, floor=floor)
 
 
 def _decoded(payload: bytes) -> dict[str, Any]:
@@ -181,108 +185,50 @@ def _decoded(payload: bytes) -> dict[str, Any]:
         # Python's own parser reads NaN, which Python programs write, so that the message can name the entry.
         scan = json.loads(payload.removeprefix(codecs.BOM_UTF8))
     except (ValueError, RecursionError) as error:
-        raise PlacementError(f"it is not JSON ({error}); send {_EXAMPLE}") from None
+        raise PlacementError(f"it is not JSON ({error}); send {EXAMPLE}") from None
     return scan if isinstance(scan, dict) else {"objects": scan}
 
 
-def _of_one_moment(
-    aged: list[tuple[Sighting, float]], reject: Callable[[str, str], None]
+def _sightings(
+    entries: list[Any], frame: str, pose: Pose | None, no_pose: str, age_ms: float, doubts: Doubts
 ) -> tuple[list[Sighting], float]:
-    """Return the sightings that are about as young as the youngest, and the age of the oldest of them."""
-    limit_ms = min(age_ms for _, age_ms in aged) + AGE_SPREAD_MS
-    kept, oldest_ms = [], 0.0
-    for sighting, age_ms in aged:
-        if age_ms <= limit_ms:
-            kept.append(sighting)
-            oldest_ms = max(oldest_ms, age_ms)
+    """Return the entries that have a usable position, and their age. `no_pose` says why the scan's pose is refused."""
+    if len(entries) > TRACKS_MAX:
+        doubts.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
+    sightings, ages_ms = [], []
+    for entry in entries[:TRACKS_MAX]:
+        try:
+            sighting = read_sighting(entry, frame, pose, doubts)
+        except PlacementError as error:
+            doubts.unplace(kind_of(entry), error)
+            continue
+        if no_pose and sighting.frame == OWN_FRAME:
+            doubts.unplace(sighting.kind, no_pose)
         else:
-            reject(
-                "sighting",
-                f"age_ms of a {sighting.kind} exceeds that of another sighting by over {AGE_SPREAD_MS}; "
-                "list only what this scan has detected",
-            )
-    return kept, oldest_ms
-
-
-def _sighting(entry: object, frame: str, pose: Pose | None) -> tuple[Sighting, float]:
-    """Return an entry as a sighting, and the age that it states."""
-    if not isinstance(entry, dict):
-        raise PlacementError(f"{entry!r:.40} is not a JSON object; send {_EXAMPLE}")
-    kind = read_text(entry, "kind")
-    if not kind:
-        raise PlacementError(f"an entry has no kind, but {_keys(entry)}; send {_EXAMPLE}")
-    x, y = _coordinate(entry, "x"), _coordinate(entry, "y")
-    meaning = read_meaning(entry, may_count_images=True)
-    frame, distance_m = meaning.frame or frame, read_number(entry, "range_m")
-    if (
-        x is None
-        and y is None
-        and distance_m is not None
-        and (bearing := _bearing(entry)) is not None
-    ):
-        if distance_m < 0:
-            raise PlacementError(f"range_m is {distance_m:g}; leave out what has no known position")
-        x, y, frame = distance_m * math.cos(bearing), distance_m * math.sin(bearing), OWN_FRAME
-    if x is None or y is None:
-        raise PlacementError(
-            f"a {kind[:32]} has no position, only {_keys(entry)}; give x and y in metres, or range_m and bearing_rad"
+            sightings.append(sighting)
+            ages_ms.append(max(doubts.optional(read_age_ms, entry, SIGHTING_AGE_KEYS) or 0, age_ms))
+    limit_ms = min(ages_ms, default=age_ms) + AGE_SPREAD_MS
+    if max(ages_ms, default=age_ms) > limit_ms:
+        doubts.doubt(
+            f"age_ms of a sighting exceeds that of another by over {AGE_SPREAD_MS}; "
+            "list only what this scan has detected"
         )
-    if frame == OWN_FRAME and _is_pose(entry.get("pose")):
-        raise PlacementError(
-            f"a {kind[:32]} has a pose; give the observer's pose in the scan, beside objects"
-        )
-    distance_m = event_distance_m((0.0, 0.0, 0.0) if frame == OWN_FRAME else pose, (x, y))
-    score = read_number(entry, "score")
-    if score is not None and not 0 <= score <= 1:
-        raise PlacementError(f"score is {score:g}; give a number from 0 to 1")
-    return Sighting(
-        read_text(entry, "id"),
-        kind[:32],
-        "",
-        distance_m,
-        x,
-        y,
-        frame=frame,
-        score=score,
-        error_m=read_number(entry, "error_m"),
-    ), meaning.age_ms
+    return sightings, max((each for each in ages_ms if each <= limit_ms), default=age_ms)
 
 
-def _coordinate(entry: Mapping[str, Any], axis: str) -> float | None:
-    plain, metres = read_number(entry, axis), read_number(entry, f"{axis}_m")
-    if plain is not None and metres is not None and abs(plain - metres) > SAME_M:
-        raise PlacementError(
-            f"{axis} is {plain:g}, but {axis}_m is {metres:g}; give one, in metres"
-        )
-    return metres if plain is None else plain
-
-
-def _bearing(entry: Mapping[str, Any]) -> float | None:
-    radians, degrees = read_number(entry, "bearing_rad"), read_number(entry, "bearing_deg")
-    if degrees is not None:
-        if radians is not None:
-            check_same_angle("bearing", radians, degrees)
-        return math.radians(degrees % 360)
-    if radians is not None and abs(radians) > HEADING_RAD_MAX:
-        raise PlacementError(f"bearing_rad is {radians:g}, more than two turns; use bearing_deg")
-    return radians
-
-
-def _is_pose(given: object) -> bool:
-    """Return whether a value has the form of an observer's pose, unlike a posture or the joints of a person."""
-    return (isinstance(given, list) and len(given) == 3) or (
-        isinstance(given, dict) and "x_m" in given
-    )
-
-
-def _pose_fields(given: object) -> dict[str, Any]:
+def _pose(given: object, poses: PoseReader, frame: str, at_ns: int, age_ms: float) -> Pose:
     if isinstance(given, list) and len(given) == 3:
         given = dict(zip(("x_m", "y_m", "heading_rad"), given, strict=True))
     if not isinstance(given, dict):
         raise PlacementError(
             f"the pose is {given!r:.40}; give [x, y, heading] in metres and radians"
         )
-    return given
+    pose, meaning = poses.read(given, frame, at_ns)
+    if meaning.age_ms > age_ms + AGE_SPREAD_MS:
+        raise PlacementError(
+            f"the pose has age_ms {meaning.age_ms:g}, but the scan {age_ms:g}; give the pose during the scan"
+        )
+    return pose
 
 
 def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polygon | None:
@@ -300,9 +246,3 @@ def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polyg
     if pose is None:
         raise PlacementError(f'covers in the frame "{OWN_FRAME}" needs the pose in the same scan')
     return tuple(from_pose(pose, *point) for point in points)
-
-
-def _keys(entry: Mapping[str, Any]) -> str:
-    """Return the keys that have a value. Many programs write null for what they do not know."""
-    keys = [key for key, value in entry.items() if value is not None]
-    return ", ".join(keys[:6])[:80] or "nothing"

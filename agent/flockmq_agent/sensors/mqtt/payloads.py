@@ -163,11 +163,11 @@ def values_in(
     return values
 
 
-def parsed(payload: bytes, *, has_name: bool) -> Any:
+def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX) -> Any:
     """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError."""
-    if len(payload) > PAYLOAD_BYTES_MAX:
+    if len(payload) > bytes_max:
         raise ForeignPayloadError(
-            f"it has {len(payload):,} bytes, and a reading at most {PAYLOAD_BYTES_MAX:,}; choose another topic"
+            f"it has {len(payload):,} bytes, and a reading at most {bytes_max:,}; choose another topic"
         )
     try:
         text = (

@@ -103,8 +103,6 @@ def test_polygons_in_device_toml_may_repeat_their_first_point():
         ({"positionInitialized": False}, "localise the vehicle"),
         ({"localized": "False"}, "localise the vehicle"),
         ({"valid": False}, "localise the vehicle"),
-        ({"age": 3}, "age of the pose has no unit"),
-        ({"heading_rad": 1}, "heading_rad is 1, but heading_deg is 0"),
         ({"age_ms": -40}, "age_ms is -40"),
     ],
 )
@@ -117,15 +115,18 @@ def test_refused_pose_ends_the_current_one(more, cause):
 
 
 @pytest.mark.parametrize(
-    "age", [{"age_ms": 250}, {"age_seconds": 0.25}, {"latencyMs": 250}, {"delay_ms": 250}]
+    "age", [{"age_ms": 250}, {"age_seconds": 0.25}, {"latency_ms": 250}, {"delay_ms": 250}]
 )
 def test_pose_may_name_its_frame_its_age_and_other_things(age):
     more = {
         "frame_id": "/map",
         "child_frame_id": "base_link",
         "z_m": 4,
-        "heading_rad": 1.57,
+        "heading_rad": 0,
         "valid": True,
+        "map": "warehouse.yaml",
+        "latency": 0.02,
+        "time": 7.5,
         **age,
     }
     own = history(pose(1, 2, 90), pose(1, 2, 90) | more).own
@@ -144,7 +145,7 @@ def test_pose_that_is_older_than_the_current_one_does_not_replace_it():
     ],
 )  # fmt: skip
 def test_repeated_pose_is_fresh_only_within_the_resolution_of_its_stamp(value, fresh_ms):
-    poses, stamp = history(), {"header": {"stamp": value}}
+    poses, stamp = history(), {"timestamp": value}
     for step in range(30):
         poses.add_payload(json.dumps(pose(1, 2, 0) | stamp).encode(), step * S // 10)
     assert poses.own.at_ns == fresh_ms * 10**6

@@ -3,6 +3,7 @@
 import codecs
 import json
 import math
+import re
 
 import pytest
 
@@ -27,9 +28,20 @@ def read(scan):
     "scan",
     [
         [PERSON],
-        {"objects": [PERSON], "timestamp": 1.7e9, "header": {"seq": 3}, "units": "m"},
+        {"objects": [PERSON], "timestamp": 1.7e9, "header": {"seq": 3}, "unit": "m", "seq": 3},
         [{**PERSON, "z": 0.9, "x_px": 640, "age": 31, "pose": "sitting", "unit": "degC"}],
         [{**PERSON, "frame_id": 1234, "timestamp": "12:00", "x_m": 1.5, "relative": False}],
+        [
+            {
+                **PERSON,
+                "age_s": 3,
+                "source_frame": 1234,
+                "frame_name": "img_001.jpg",
+                "map": "a.yaml",
+            }
+        ],
+        [{**PERSON, "box": [0, 0, 1, 1], "normalized": True, "units": "px", "relative": True}],
+        [{**PERSON, "frameId": "left", "localized": False, "latency": 40, "pose": [1, 2, 0]}],
         {"objects": [PERSON], "pose": None, "covers": None, "age_ms": None},
         codecs.BOM_UTF8 + json.dumps([PERSON]).encode() + b"\r\n",
         [thing(" person ", "1.5", " 2 ")],
@@ -78,25 +90,49 @@ def test_scan_may_give_its_age_its_pose_and_what_it_covers():
         (thing("person", True, 2), "x is True"),
         (thing("person", 10**400, 2), "x is 1000"),
         ({"class": "person", "x": 1, "y": 2}, "has no kind, but class, x, y"),
-        ({**PERSON, "id": [7]}, "id is [7]"),
-        ({**PERSON, "score": 87}, "score is 87"),
         ({"kind": "person", "range_m": 3, "bearing_rad": 90}, "use bearing_deg"),
         ({"kind": "person", "range_m": -1, "bearing_rad": 0}, "range_m is -1"),
-        ({**PERSON, "id": 7.5}, "id is 7.5"),
-        ({**PERSON, "Unit": "CM"}, "Unit is 'CM'; convert"),
-        ({**PERSON, "normalized": True}, "convert the position to metres"),
-        ({**PERSON, "x_m": 9}, "x is 1.5, but x_m is 9"),
+        ({**PERSON, "unit": "CM"}, "unit is 'CM'; convert"),
         ({"kind": "person", "x_mm": 900, "y_mm": 0}, "only kind, x_mm, y_mm"),
         ({**PERSON, "frame": "hall", "frame_id": "laser"}, "the frames 'hall' and 'laser'"),
-        ({**PERSON, "age_ms": 900}, "age_ms of a person exceeds"),
-        ({**PERSON, "frame": "self", "pose": [1, 2, 0]}, "pose in the scan"),
         (["person", 1, 2], "is not a JSON object"),
     ],
 )
-def test_bad_entry_is_named_and_the_others_count(entry, cause):
+def test_entry_without_a_usable_position_is_unplaced_and_the_others_count(entry, cause):
     observation, (reason,) = read([entry, PERSON])
     assert cause in reason
     assert (len(observation.sightings), observation.floor.is_whole) == (1, False)
+    assert observation.floor.unplaced == ("person" if "kind" in entry else "",)
+
+
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [
+        ({"id": [7]}, "id is [7]"),
+        ({"id": 7.5}, "id is 7.5"),
+        ({"score": 87}, "score is 87"),
+        ({"error_m": "n/a"}, "error_m is 'n/a'"),
+        ({"x_m": 9}, "x is 1.5, but x_m is 9"),
+        ({"age_ms": 900}, "age_ms of a sighting exceeds"),
+        ({"age_ms": 12_500}, "milliseconds since the scan"),
+    ],
+)
+def test_doubt_about_an_entry_ends_the_coverage_and_keeps_the_detection(keys, cause):
+    observation, (reason,) = read([PERSON | keys, PERSON])
+    assert cause in reason
+    assert [(each.x_m, each.y_m) for each in observation.sightings] == [(1.5, 2)] * 2
+    assert (observation.floor.is_whole, observation.floor.unplaced) == (False, ())
+
+
+@pytest.mark.parametrize(
+    ("entry", "other"),
+    [
+        (PERSON | {"x_m": 9}, (9, 2)),
+        ({"kind": "person", "range_m": 3, "bearing_deg": 90, "bearing_rad": 0}, (3, 0)),
+    ],
+)
+def test_entry_that_contradicts_itself_counts_at_both_places(entry, other):
+    assert read([entry])[0].sightings[0].other_m == other
 
 
 @pytest.mark.parametrize(
@@ -107,20 +143,6 @@ def test_bad_entry_is_named_and_the_others_count(entry, cause):
         (b"[" * 100_000, "not JSON"),
         (b" " * (SCAN_BYTES_MAX + 1), "bytes; send at most"),
         (PERSON, "no list of objects"),
-        ([PERSON] * 257, "257 objects; send at most 256"),
-        ({"objects": [], "cover": []}, "unknown key 'cover'"),
-        ({"objects": [], "age_ms": 1.7e12}, "milliseconds since the scan"),
-        ({"objects": [], "pose": [1, 2]}, r"give \[x, y, heading\]"),
-        ({"objects": [], "pose": [1, 2, 90]}, "radians, not degrees"),
-        ({"objects": [], "pose": [1_500, 2_000, 0]}, "2.5 km from the origin"),
-        ({"objects": [], "pose": [10**400, 0, 0]}, "the pose has the position"),
-        ({"objects": [], "pose": {"x": 1, "y": 2, "theta": 0}}, "has x, y, theta; give x_m"),
-        ({"objects": [], "pose": POSE | {"frame": "odom"}}, "in the frame 'odom'"),
-        ({"objects": [], "pose": POSE | {"age_ms": 900}}, "the pose during the scan"),
-        ({"objects": [], "covers": [1, 2, 3]}, "not a list of points"),
-        ({"objects": [], "covers": [[0, 0], [1, 1]]}, "covers has 2 points"),
-        ({"objects": [], "covers": [[0, 0], [1, 0], [1, 5_000]]}, "km from the origin"),
-        ({"objects": [], "frame": "self", "covers": [[0, 0], [1, 0], [1, 1]]}, "needs the pose"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -130,23 +152,62 @@ def test_unreadable_scan_is_refused_with_its_cause(scan, cause):
 
 
 @pytest.mark.parametrize(
+    ("scan", "cause"),
+    [
+        ({"cover": []}, "unknown key 'cover'"),
+        ({"age_ms": 1.7e12}, "milliseconds since the scan"),
+        ({"pose": [1, 2]}, r"give \[x, y, heading\]"),
+        ({"pose": [1, 2, 90]}, "radians, not degrees"),
+        ({"pose": [1_500, 2_000, 0]}, "2.5 km from the origin"),
+        ({"pose": [10**400, 0, 0]}, "the pose has the position"),
+        ({"pose": {"x": 1, "y": 2, "theta": 0}}, "has x, y, theta; give x_m"),
+        ({"pose": POSE | {"frame": "odom"}}, "in the frame 'odom'"),
+        ({"pose": POSE | {"age_ms": 900}}, "the pose during the scan"),
+        ({"covers": [1, 2, 3]}, "not a list of points"),
+        ({"covers": [[0, 0], [1, 1]]}, "covers has 2 points"),
+        ({"covers": [[0, 0], [1, 0], [1, 5_000]]}, "km from the origin"),
+        ({"frame": "self", "covers": [[0, 0], [1, 0], [1, 1]]}, "needs the pose"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_doubt_about_a_scan_ends_its_coverage_and_keeps_its_detections(scan, cause):
+    observation, (reason,) = read(scan | {"objects": [PERSON]})
+    assert re.search(cause, reason)
+    assert (len(observation.sightings), observation.floor.is_whole) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("scan", "placed", "unplaced"),
+    [
+        ({"objects": [PERSON] * 257}, 256, ("",)),
+        ({"objects": [PERSON], "unit": "px"}, 0, ("person",)),
+        ({"objects": [PERSON, PERSON | {"frame": "self"}], "pose": [1, 2]}, 1, ("person",)),
+    ],
+)
+def test_detections_that_a_flaw_of_the_scan_leaves_without_a_place_are_unplaced(
+    scan, placed, unplaced
+):
+    observation, _ = read(scan)
+    assert (len(observation.sightings or ()), observation.floor.unplaced) == (placed, unplaced)
+
+
+@pytest.mark.parametrize(
     "frame",
     [
         {"Frame": "self"},
         {"frame_id": "self"},
-        {"frameId": "self"},
+        {"mapId": "self"},
         {"header": {"frame_id": "self"}},
-        {"relative": True},
     ],
 )
-def test_frame_is_used_however_its_key_is_spelt(frame):
+def test_frame_has_the_other_names_of_the_manual(frame):
     for scan in ([PERSON | frame], {"objects": [PERSON], **frame}):
         assert read(scan)[0].sightings[0].frame == "self"
 
 
 def test_scan_is_as_old_as_its_oldest_sighting():
     observation, _ = read(
-        {"objects": [PERSON | {"age_s": 0.4}, PERSON | {"age_ms": 300}], "age_ms": 50}
+        {"objects": [PERSON | {"age_seconds": 0.4}, PERSON | {"age_ms": 300}], "age_ms": 50}
     )
     assert (len(observation.sightings), observation.captured_ns) == (2, ARRIVED_NS - 400_000_000)
 

@@ -12,6 +12,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.sensors.mqtt.positions import expression
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, thing
 
@@ -81,6 +82,7 @@ def age_s(device):
         ({"available": {"topic": "+/status"}}, "wildcard"),
         ({"available": {"topic": "status", "jq": "online"}}, "jq of available"),
         ({"frames": {"own": [1, 2, 90]}}, "give radians"),
+        ({"available": [{"topic": "status"}] * 2}, "a topic twice"),
         ({"available": {"topc": "status"}}, "did you mean"),
         ({"frames": {"self": [1, 2, 0]}}, "mount"),
         ({"camera": {"floor": PAIRS}}, "pixels"),
@@ -132,6 +134,84 @@ async def test_message_that_cannot_be_mapped_is_named_and_covers_nothing(keys, c
     assert (state, text in problem, "(message on in: " in problem) == ("blind", True, True), problem
 
 
+@pytest.mark.parametrize(
+    ("keys", "content", "placed", "unplaced"),
+    [
+        ({"jq": "map(.x /= 1)"}, [ANNA | {"x": None}], [], ("",)),
+        ({"jq": 'error("the lens is closed")'}, [], [], ()),
+        ({}, [ANNA | {"id": 2**60}, BERT | {"x": None}], [""], ("person",)),
+        (TURNED, [ANNA, BERT | {"frame": "own"}], ["bert"], ("person",)),
+        (CAMERA, [{"kind": "cart", "box": [1500, 100, 1600, 900]}], [], ("cart",)),
+        (BY_ID | {"jq": ".[] | .x /= 1"}, [ANNA, BERT | {"x": None}], ["anna"], ("",)),
+        (BY_ID, [ANNA | {"score": 87}, BERT | {"gone": "no"}], ["anna", "bert"], ()),
+        (BY_ID, {"id": "anna", "kind": "person"}, [], ("person",)),
+        (BY_TOPIC, b"[{", [], ("",)),
+    ],
+)
+async def test_flaw_of_a_message_loses_no_detection(keys, content, placed, unplaced):
+    seen = give(mapped(keys), content)
+    assert ([each.id for each in seen.sightings or ()], seen.floor.unplaced) == (placed, unplaced)
+
+
+@pytest.mark.parametrize("later", [ANNA, {"id": "anna", "gone": True}])
+async def test_id_without_a_position_is_unplaced_until_there_is_news_of_it(later):
+    sensor = mapped(BY_ID)
+    give(sensor, {"id": "anna", "kind": "person"})
+    assert (await keep_giving(sensor, BERT, 2)).floor.unplaced == ("person",)
+    assert give(sensor, later).floor.unplaced == ()
+
+
+async def test_track_is_held_until_its_id_is_said_to_be_gone():
+    async with running(BY_ID | {"hold_s": 1}) as fleet:
+        gate, held = fleet.device("gate"), {}
+        for step in range(25):
+            content = [ANNA | {"id": "Anna_1"}, BERT] if step < 8 else []
+            await gate.publish(
+                "in", json.dumps([{"id": "Anna_1", "gone": True}] if step == 8 else content)
+            )
+            await asyncio.sleep(0.2)
+            (observer,) = gate.world.floor("map").observers
+            held |= {each.obstacle: each.is_held for each in observer.report.tracks}
+        assert (held, observer.report.tracks) == ({"eye-anna-1": False, "eye-bert": True}, ())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "endless",
+    ["until(false; .)", "[repeat(1)]", "def f: 1 + f; f", '"x" * (. + 1e9)', "[range(2e5)]"],
+)
+async def test_expression_that_exceeds_a_limit_fails_and_spares_the_others(endless):
+    sensor, other = mapped({"jq": f"if . == 0 then {endless} else . end"}), mapped({})
+    assert give(sensor, 0).floor.unplaced == ("",)
+    assert "select less" in sensor.problem
+    assert ids(give(other, [BERT])) == ["bert"]
+    assert ids(await keep_giving(sensor, [ANNA], 1)) == ["anna"]
+
+
+@pytest.mark.parametrize("jq", ["until(false; .)", "[last(range(1e4)) | empty]"])
+async def test_costly_expression_rests_so_that_the_device_keeps_its_time(monkeypatch, jq):
+    monkeypatch.setattr(expression, "BURST_S", 0)
+    sensor = mapped({"jq": jq})
+    give(sensor, [])
+    monkeypatch.setattr(expression, "JQ", None)  # it is not asked again
+    assert not give(sensor, []).floor.is_whole
+    assert "it takes" in sensor.problem
+
+
+async def test_message_may_be_far_larger_than_a_reading():
+    content = {"people": [ANNA], "path": [[[0.1234, 0.5678], 1760000000.123456]] * 9_000}
+    assert ids(give(mapped({"jq": ".people"}), content)) == ["anna"]
+
+
+async def test_source_is_offline_while_any_of_its_topics_says_so():
+    sensor = mapped({"available": [{"topic": "host"}, {"topic": "lens", "jq": '. == "ON"'}]})
+    for topic, payload in ("host", b"offline"), ("lens", b"OFF"), ("host", b"online"):
+        give(sensor, payload, topic, retained=True)
+    assert (give(sensor, []), "on lens: OFF" in sensor.problem) == (None, True)
+    give(sensor, b"ON", "lens")
+    assert give(sensor, []).floor.is_whole
+
+
 async def test_scan_and_pose_in_another_map_are_turned_and_moved():
     scan = {"objects": [ANNA], "frame": "own", "pose": [1, 0, 0], "covers": SQUARE}
     seen = give(mapped(TURNED), scan)
@@ -140,6 +220,7 @@ async def test_scan_and_pose_in_another_map_are_turned_and_moved():
     kept = {"age_ms": 40, "timestamp": 7.5}
     pose = give(mapped(TURNED, "pose"), POSE | kept | {"mapId": "own"}).reading
     assert pose == pytest.approx({"x_m": 8, "y_m": 1, "heading_rad": math.pi / 2} | kept)
+    assert give(mapped(TURNED, "pose"), POSE | {"mapId": "lift"}).reading["frame"] == "lift"
 
 
 @pytest.mark.parametrize(

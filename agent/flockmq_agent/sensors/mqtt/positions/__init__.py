@@ -1,1 +1,1 @@
-"""Maps the messages of vehicles, cameras, radars and tags to scans and poses. Only `sensor.py` does I/O."""
+"""Maps the messages of vehicles, cameras, radars and tags to scans and poses. jq runs in a process of its own."""

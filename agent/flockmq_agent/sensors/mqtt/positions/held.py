@@ -6,7 +6,7 @@ change within that time:
 
 - A source that is silent for longer has failed.
 - What has not changed was still true `hold_s` before the newest message.
-- An id has ended if the source has gone on for that long without it. Silence alone ends nothing.
+- An id has fallen silent if the source has gone on for that long without it. It is lost, since only `gone` ends it.
 - After a start or a failure, all ids are known only once the source has gone on for that long.
 """
 
@@ -18,13 +18,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
-from flockmq_agent.sensors.floor.position_keys import PlacementError, read_meaning, read_text
+from flockmq_agent.sensors.floor.doubts import ANY_KIND
+from flockmq_agent.sensors.floor.position_keys import PlacementError, read_stamp, read_text
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
+from flockmq_agent.sensors.floor.sightings import kind_of
 from flockmq_agent.sensors.mqtt.positions.expression import decoded
-from flockmq_agent.sensors.mqtt.positions.mappers import Mapper, blind_scan, with_message
+from flockmq_agent.sensors.mqtt.positions.mappers import Mapper, unplaced_by, with_message
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from flockmq_agent.core.interfaces.sensor import Sighting
     from flockmq_agent.sensors.mqtt.positions.expression import Expression
     from flockmq_agent.sensors.mqtt.positions.results import ResultReader
@@ -48,6 +52,8 @@ class HoldingMapper(Mapper):
         self.period_ns = int(hold_s * 1e9)
         self._heard_ns: int | None = None
         """The time of the last sign of life; None before the first, and after the source has failed."""
+        self._unplaced: dict[str, tuple[str, int]] = {}
+        """By id: the kind and the time of a detection that was refused. Those without an id share the empty one."""
 
     def end(self, problem: str, at_ns: int) -> None:  # noqa: ARG002 - each observation is blind from now on
         """Stop repeating until the source speaks again."""
@@ -57,14 +63,27 @@ class HoldingMapper(Mapper):
         """Return the held values as a scan; None before the source's first message."""
         self._check_silence(now_ns)
         scan = None if self._heard_ns is None else self._scan(self._heard_ns)
+        since_ns = now_ns - self.period_ns
+        self._unplaced = {
+            name: each for name, each in self._unplaced.items() if each[1] >= since_ns
+        }
+        unplaced = tuple(kind for kind, _ in self._unplaced.values())
         if scan is None:
-            return blind_scan(now_ns) if self.problem else None
+            return self._blind_scan(now_ns, unplaced) if self.problem else None
         floor = (scan.floor or FloorScan())._replace(held_ms=(now_ns - scan.captured_ns) / 1e6)
+        if unplaced:
+            floor = floor._replace(is_whole=False, unplaced=unplaced)
         return scan._replace(captured_ns=now_ns, floor=floor)
 
     def _check_silence(self, now_ns: int) -> None:
         if self._heard_ns is not None and now_ns - self._heard_ns > self.period_ns:
             self.end(SILENT, now_ns)
+
+    def _unplace(self, name: str, kinds: Iterable[str], at_ns: int) -> None:
+        """Hold a detection that was refused, as a sighting would be held."""
+        for kind in kinds:
+            is_named = name and len(self._unplaced) < TRACKS_MAX
+            self._unplaced |= {name: (kind, at_ns)} if is_named else {"": (ANY_KIND, at_ns)}
 
     @abstractmethod
     def _scan(self, heard_ns: int) -> Observation | None:
@@ -89,6 +108,8 @@ class HeldById(HoldingMapper):
         """From when on the entries are complete."""
         self._changed_ns = -math.inf
         """When the newest change was measured."""
+        self._gone: set[str] = set()
+        """The ids that the source has ended since the last scan."""
 
     def take(self, topic: str, payload: bytes, at_ns: int) -> None:
         """Take the sightings of a message. An empty list is a sign of life."""
@@ -101,18 +122,18 @@ class HeldById(HoldingMapper):
 
     def _read(self, topic: str, payload: bytes, at_ns: int, *, is_old: bool) -> None:
         self._check_silence(at_ns)
-        results, problems = [], []
+        is_alive = False
+        problems: list[str] = []
         try:
-            results = self._expression.all(topic, decoded(payload))
+            for result in self._expression.results(topic, decoded(payload)):
+                is_alive |= result == []
+                for entry in result if isinstance(result, list) else [result]:
+                    is_alive |= self._update(
+                        entry, at_ns, self.period_ns if is_old else 0, problems
+                    )
         except PlacementError as error:
-            problems.append(error)
-        is_alive = [] in results
-        for result in results:
-            for entry in result if isinstance(result, list) else [result]:
-                try:
-                    is_alive |= self._update(entry, at_ns, self.period_ns if is_old else 0)
-                except PlacementError as error:
-                    problems.append(error)
+            self._unplace("", unplaced_by(error), at_ns)
+            problems.append(str(error))
         if is_alive and not is_old:
             self._hear(at_ns)
         if problems:
@@ -129,40 +150,55 @@ class HeldById(HoldingMapper):
             self.problem = ""
         self._heard_ns, self._whole_ns = at_ns, min(self._whole_ns, at_ns + self.period_ns)
 
-    def _update(self, entry: Any, at_ns: int, age_ns: int) -> bool:
-        """Hold or end an entry, and return whether it is a new measurement."""
-        if not isinstance(entry, dict) or not (name := read_text(entry, "id")):
-            raise PlacementError(f"jq gives {entry!r:.40}; give sightings that have an id")
+    def _update(self, entry: Any, at_ns: int, age_ns: int, problems: list[str]) -> bool:
+        """Hold or end an entry, and return whether it is a new measurement. What is wrong is added to `problems`."""
+        try:
+            name = _id_of(entry)
+        except PlacementError as error:
+            self._unplace("", [kind_of(entry)], at_ns)
+            problems.append(str(error))
+            return False
         if not isinstance(gone := entry.get("gone"), bool | None):
-            raise PlacementError(f"gone is {gone!r:.40}; give true or false")
-        meaning = read_meaning(entry, may_count_images=True)
-        scan, problem = self._reader.scan([] if gone else [entry], at_ns)
-        if problem:
-            raise PlacementError(problem)
+            problems.append(f"gone is {gone!r:.40}; give true or false")
+        scan, problem = self._reader.scan([] if gone is True else [entry], at_ns)
+        if scan.sightings and name not in self._entries and len(self._entries) >= TRACKS_MAX:
+            problem = f"over {TRACKS_MAX} ids are held; select fewer, or end them"
+            scan = scan._replace(floor=FloorScan(unplaced=(kind_of(entry),)))
+        problems += [problem] if problem else []
+        if scan.floor and scan.floor.unplaced:
+            self._unplace(name, scan.floor.unplaced, at_ns)
+            return False
         known = self._repetitions[name] = self._repetitions.pop(name, Repetitions())
         if len(self._repetitions) > STAMPS_MAX:
             del self._repetitions[next(iter(self._repetitions))]
-        if known.is_repeated(scan.sightings, meaning.stamps, at_ns):
+        if known.is_repeated(scan.sightings, read_stamp(entry), at_ns):
             return False
-        self._entries.pop(name, None)
-        self._changed_ns = measured_ns = at_ns - age_ns - int(meaning.age_ms * 1e6)
+        self._unplaced.pop(name, None)
+        self._changed_ns = measured_ns = scan.captured_ns - age_ns
         if scan.sightings:
-            if len(self._entries) >= TRACKS_MAX:
-                raise PlacementError(f"over {TRACKS_MAX} ids are held; select fewer, or end them")
             self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns)
+        else:
+            self._entries.pop(name, None)
+            self._gone.add(name)
         return True
 
     def _scan(self, heard_ns: int) -> Observation:
         since_ns = heard_ns - self.period_ns
         self._entries = {n: each for n, each in self._entries.items() if each.heard_ns >= since_ns}
         entries = self._entries.values()
-        empty_ns = int(max(self._changed_ns, since_ns))
+        empty_ns, gone, self._gone = int(max(self._changed_ns, since_ns)), tuple(self._gone), set()
         return Observation(
             min((each.measured_ns for each in entries), default=empty_ns),
             None,
             tuple(each.sighting for each in entries),
-            floor=self._reader.view._replace(is_whole=heard_ns >= self._whole_ns),
+            floor=self._reader.view._replace(is_whole=heard_ns >= self._whole_ns, gone=gone),
         )
+
+
+def _id_of(entry: object) -> str:
+    if not isinstance(entry, dict) or not (name := read_text(entry, "id")):
+        raise PlacementError(f"jq gives {entry!r:.40}; give sightings that have an id")
+    return name
 
 
 class _Value(NamedTuple):
@@ -211,6 +247,7 @@ class HeldByTopic(HoldingMapper):
     def _scan(self, heard_ns: int) -> Observation | None:
         if self._unread is not None:
             (topic, payload), self._unread = self._unread, None
+            self._unplaced.clear()
             try:
                 self._newest, problem = self._read(topic, heard_ns)
             except RepeatedScanError:
@@ -219,9 +256,11 @@ class HeldByTopic(HoldingMapper):
                 self._newest, problem = None, FROZEN
             except PlacementError as error:
                 self._newest, problem = None, str(error)
+                self._unplace("", unplaced_by(error), heard_ns)
             self.problem = problem and with_message(problem, topic, payload)
         if unreadable := next((each for each in self._values.values() if each.problem), None):
-            self._newest, self.problem = None, unreadable.problem
+            self.problem = unreadable.problem
+            self._unplace("", [ANY_KIND], heard_ns)
         return self._newest
 
     def _read(self, topic: str, heard_ns: int) -> tuple[Observation, str]:

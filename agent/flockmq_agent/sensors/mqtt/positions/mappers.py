@@ -5,18 +5,19 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
+from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.sensors.floor.doubts import ANY_KIND
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
-from flockmq_agent.sensors.mqtt.positions.expression import decoded
+from flockmq_agent.sensors.mqtt.positions.expression import DeclaredError, decoded
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS
 
 if TYPE_CHECKING:
     from flockmq_agent.sensors.mqtt.positions.expression import Expression
     from flockmq_agent.sensors.mqtt.positions.results import ResultReader
 
-__all__ = ["Mapper", "PoseMapper", "ScanMapper", "blind_scan", "with_message"]
+__all__ = ["Mapper", "PoseMapper", "ScanMapper", "unplaced_by", "with_message"]
 
 POSE_READING: Final = "pose"
 """The name of a pose's reading, after the sensor's name."""
@@ -29,9 +30,9 @@ def with_message(problem: object, topic: str, payload: bytes) -> str:
     return f"{problem} (message on {topic}: {payload[:QUOTED_BYTES].decode(errors='replace')})"
 
 
-def blind_scan(at_ns: int) -> Observation:
-    """Return the observation that ends an observer's coverage. Its objects become lost objects."""
-    return Observation(at_ns, None, floor=FloorScan(is_whole=False))
+def unplaced_by(error: PlacementError) -> tuple[str, ...]:
+    """Return the unplaced detections of a message that cannot be mapped. It may have any, unless jq says otherwise."""
+    return () if isinstance(error, DeclaredError) else (ANY_KIND,)
 
 
 class Mapper(ABC):
@@ -57,12 +58,18 @@ class Mapper(ABC):
 
     def end(self, problem: str, at_ns: int) -> None:
         """Withdraw what the source has said."""
-        self._newest, self.problem = blind_scan(at_ns), problem
+        self._newest, self.problem = self._blind_scan(at_ns), problem
 
     def observation(self, now_ns: int) -> Observation | None:  # noqa: ARG002 - held scans age
         """Return what is to be published now, if anything. Of several new observations, only the newest counts."""
         newest, self._newest = self._newest, None
         return newest
+
+    def _blind_scan(self, at_ns: int, unplaced: tuple[str, ...] = ()) -> Observation:
+        """Return the observation that ends the observer's coverage. Its objects become lost objects."""
+        return Observation(
+            at_ns, None, floor=self._reader.view._replace(is_whole=False, unplaced=unplaced)
+        )
 
 
 class PoseMapper(Mapper):
@@ -70,17 +77,18 @@ class PoseMapper(Mapper):
 
     def take(self, topic: str, payload: bytes, at_ns: int) -> None:
         """Take a pose."""
+        result = None
         try:
             if (result := self._expression.one(topic, decoded(payload))) is not None:
                 fields = self._reader.pose(result, at_ns)
                 self._newest, self.problem = Observation(at_ns, fields, name=POSE_READING), ""
         except PlacementError as error:
-            self.end(str(error), at_ns)
+            self.end(str(error), at_ns, self._reader.other_frame(result))
             self.problem = with_message(error, topic, payload)
 
-    def end(self, problem: str, at_ns: int) -> None:
-        """End the pose at once."""
-        fields = {"valid": False, "reason": problem}
+    def end(self, problem: str, at_ns: int, frame: str = "") -> None:
+        """End the pose at once. `frame` is that for which the vehicle has left this floor."""
+        fields = {"valid": False, "reason": problem} | ({"frame": frame} if frame else {})
         self._newest, self.problem = Observation(at_ns, fields, name=POSE_READING), problem
 
 
@@ -101,4 +109,5 @@ class ScanMapper(Mapper):
             if self._repetitions.is_frozen:
                 self.end(with_message(FROZEN, topic, payload), at_ns)
         except PlacementError as error:
-            self.end(with_message(error, topic, payload), at_ns)
+            self._newest = self._blind_scan(at_ns, unplaced_by(error))
+            self.problem = with_message(error, topic, payload)

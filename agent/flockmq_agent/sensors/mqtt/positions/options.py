@@ -39,9 +39,15 @@ class PositionOptions(ConfigTable, frozen=True):
 
     topics: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TOPICS_MAX)]
     jq: str
-    available: Availability | None = None
+    available: Availability | Annotated[tuple[Availability, ...], Meta(max_length=TOPICS_MAX)] = ()
+    """The source works unless one of these says otherwise."""
     frames: dict[str, tuple[Coordinate, Coordinate, float]] = msgspec.field(default_factory=dict)
     """By frame of the source: the x, y and heading of its origin on the floor."""
+
+    @property
+    def availabilities(self) -> tuple[Availability, ...]:
+        """`available` as a list."""
+        return self.available if isinstance(self.available, tuple) else (self.available,)
 
 
 class ScanOptions(PositionOptions, frozen=True):
@@ -78,7 +84,9 @@ def read_position_options(options: Mapping[str, Any]) -> PositionOptions:
 
 def _problems(options: PositionOptions) -> Iterator[str]:
     yield from map(filter_problem, options.topics)
-    if available := options.available:
+    if len({each.topic for each in options.availabilities}) < len(options.availabilities):
+        yield "available names a topic twice; join the conditions with `and` in one jq"
+    for available in options.availabilities:
         yield filter_problem(available.topic)
         if _has_wildcard(available.topic):
             yield "the topic of available has a wildcard; name the topic of this one source"

@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.sensors.floor.doubts import Doubts
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
-from flockmq_agent.sensors.floor.position_keys import PlacementError, read_meaning
+from flockmq_agent.sensors.floor.position_keys import PlacementError, read_frame
 from flockmq_agent.sensors.floor.scan_placer import EXTENT_M_MAX
 from flockmq_agent.sensors.floor.scans import scan_of
+from flockmq_agent.sensors.floor.sightings import kind_of
 from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
 from flockmq_agent.world.floor.geometry import from_pose
 
@@ -32,11 +34,13 @@ class ResultReader:
     Attributes:
         frame: The floor's frame.
         view: What a camera covers; nothing for any other source.
+        boxes_beyond: How many boxes were too far from a camera's view to be on its floor.
     """
 
     def __init__(self, options: PositionOptions) -> None:
         self.frame = FloorConfig().frame
         self.view = FloorScan()
+        self.boxes_beyond = 0
         self._frames = options.frames
         self._poses = PoseReader(EXTENT_M_MAX)
         self._boxes = None
@@ -50,21 +54,29 @@ class ResultReader:
         """Return the fields of a pose's reading. Raises PlacementError."""
         if not isinstance(result, dict):
             raise PlacementError(f"jq gives {result!r:.40}; give {{x_m, y_m, heading_rad}}")
-        frame = read_meaning(result).frame if self._frames else self.frame
+        frame = read_frame(result) if self._frames else self.frame
         pose, meaning = self._poses.read(result, frame, at_ns)
         if self._frames:
             pose = mounted(self._origin(frame), pose) or pose
         fields: dict[str, Any] = dict(zip(("x_m", "y_m", "heading_rad"), pose, strict=True))
         if meaning.age_ms:
             fields["age_ms"] = meaning.age_ms
-        if meaning.stamps:
-            fields["timestamp"] = meaning.stamps[0]
+        if meaning.stamp is not None:
+            fields["timestamp"] = meaning.stamp
         return fields
+
+    def other_frame(self, result: object) -> str:
+        """Return the frame that a pose names if it is not on this floor; otherwise nothing."""
+        try:
+            named = read_frame(result) if isinstance(result, dict) else ""
+        except PlacementError:
+            return ""
+        return "" if named in (self._frames or [self.frame]) else named
 
     def scan(
         self, result: object, at_ns: int, repetitions: Repetitions | None = None
     ) -> tuple[Observation, str]:
-        """Return a scan, and why a sighting is left out of it, if one is.
+        """Return a scan, and the first thing that is wrong with it.
 
         Raises:
             PlacementError: The scan as a whole cannot be read.
@@ -73,45 +85,51 @@ class ResultReader:
         scan: dict[str, Any] = result if isinstance(result, dict) else {"objects": result}
         if not isinstance(scan.get("objects"), list):
             raise PlacementError(f"jq gives {result!r:.40}; give a list of sightings")
-        entries, sightings, problems = [], [], []
+        problems: list[str] = []
+        entries, sightings, doubts = [], [], Doubts(lambda _, why: problems.append(why))
         for entry in scan["objects"]:
             try:
-                entries += self._prepared(entry)
+                entries += self._prepared(entry, doubts)
             except PlacementError as error:
-                problems.append(str(error))
+                doubts.unplace(kind_of(entry), error)
         # With `frames`, a result that names no frame must not pass as one in the floor's.
         config = FloorConfig(frame="" if self._frames else self.frame, extent_m=EXTENT_M_MAX)
         observation = scan_of(
-            scan | {"objects": entries}, at_ns, config, lambda _, why: problems.append(why), self._poses, repetitions
-        )  # fmt: skip
+            scan | {"objects": entries}, at_ns, config, doubts, self._poses, repetitions
+        )
         others = {
             (each["x"], each["y"]): each["other_m"]
             for each in entries
             if self._boxes and isinstance(each, dict)
         }
         for sighting in observation.sightings or ():
-            other_m = others.get((sighting.x_m, sighting.y_m))
+            other_m = others.get((sighting.x_m, sighting.y_m), sighting.other_m)
             try:
-                sightings.append(self._moved(sighting)._replace(other_m=other_m))
+                sightings.append(self._moved(sighting._replace(other_m=other_m)))
             except PlacementError as error:
-                problems.append(str(error))
-        floor = self._view_of(observation.floor or FloorScan())._replace(is_whole=not problems)
+                doubts.unplace(sighting.kind, error)
+        view = doubts.optional(self._view_of, observation.floor or FloorScan()) or FloorScan()
+        floor = doubts.added_to(view._replace(unplaced=()))
         return observation._replace(sightings=tuple(sightings), floor=floor), "".join(problems[:1])
 
-    def _prepared(self, entry: object) -> list[object]:
-        """Return an entry with the position of its box, or nothing if the box is not on the floor."""
+    def _prepared(self, entry: object, doubts: Doubts) -> list[object]:
+        """Return an entry with the position of its box, or nothing if the box is beyond the floor."""
         if not isinstance(entry, dict):
             return [entry]
         if isinstance(entry.get("id"), int | float) and abs(entry["id"]) >= EXACT_MAX:
-            raise PlacementError("jq has rounded a long id; convert it with tostring")
+            doubts.doubt("jq has rounded a long id; convert it with tostring")
+            entry = entry | {"id": None}
         placed = self._boxes.placed(entry) if self._boxes else entry
+        self.boxes_beyond += placed is None
         return [] if placed is None else [placed]
 
     def _moved(self, sighting: Sighting) -> Sighting:
         if not self._frames or sighting.x_m is None or sighting.y_m is None:
             return sighting
-        x, y = from_pose(self._origin(sighting.frame), sighting.x_m, sighting.y_m)
-        return sighting._replace(x_m=x, y_m=y, frame=self.frame)
+        origin = self._origin(sighting.frame)
+        x, y = from_pose(origin, sighting.x_m, sighting.y_m)
+        other_m = sighting.other_m and from_pose(origin, *sighting.other_m)
+        return sighting._replace(x_m=x, y_m=y, frame=self.frame, other_m=other_m)
 
     def _view_of(self, scan: FloorScan) -> FloorScan:
         if self._boxes:

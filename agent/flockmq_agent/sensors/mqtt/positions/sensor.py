@@ -59,16 +59,15 @@ class PositionSensor:
 
     def __init__(self, options: Mapping[str, Any]) -> None:
         chosen = read_position_options(options)
-        self._topics, available = chosen.topics, chosen.available
-        self.client_filters: Sequence[str] = (
-            (*chosen.topics, available.topic) if available else chosen.topics
-        )
-        self._availability = (
-            {available.topic: Expression(available.jq, "jq of available")} if available else {}
-        )
+        self._topics = chosen.topics
+        self._availability = {
+            each.topic: Expression(each.jq, "jq of available") for each in chosen.availabilities
+        }
+        self.client_filters: Sequence[str] = (*chosen.topics, *self._availability)
         self._reader = ResultReader(chosen)
         self._mapper = _mapper_of(chosen, self._reader)
-        self._is_offline = False
+        self._offline: dict[str, str] = {}
+        """By topic of `available` that says so: the problem."""
         self._retained_ns: dict[tuple[int, str], int] = {}
         """By filter and topic: when its last retained message came, the oldest first."""
         self._last: Observation | None = None
@@ -92,9 +91,9 @@ class PositionSensor:
         """See `DatedSubscriber`."""
         if retained and at_ns is not None and not self._continues_stream((number, topic), at_ns):
             at_ns = None
-        if number == len(self._topics):
+        if number >= len(self._topics):
             self._follow_availability(topic, payload)
-        elif at_ns is None or not payload or self._is_offline:
+        elif at_ns is None or not payload or self._offline:
             self._counters["of unknown age"] += 1
             self._mapper.take_old(topic, payload, time.monotonic_ns())
         else:
@@ -126,14 +125,16 @@ class PositionSensor:
         """Return the state and the present problem."""
         state, problem = "delivering", self.problem
         if problem:
-            state = "away" if self._is_offline or problem in {SILENT, _RETURNED} else BLIND
+            state = "away" if self._offline or problem in {SILENT, _RETURNED} else BLIND
         elif self._last is None:
             state, problem = "starting", "jq has skipped every message; try `flockmq messages map`"
             if not self._counters["messages"]:
                 problem = "no client or bridge of this device has published anything new there"
         elif self._last.floor and not self._last.floor.is_whole:
             problem = "it covers nothing until its source has worked for hold_s"
-        counters = dict(self._counters)
+        counters = dict(
+            self._counters + Counter({"boxes beyond the floor": self._reader.boxes_beyond})
+        )
         return SensorReport(self._topics[0], state, problem[:REASON_CHARACTERS_MAX], counters)
 
     def _continues_stream(self, stream: tuple[int, str], at_ns: int) -> bool:
@@ -156,10 +157,10 @@ class PositionSensor:
         except PlacementError as error:
             problem = f"available: {error}"
         if problem:
-            self._mapper.end(with_message(problem, topic, payload), time.monotonic_ns())
-        elif self._is_offline:
-            self._mapper.problem = _RETURNED
-        self._is_offline = bool(problem)
+            self._offline[topic] = with_message(problem, topic, payload)
+            self._mapper.end(self._offline[topic], time.monotonic_ns())
+        elif self._offline.pop(topic, None):
+            self._mapper.problem = next(iter(self._offline.values()), _RETURNED)
 
     def _log_problem(self) -> None:
         problem, now_ns = self._mapper.problem, time.monotonic_ns()

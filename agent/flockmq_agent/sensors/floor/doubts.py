@@ -1,0 +1,85 @@
+"""The rule for all observers: doubt takes away coverage, never a detection. This module does no I/O.
+
+Whatever is wrong with a scan has one of two effects. A *doubt* ends the scan's coverage, and all its detections count.
+A detection without a usable position is *unplaced*: the report names the ground on which it may be, and no other
+observer's coverage makes that ground watched. `ScanPlacer` applies both to the scans of every kind of observer.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
+
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, Unplaced
+from flockmq_agent.sensors.floor.position_keys import PlacementError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.core.interfaces.sensor import FloorScan
+
+__all__ = ["ANY_KIND", "Doubts", "RecentUnplaced"]
+
+ANY_KIND: Final = ""
+"""The kind of a detection of which even that is unknown."""
+UNPLACED_NS: Final = 1_000_000_000
+"""How long an unplaced detection counts, which is as long as a track that its detector misses."""
+_Arguments = TypeVarTuple("_Arguments")
+_Value = TypeVar("_Value")
+
+
+class Doubts:
+    """Collects what is wrong with one scan.
+
+    Args:
+        reject: Called with the kind of each value that is refused, and the reason.
+    """
+
+    def __init__(self, reject: Callable[[str, str], None]) -> None:
+        self._reject = reject
+        self._is_whole = True
+        self._unplaced: list[str] = []
+
+    def doubt(self, reason: object, what: str = "coverage") -> None:
+        """End the scan's coverage."""
+        self._is_whole = False
+        self._reject(what, str(reason))
+
+    def optional(self, read: Callable[[*_Arguments], _Value], *given: *_Arguments) -> _Value | None:
+        """Return a value that detections can do without; None, with a doubt, if it cannot be read."""
+        try:
+            return read(*given)
+        except PlacementError as error:
+            self.doubt(error)
+            return None
+
+    def unplace(self, kind: object, reason: object = None) -> None:
+        """Note a detection without a usable position. There is no reason if it is an obstacle elsewhere."""
+        self._unplaced.append(kind if isinstance(kind, str) and kind.strip() else ANY_KIND)
+        if reason is not None:
+            self._reject("sighting", str(reason))
+
+    def added_to(self, scan: FloorScan) -> FloorScan:
+        """Return a scan with these doubts besides its own."""
+        if self._is_whole and not (self._unplaced or scan.unplaced):
+            return scan
+        return scan._replace(is_whole=False, unplaced=(*scan.unplaced, *self._unplaced))
+
+
+class RecentUnplaced:
+    """Keeps an observer's unplaced detections for a moment, so that a scan that misses them frees no ground."""
+
+    def __init__(self) -> None:
+        self._newest = Unplaced()
+        self._until_ns: dict[str, int] = {}
+        """By kind."""
+
+    def update(self, unplaced: Unplaced | None, now_ns: int) -> Unplaced | None:
+        """Note those of a scan, and return those that count now."""
+        if unplaced is not None:
+            self._newest = unplaced
+            self._until_ns |= dict.fromkeys(unplaced.kinds or [ANY_KIND], now_ns + UNPLACED_NS)
+        kinds = self._until_ns = {kind: ns for kind, ns in self._until_ns.items() if ns > now_ns}
+        if not kinds:
+            return None
+        is_any = ANY_KIND in kinds or len(kinds) > KINDS_MAX
+        return Unplaced(self._newest.ground, () if is_any else tuple(sorted(kinds)))
