@@ -82,9 +82,37 @@ def test_detection_in_an_optical_frame_is_placed_at_its_stamp(reporter):
     scan = reporter.scan_of_detections(message, 11)
     assert scan["objects"] == [pytest.approx({"kind": "cart", "x": 1, "y": 3.25})]
     assert (scan["age_ms"], scan["pose"][1]) == pytest.approx((250, 0.75))
-    found.bbox.center = pose()
-    with pytest.raises(PlacementError, match="no position"):
-        reporter.scan_of_detections(message, 11)
+
+
+@pytest.mark.parametrize(
+    ("centre", "frame", "at_s", "cause"),
+    [
+        (pose(), "", 11, "no position in metres"),
+        (pose(208, 208), "", 11, "no position in metres"),
+        (pose(z=math.nan), "", 11, "no position in metres"),
+        (pose(z=2), "laser", 11, "only to"),
+        (pose(z=2), "", 0, "ago"),
+    ],
+)
+def test_detection_that_cannot_be_placed_is_sent_without_a_position(
+    reporter, centre, frame, at_s, cause
+):
+    box = Message(center=centre, size=pose(380, 410, 0.01).position)
+    found = Message(header=header(frame, 0), results=[], bbox=box)
+    scan = reporter.scan_of_detections(
+        Message(header=header("camera", at_s), detections=[found]), 11
+    )
+    assert (scan["objects"], cause in reporter.problem) == ([{"kind": "person"}], True)
+
+
+def test_detection_counts_although_its_transforms_are_late(reporter):
+    def found(at_s):
+        message = Message(header=header("camera", at_s), poses=[pose(z=2)])
+        return reporter.scan_of_poses(message, at_s)["objects"][0]
+
+    assert found(11.3) == pytest.approx({"kind": "person", "x": 2.5, "y": 0, "frame": "self"})
+    reporter.add_transforms(tf("odom", "base_link", 12.5, 3))  # the localiser is 0.5 s behind
+    assert found(12.5) == pytest.approx({"kind": "person", "x": 0, "y": 5.5})
 
 
 @pytest.mark.parametrize(
@@ -93,7 +121,6 @@ def test_detection_in_an_optical_frame_is_placed_at_its_stamp(reporter):
         ("laser", 11, "only to"),
         ("camera", 0, "ago"),
         ("camera", 12, "ahead"),
-        ("camera", 11.3, "until 11.00"),
     ],
 )
 def test_empty_message_that_cannot_be_placed_is_no_scan(reporter, frame, at_s, cause):
@@ -143,6 +170,19 @@ def test_held_velocity_is_reduced_but_never_raised_or_revived():
     assert limiter.tighten(2, 0.2) is None
     assert limiter.tighten(0.4, 5) == STILL
     assert limiter.tighten(0, 6) is None
+
+
+def test_limit_rises_gradually_and_falls_at_once():
+    limiter, wish = Limiter(0.3, 2), (1.5, 0, 0, 0, 0, 0)
+    limits = 0, 1.5, 1.5, 1.5, 1.5, 0.2, 1.5
+    speeds = [limiter.limit(wish, each, step / 4)[0] for step, each in enumerate(limits)]
+    assert speeds == pytest.approx([0, 0.5, 1, 1.5, 1.5, 0.2, 0.7])
+
+
+def test_whole_number_is_taken_for_a_parameter_of_another_type():
+    assert Settings(robot_radius_m=1, kind=0) == Settings(robot_radius_m=1.0, kind="0")
+    with pytest.raises(ValueError, match=r"robot_radius_m is '0,3'; give a value like 0\.3"):
+        Settings(robot_radius_m="0,3")
 
 
 def test_launch_file_and_manual_have_every_parameter():

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
+from flockmq_ros.settings import Settings
+
 Velocity = tuple[float, ...]
 """The three linear and the three angular parts of a `Twist`."""
 
@@ -54,10 +56,16 @@ class Limit(NamedTuple):
 
 
 class Limiter:
-    """Scales all parts of a velocity alike, which keeps the path. A turn counts with its speed at `radius_m`."""
+    """Scales all parts of a velocity alike, which keeps the path. A turn counts with its speed at `radius_m`.
 
-    def __init__(self, radius_m: float) -> None:
-        self._radius_m = radius_m
+    The limit falls at once, and rises by `acceleration_mps2`, since no smoother comes after the node.
+    """
+
+    def __init__(
+        self, radius_m: float, acceleration_mps2: float = Settings.acceleration_mps2
+    ) -> None:
+        self._radius_m, self._acceleration_mps2 = radius_m, acceleration_mps2
+        self._allowed_mps, self._allowed_s = 0.0, -math.inf
         self._sent: Velocity = STILL
         self._sent_mps = 0.0
         self._wished_s = -math.inf
@@ -65,13 +73,21 @@ class Limiter:
     def limit(self, wish: Velocity, limit_mps: float, now_s: float) -> Velocity:
         """Return the velocity to send for one that has just arrived."""
         self._wished_s = now_s
-        return self._scale(wish if math.isfinite(sum(wish)) else STILL, limit_mps)
+        return self._scale(
+            wish if math.isfinite(sum(wish)) else STILL, self._ramped(limit_mps, now_s)
+        )
 
     def tighten(self, limit_mps: float, now_s: float) -> Velocity | None:
         """Return a velocity to send if the last one is too fast by now, since a drive may hold it."""
+        self._ramped(limit_mps, now_s)
         if self._sent_mps <= limit_mps:
             return None
         return self._scale(self._sent if now_s - self._wished_s < WISH_S else STILL, limit_mps)
+
+    def _ramped(self, limit_mps: float, now_s: float) -> float:
+        risen_mps = self._allowed_mps + self._acceleration_mps2 * (now_s - self._allowed_s)
+        self._allowed_mps, self._allowed_s = min(limit_mps, risen_mps), now_s
+        return self._allowed_mps
 
     def _scale(self, wish: Velocity, limit_mps: float) -> Velocity:
         speed_mps = max(math.hypot(*wish[:3]), math.hypot(*wish[3:]) * self._radius_m)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import rclpy
 from geometry_msgs.msg import PoseArray, Twist, TwistStamped
+from rcl_interfaces.msg import ParameterDescriptor
 from rclpy.clock import Clock, ClockType
 from rclpy.exceptions import ParameterException
 from rclpy.executors import SingleThreadedExecutor
@@ -53,12 +54,15 @@ class Robot:
         self._node = node
         defaults = dataclasses.asdict(Settings()).items()
         self._settings = settings = Settings(
-            *(node.declare_parameter(*each).value for each in defaults)
+            *(
+                node.declare_parameter(*each, ParameterDescriptor(dynamic_typing=True)).value
+                for each in defaults
+            )
         )
         if node.resolve_topic_name("cmd_vel_in") == node.resolve_topic_name("cmd_vel"):
             raise ValueError("cmd_vel_in and cmd_vel must differ, or nothing would be limited")
         self._reporter = reporter = Reporter(settings)
-        self._limiter = Limiter(settings.robot_radius_m)
+        self._limiter = Limiter(settings.robot_radius_m, settings.acceleration_mps2)
         self._link = DeviceLink(settings)
         self._logged_from_s = 0.0
         self._quiet_until_s: dict[str, float] = {}
@@ -138,7 +142,9 @@ class Robot:
         try:
             self._link.send_scan(topic, convert(message, self._ros_time_s()))
         except PlacementError as error:
-            self._warn(f"{topic} are dropped", error)
+            self._warn(f"empty {topic} are dropped", error)
+        if self._reporter.problem:
+            self._warn(f"{topic} have no place", self._reporter.problem)
 
     def _publish_objects(self) -> None:
         objects = self._link.objects

@@ -3,26 +3,45 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_ros.transforms import PlacementError, Transform, TransformTree
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from flockmq_ros.settings import Settings
 
 AHEAD_S_MAX: Final = 0.1
 """How far a stamp may be in the future: one step of a simulator's clock at 10 Hz."""
 AGE_S_MAX: Final = 1.5
 """The age from which a stamp is named as a fault. The device's poses last as long."""
+BOX_M_MAX: Final = 5.0
+"""A larger box whose centre has no z is in pixels, as depth cameras give it (an estimate)."""
+
+
+class _Found(NamedTuple):
+    kind: str
+    frame: str
+    point: tuple[float, ...] | None
 
 
 class Reporter:
-    """Makes the robot's reports. What cannot be placed raises `PlacementError`, and never becomes an empty scan."""
+    """Makes the robot's reports.
+
+    A detection that cannot be placed is sent without a position, so that the device counts the robot's view as
+    unwatched. An empty message that cannot be placed raises `PlacementError`, and never becomes an empty scan.
+
+    Attributes:
+        problem: Why a detection of the last scan has no position; empty if all have one.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._base, self._kind = settings.base_frame, settings.kind
-        self._tree = TransformTree(settings.map_frame)
+        self._tree = TransformTree(settings.map_frame, settings.base_frame)
         self._reported_s = math.nan
+        self.problem = ""
 
     def add_transforms(self, message: Any, *, is_static: bool = False) -> None:
         """Take a `TFMessage`."""
@@ -48,44 +67,72 @@ class Reporter:
 
     def scan_of_poses(self, message: Any, now_s: float) -> dict[str, Any]:
         """Return the scan for a `PoseArray`."""
-        found = [(self._kind, xyz(each.position)) for each in message.poses]
+        found = [
+            _Found(self._kind, message.header.frame_id, xyz(each.position))
+            for each in message.poses
+        ]
         return self._scan(message.header, found, now_s)
 
     def scan_of_detections(self, message: Any, now_s: float) -> dict[str, Any]:
         """Return the scan for a `Detection3DArray`. Ids are left out, since some detectors put the class there."""
         found = []
         for each in message.detections:
-            if each.header.frame_id not in ("", message.header.frame_id):
-                raise PlacementError(
-                    "a detection has another frame_id than its array; use one frame"
-                )
-            kind, point = self._kind, xyz(each.bbox.center.position)
+            kind, point = self._kind, None
             if each.results:
                 best = max(each.results, key=lambda result: result.hypothesis.score)
                 kind, stated = best.hypothesis.class_id or kind, xyz(best.pose.pose.position)
-                point = stated if any(stated) else point
-            if not any(point):
-                raise PlacementError("a detection has no position; fill in its pose or bbox.center")
-            found.append((kind, point))
+                point = stated if any(stated) else None
+            frame = each.header.frame_id or message.header.frame_id
+            found.append(_Found(kind, frame, point or _centre(each.bbox)))
         return self._scan(message.header, found, now_s)
 
-    def _scan(
-        self, header: Any, found: list[tuple[str, tuple[float, ...]]], now_s: float
-    ) -> dict[str, Any]:
-        at_s = _seconds(header.stamp)
-        dated = _dated("the message", at_s, now_s)
-        places = self._tree.place(header.frame_id, at_s, [point for _, point in found])
-        # A sighting without a position makes the device refuse that one, and count the scan as incomplete.
-        objects = [
-            {"kind": kind, "x": x, "y": y} if math.isfinite(x + y) else {"kind": kind}
-            for (kind, _), (x, y, _) in zip(found, places, strict=True)
-        ]
-        return {"objects": objects, "pose": self._tree.pose(self._base, at_s), **dated}
+    def _scan(self, header: Any, found: list[_Found], now_s: float) -> dict[str, Any]:
+        at_s, self.problem = _seconds(header.stamp), ""
+        try:
+            scan: dict[str, Any] = _dated("the message", at_s, now_s)
+        except PlacementError as error:
+            if not found:
+                raise
+            self.problem = str(error)
+            return {"objects": [{"kind": each.kind} for each in found]}
+        if not found:
+            self._place(header.frame_id, at_s, (0, 0, 0))  # an unknown sensor shows no free ground
+        with suppress(PlacementError):  # the device then uses the poses that it has
+            scan["pose"] = self._tree.pose(self._base, at_s)
+        return {"objects": [self._sighting(each, at_s) for each in found], **scan}
+
+    def _sighting(self, found: _Found, at_s: float) -> dict[str, Any]:
+        if found.point is None or not math.isfinite(sum(found.point)):
+            self.problem = "a detection has no position in metres; fill in its pose or bbox.center"
+            return {"kind": found.kind}
+        try:
+            return {"kind": found.kind, **self._place(found.frame, at_s, found.point)}
+        except PlacementError as error:
+            self.problem = str(error)
+            return {"kind": found.kind}
+
+    def _place(self, frame: str, at_s: float, point: Sequence[float]) -> dict[str, Any]:
+        """Return a point on the map, or relative to the robot if the localisation has not reached its time."""
+        try:
+            ((x, y, _),) = self._tree.place(frame, at_s, [point])
+        except PlacementError:
+            with suppress(PlacementError):
+                ((x, y, _),) = self._tree.place_on_robot(frame, at_s, [point])
+                return {"x": x, "y": y, "frame": "self"}
+            raise
+        return {"x": x, "y": y}
 
 
 def xyz(vector: Any) -> tuple[float, ...]:
     """Return the numbers of a ROS point or vector."""
     return vector.x, vector.y, vector.z
+
+
+def _centre(box: Any) -> tuple[float, ...] | None:
+    """Return the centre of a box; None if it is unset, or in pixels."""
+    centre = xyz(box.center.position)
+    is_usable = any(centre) and (centre[2] or max(xyz(box.size)) <= BOX_M_MAX)
+    return centre if is_usable else None
 
 
 def _seconds(stamp: Any) -> float:

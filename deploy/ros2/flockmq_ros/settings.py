@@ -1,7 +1,7 @@
 """The node's parameters, which docs/ros2.md explains."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 
 
 @dataclass(frozen=True)
@@ -14,12 +14,19 @@ class Settings:
     kind: str = "person"
     robot_radius_m: float = 0.3
     object_radius_m: float = 0.3
+    acceleration_mps2: float = 2.5
     command: str = "local/speed"
     host: str = "127.0.0.1"
     port: int = 1883
 
     def __post_init__(self) -> None:
-        for name in ("robot_radius_m", "object_radius_m"):
+        for each in fields(self):  # ROS reads 1 as a whole number, whatever the parameter's type
+            value, kind = getattr(self, each.name), type(each.default)
+            if type(value) is int and kind in (float, str):
+                object.__setattr__(self, each.name, kind(value))
+            elif type(value) is not kind:
+                raise ValueError(f"{each.name} is {value!r}; give a value like {each.default!r}")
+        for name in ("robot_radius_m", "object_radius_m", "acceleration_mps2"):
             if not 0 < getattr(self, name) < math.inf:
                 raise ValueError(f"{name} must be a number above 0")
         if not self.command or set(self.command) & set("+#{"):

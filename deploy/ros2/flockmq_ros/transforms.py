@@ -17,6 +17,8 @@ FRAMES_MAX: Final = 1_000
 """Frames kept, several times those of a humanoid. A tracker may invent a frame for each object."""
 HOLD_S: Final = 0.1
 """How long a transform is used after its stamp, since a detection can overtake odometry at 10 Hz."""
+CORRECTION_HOLD_S: Final = 1.5
+"""The same for the localiser's correction of odometry, which changes slowly and comes late. A pose lasts as long."""
 RESET_S: Final = 2.0
 """A stamp that goes back by more than this means that the clock was reset, as in a simulation."""
 
@@ -59,8 +61,8 @@ class _Link(NamedTuple):
     def newest_s(self) -> float:
         return self.samples[-1][0]
 
-    def at(self, at_s: float) -> Transform:
-        if self.newest_s == math.inf or 0 <= at_s - self.newest_s <= HOLD_S:
+    def at(self, at_s: float, hold_s: float) -> Transform:
+        if self.newest_s == math.inf or 0 <= at_s - self.newest_s <= hold_s:
             return self.samples[-1][1]
         if not self.samples[0][0] <= at_s <= self.newest_s:
             raise PlacementError(
@@ -73,10 +75,13 @@ class _Link(NamedTuple):
 
 
 class TransformTree:
-    """The frames below the map's frame, `root`. A query without an answer raises `PlacementError`."""
+    """The frames below the map's frame, `root`, one of which is the robot's `base`.
 
-    def __init__(self, root: str) -> None:
-        self._root = root.lstrip("/")
+    A query without an answer raises `PlacementError`.
+    """
+
+    def __init__(self, root: str, base: str) -> None:
+        self._root, self._base = root.lstrip("/"), base.lstrip("/")
         self._links: dict[str, _Link] = {}
 
     def add(self, parent: str, child: str, stamp_s: float, transform: Transform) -> None:
@@ -95,14 +100,27 @@ class TransformTree:
 
     def newest(self, frame: str) -> tuple[float, str]:
         """Return the last time for which a frame's place is known, and the transform that ends then."""
-        return min((each.newest_s, f"{each.parent} to {each.child}") for each in self._path(frame))
+        return min(
+            (each.newest_s, f"{each.parent} to {each.child}")
+            for each in self._path(frame, self._root)
+        )
 
     def place(
         self, frame: str, at_s: float, points: Sequence[Sequence[float]]
     ) -> Sequence[Sequence[float]]:
         """Return points of a frame in the map's coordinates."""
-        for link in self._path(frame):
-            points = list(map(link.at(at_s).apply, points))
+        correction = self._correction()
+        for link in self._path(frame, self._root):
+            hold_s = CORRECTION_HOLD_S if link is correction else HOLD_S
+            points = list(map(link.at(at_s, hold_s).apply, points))
+        return points
+
+    def place_on_robot(
+        self, frame: str, at_s: float, points: Sequence[Sequence[float]]
+    ) -> Sequence[Sequence[float]]:
+        """Return points of a sensor's frame relative to the robot, which needs no localisation."""
+        for link in self._path(frame, self._base):
+            points = list(map(link.at(at_s, HOLD_S).apply, points))
         return points
 
     def pose(self, frame: str, at_s: float) -> tuple[float, float, float]:
@@ -110,13 +128,22 @@ class TransformTree:
         (x, y, _), ahead = self.place(frame, at_s, [(0, 0, 0), (1, 0, 0)])
         return x, y, math.atan2(ahead[1] - y, ahead[0] - x)
 
-    def _path(self, frame: str) -> list[_Link]:
+    def _correction(self) -> _Link | None:
+        """Return the localiser's transform, if the robot's odometry is another one below it."""
+        try:
+            path = self._path(self._base, self._root)
+        except PlacementError:
+            return None
+        moving = [each for each in path if each.newest_s < math.inf]
+        return moving[-1] if len(moving) > 1 else None
+
+    def _path(self, frame: str, target: str) -> list[_Link]:
         path: list[_Link] = []
         reached = frame.lstrip("/")
-        while reached != self._root:
+        while reached != target:
             if reached not in self._links or len(path) > len(self._links):
                 raise PlacementError(
-                    f'tf leads from "{frame}" only to "{reached}", not to "{self._root}"; start the localisation, '
+                    f'tf leads from "{frame}" only to "{reached}", not to "{target}"; start the localisation, '
                     "or correct map_frame, base_frame or the frame_id"
                 )
             path.append(self._links[reached])

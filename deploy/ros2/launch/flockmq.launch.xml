@@ -4,13 +4,14 @@
   <arg name="cmd_vel" default="cmd_vel"/>
   <arg name="poses" default="poses"/>
   <arg name="detections" default="detections"/>
-  <arg name="tf" default="/tf"/>
+  <arg name="tf" default="tf"/>
   <arg name="stamped" default="false"/>
   <arg name="map_frame" default="map"/>
   <arg name="base_frame" default="base_link"/>
   <arg name="kind" default="person"/>
   <arg name="robot_radius_m" default="0.3"/>
   <arg name="object_radius_m" default="0.3"/>
+  <arg name="acceleration_mps2" default="2.5"/>
   <arg name="command" default="local/speed"/>
   <arg name="host" default="127.0.0.1"/>
   <arg name="port" default="1883"/>
@@ -29,6 +30,7 @@
     <param name="kind" value="$(var kind)"/>
     <param name="robot_radius_m" value="$(var robot_radius_m)"/>
     <param name="object_radius_m" value="$(var object_radius_m)"/>
+    <param name="acceleration_mps2" value="$(var acceleration_mps2)"/>
     <param name="command" value="$(var command)"/>
     <param name="host" value="$(var host)"/>
     <param name="port" value="$(var port)"/>
