@@ -57,9 +57,17 @@ NAMES: Final = (
     "loop",
     "radio",
     "warehouse",
+    "shift",
 )
 REPLAYS: Final = ("tracker", "floor", "calibration", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""
+SPECIAL_OPTIONS: Final = {
+    "data": (*REPLAYS, "shift"),
+    "out": ("floor",),
+    "seed": ("floor", "shift"),
+    "seconds": ("shift",),
+}
+"""By option: the benchmarks that take it."""
 SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
 CONCLUDED: Final = {
     "placement": "a decision took 1.3 ms on the device, and 13 ms in a central server at a network delay of 5 ms"
@@ -104,20 +112,19 @@ def main() -> int:
     parser.add_argument(
         "--out", type=Path, metavar="FILE", help="for floor: write the objects there"
     )
-    parser.add_argument("--seed", type=int, help="for floor: decides the delays and ids; default 0")
+    parser.add_argument("--seed", type=int, help="for floor and shift: decides noise; default 0")
+    parser.add_argument("--seconds", type=float, help="for shift: the length of each row")
     arguments = parser.parse_args()
     if conclusion := CONCLUDED.get(arguments.name):
         parser.exit(0, f"{arguments.name} is a finished experiment: {conclusion}\n")
     options = {"quick": arguments.quick, "only": arguments.only}
     if arguments.name in REPLAYS:
         options["data"] = arguments.data or parser.error(f"{arguments.name} needs --data FOLDER")
-    elif arguments.data:
-        parser.error(f"--data is only for {', '.join(REPLAYS)}")
-    for key in ("out", "seed"):
+    for key, names in SPECIAL_OPTIONS.items():
         if (value := getattr(arguments, key)) is not None:
             options[key] = value
-            if arguments.name != "floor":
-                parser.error(f"--{key} is only for floor")
+            if arguments.name not in names:
+                parser.error(f"--{key} is only for {', '.join(names)}")
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:  # as devices run
             result = runner.run(_run(arguments.name, options))

@@ -16,7 +16,7 @@ from bench.common.processes import BenchFailed
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Recording", "Row", "Scan", "read_recording"]
+__all__ = ["Recording", "Row", "Scan", "read_recording", "read_rows"]
 
 Row = tuple[float, str, tuple[float, float]]
 """Time, id and position of an object."""
@@ -69,9 +69,9 @@ def read_recording(folder: Path) -> Recording:
 
 def _read(folder: Path) -> Recording:
     about = json.loads((folder / "calibration.json").read_text())
-    sightings = _rows(folder / "sightings.csv.gz")
+    sightings = read_rows(folder / "sightings.csv.gz")
     truth, poses, fallen = (
-        _rows(path) if path.exists() else []
+        read_rows(path) if path.exists() else []
         for path in (folder / "truth.csv.gz", folder / "poses.csv.gz", folder / "on_the_ground.csv")
     )
     end_s = max(float(row["time"]) for row in (*sightings, *truth, *poses))
@@ -104,7 +104,8 @@ def _steps(per_s: float, end_s: float) -> list[float]:
     return [step / per_s for step in range(round(end_s * per_s) + 1)]
 
 
-def _rows(path: Path) -> list[dict[str, str]]:
+def read_rows(path: Path) -> list[dict[str, str]]:
+    """Return the rows of a CSV file, which may be compressed."""
     with (
         gzip.open(path, "rt", newline="") if path.suffix == ".gz" else path.open(newline="") as file
     ):

@@ -1,9 +1,9 @@
-"""The virtual time of a run, in seconds since the scene began."""
+"""The virtual time of a run, in seconds since its start."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from flockmq.testing.virtual_time import VirtualLoop
 
@@ -13,9 +13,6 @@ if TYPE_CHECKING:
 __all__ = ["ThreadlessLoop", "call_at", "now_s"]
 
 T = TypeVar("T")
-
-BOOT_S: Final = 10.6
-"""How long the devices run before the scene begins, since rules act only 10 s after a start."""
 
 
 class ThreadlessLoop(VirtualLoop):
@@ -31,10 +28,10 @@ class ThreadlessLoop(VirtualLoop):
 
 
 def now_s() -> float:
-    """Return the time of the scene."""
-    return asyncio.get_running_loop().time() - BOOT_S
+    """Return the time of the run."""
+    return asyncio.get_running_loop().time()
 
 
 def call_at(at_s: float, action: Callable[..., object], *arguments: object) -> None:
-    """Schedule an action for a time of the scene."""
-    asyncio.get_running_loop().call_at(at_s + BOOT_S, action, *arguments)
+    """Schedule an action for a time of the run."""
+    asyncio.get_running_loop().call_at(at_s, action, *arguments)

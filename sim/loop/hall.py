@@ -1,119 +1,119 @@
-"""Draws the ground truth of a seed: a hall with two lanes between shelves, and who moves in it."""
+"""Draws the ground truth of a seed: a grid of aisles between shelves, the robots' routes, and who walks there."""
 
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.apps.hall.layout import Box
+from sim.judge.geometry import Box, absolute
+from sim.loop.motion import Circuit, Mover
 
 if TYPE_CHECKING:
     from random import Random
 
-    from flockmq_agent.apps.hall.layout import Point
+    from sim.judge.geometry import Point
 
-__all__ = ["Hall", "Mover", "draw_hall", "draw_movers", "is_inside"]
+__all__ = ["Hall", "draw_hall", "draw_lane_worker", "draw_passer_by", "draw_route"]
 
-HALF_AISLE_M: Final = 0.9
+KEEP_RIGHT_M: Final = 0.65
+"""How far from an aisle's middle robots drive. Two that meet pass each other slowly."""
+CORNER_M: Final = 0.8
+ELBOW_M: Final = 0.35
+"""How near to a shelf or a wall the middle of a person comes."""
+STOPS_S: Final = 1, 3, 8, 15, 30
 
 
 class Hall(NamedTuple):
-    """The layout. Lanes run from west to east, and aisles cross them."""
+    """The layout."""
 
     walls: Box
     shelves: tuple[Box, ...]
-    lanes_y: tuple[float, float]
     aisles_x: tuple[float, ...]
+    aisles_y: tuple[float, ...]
+    half_aisle_m: float
 
-    def is_free(self, point: Point, margin_m: float = 0.0) -> bool:
-        """Return whether somebody can stand at a point, this far from all walls and shelves."""
-        return is_inside(self.walls, point, -margin_m) and not any(
-            is_inside(shelf, point, margin_m) for shelf in self.shelves
-        )
-
-
-class Mover(NamedTuple):
-    """A person or a vehicle that goes straight from point to point, and ignores the robots."""
-
-    name: str
-    kind: str
-    times_s: list[float]
-    points: list[Point]
-
-    def place(self, at_s: float) -> Point:
-        """Return the true position at a time."""
-        leg = bisect_right(self.times_s, at_s) - 1
-        (x, y), (to_x, to_y) = self.points[leg : leg + 2]
-        share = (at_s - self.times_s[leg]) / (self.times_s[leg + 1] - self.times_s[leg])
-        return x + share * (to_x - x), y + share * (to_y - y)
-
-    def top_speed_mps(self, from_s: float, to_s: float) -> float:
-        """Return the highest speed within a period."""
-        times_s, points = self.times_s, self.points
-        return max(
-            math.dist(points[leg], points[leg + 1]) / (times_s[leg + 1] - times_s[leg])
-            for leg in range(max(bisect_right(times_s, from_s) - 1, 0), bisect_right(times_s, to_s))
-        )
-
-
-def is_inside(box: Box, point: Point, margin_m: float = 0.0) -> bool:
-    """Return whether a point is in a box that has grown by a margin."""
-    return (
-        box.west - margin_m <= point[0] <= box.east + margin_m
-        and box.south - margin_m <= point[1] <= box.north + margin_m
-    )
+    def draw_junction(self, random: Random, half_m: float) -> Box:
+        """Return a square around the middle of a junction."""
+        x, y = random.choice(self.aisles_x), random.choice(self.aisles_y)
+        return Box(x - half_m, y - half_m, x + half_m, y + half_m)
 
 
 def draw_hall(random: Random) -> Hall:
-    """Return a hall with up to nine shelves."""
-    length_m, south_y = random.randint(14, 24), 4.0
-    north_y = south_y + random.choice((2.4, 3.0, 4.0))
-    aisles_x = tuple(round(length_m * share + random.uniform(-1, 1), 1) for share in (0.33, 0.67))
-    density = random.choice((0.0, 0.4, 0.8))
+    """Return a hall with three aisles in each direction, and up to four shelves."""
+    half_m = random.choice((1.3, 1.5, 2.0))
+
+    def aisles(*shelves_m: float) -> tuple[float, ...]:
+        spacings = (2 * half_m + random.choice(shelves_m) for _ in range(2))
+        return tuple(round(each, 1) for each in accumulate(spacings, initial=half_m))
+
+    xs, ys, density = aisles(4, 8, 16), aisles(0.6, 1.2, 2, 3), random.choice((0, 0.6, 1, 1))
     shelves = tuple(
-        Box(west + HALF_AISLE_M, south + HALF_AISLE_M, east - HALF_AISLE_M, north - HALF_AISLE_M)
-        for west, east in pairwise((1, *aisles_x, length_m - 1))
-        for south, north in pairwise((1, south_y, north_y, north_y + 3))
+        Box(*(round(each, 1) for each in (west + half_m, south + half_m, east - half_m, north - half_m)))
+        for west, east in pairwise(xs)
+        for south, north in pairwise(ys)
         if random.random() < density
+    )  # fmt: skip
+    return Hall(Box(0, 0, xs[-1] + half_m, ys[-1] + half_m), shelves, xs, ys, half_m)
+
+
+def draw_route(random: Random, hall: Hall) -> Circuit:
+    """Return a route around some shelves. On different routes, robots follow, cross and meet each other."""
+    (west, east), (south, north) = (
+        sorted(random.sample(each, 2)) for each in (hall.aisles_x, hall.aisles_y)
     )
-    return Hall(Box(0, 0, length_m, north_y + 4), shelves, (south_y, north_y), aisles_x)
+    is_clockwise = random.random() < 0.5
+    wider_m = 2 * KEEP_RIGHT_M * (-1 if is_clockwise else 1)
+    centre = (west + east) / 2, (south + north) / 2, 0.0
+    return Circuit(centre, east - west + wider_m, north - south + wider_m, CORNER_M, is_clockwise)
 
 
-def draw_movers(random: Random, hall: Hall, seconds: float, focus: Point) -> list[Mover]:
-    """Return people who stand at the corner of a shelf, cross the lanes or walk along them, and fast forklifts.
+def draw_passer_by(random: Random, hall: Hall, name: str, kind: str, seconds: float) -> Mover:
+    """Return somebody who goes from junction to junction, and now and then stops dead on the way."""
+    column, row = random.randrange(3), random.randrange(3)
 
-    Most who stand do so near `focus`, so that failures often find a robot waiting for somebody.
-    """
-    movers: list[Mover] = []
-    for number in range(random.choice((0, 1, 1, 1, 2, 2, 3, 4))):
-        role = random.choice(("stands", "stands", "crosses", "crosses", "follows", "forklift"))
-        x = random.choice(hall.aisles_x) + random.uniform(-0.5, 0.1)
-        y = random.choice(hall.lanes_y)
-        if role == "stands" and random.random() < 0.7:
-            x, y = focus[0] + random.uniform(-0.5, 0.1), focus[1]
-        ends, wait_s = [(x, 0.5), (x, hall.walls.north - 0.5)], 0.01
-        if role == "follows" or (role == "forklift" and random.random() < 0.5):
-            ends = [(0.5, y + 0.7), (hall.walls.east - 1, y + 0.7)]
-            start = random.uniform(1, hall.walls.east - 2), y + 0.7
-        elif role == "stands":
-            start = x, y + random.choice((-1, 1)) * random.uniform(0.3, 1.4)
-            wait_s = random.uniform(0.4, 2) * seconds
+    def spot() -> Point:
+        room_m = hall.half_aisle_m - ELBOW_M
+        return (
+            hall.aisles_x[column] + random.uniform(-room_m, room_m),
+            hall.aisles_y[row] + random.uniform(-room_m, room_m),
+        )
+
+    mover, stop_share = Mover(name, kind, [-1.0], [spot()]), random.choice((0.2, 0.5, 0.9))
+    while mover.times_s[-1] <= seconds + 1:
+        if random.random() < 0.5:
+            column = random.choice((0, 2)) if column == 1 else 1
         else:
-            start = x, random.uniform(1, hall.walls.north - 1)
-        random.shuffle(ends)
-        kind = "forklift" if role == "forklift" else "person"
-        speed_mps = random.uniform(3, 6) if role == "forklift" else random.uniform(0.6, 2)
-        times_s, points = [-1.0, wait_s], [start, start]
-        while times_s[-1] <= seconds + 1:
-            ends.reverse()
-            arrives_s = times_s[-1] + math.dist(points[-1], ends[0]) / speed_mps
-            times_s += arrives_s, arrives_s + random.uniform(1, 4)
-            points += ends[0], ends[0]
-        movers.append(Mover(f"{kind}-{number}", kind, times_s, points))
-        if kind == "person" and random.random() < 0.25:
-            apart_m = random.uniform(0.4, 0.7)
-            beside = [(x + apart_m, y) for x, y in points]
-            movers.append(Mover(f"companion-{number}", kind, times_s, beside))
-    return movers
+            row = random.choice((0, 2)) if row == 1 else 1
+        (x, y), goal, share = mover.points[-1], spot(), random.random()
+        speed_mps = random.uniform(2, 5) if kind == "forklift" else random.uniform(0.6, 2)
+        if random.random() < stop_share:
+            _go(mover, (x + share * (goal[0] - x), y + share * (goal[1] - y)), speed_mps)
+            _stand(mover, random)
+        _go(mover, goal, speed_mps)
+    return mover
+
+
+def draw_lane_worker(random: Random, name: str, route: Circuit, seconds: float) -> Mover:
+    """Return somebody who works in a robot's very lane. They mostly walk towards the robot, and stand often."""
+    way_m = random.uniform(0, 100)
+    mover = Mover(name, "person", [-1.0], [route.pose(way_m)[:2]])
+    while mover.times_s[-1] <= seconds + 1:
+        stride_m, speed_mps = random.choice((-1, -1, -1, 1)), random.uniform(0.6, 2)
+        left_m = random.uniform(-0.3, 0.3)
+        for _ in range(random.randint(3, 20)):
+            way_m += stride_m
+            _go(mover, absolute(route.pose(way_m), 0, left_m), speed_mps)
+        _stand(mover, random)
+    return mover
+
+
+def _go(mover: Mover, goal: Point, speed_mps: float) -> None:
+    lasts_s = math.dist(mover.points[-1], goal) / speed_mps
+    mover.times_s.append(mover.times_s[-1] + max(lasts_s, 0.01))
+    mover.points.append(goal)
+
+
+def _stand(mover: Mover, random: Random) -> None:
+    mover.times_s.append(mover.times_s[-1] + random.choice(STOPS_S) * random.uniform(0.7, 1.3))
+    mover.points.append(mover.points[-1])

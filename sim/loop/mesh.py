@@ -1,7 +1,7 @@
 """A stand-in for brokers and mesh: links with delay, loss, queues, roams and partitions, and the product's own leases.
 
 Messages keep their order and carry their true age. Nothing is sent twice. A device gets only the samples of the reports
-that it does not read. The checks still count the others as arrived, so too narrow an interest is a violation.
+that it does not read. The judge still counts the others as arrived, so too narrow an interest is a violation.
 """
 
 from __future__ import annotations
@@ -44,13 +44,17 @@ class Links:
 
     def __init__(self, plan: Plan) -> None:
         self._plan, self._random = plan, stream(plan.seed, "links")
+        self.in_dead_spot: set[str] = set()
+        """The robots that have no radio where they are."""
         self._arrives_s: dict[tuple[str, str], float] = {}
         self._busy_s: dict[str, float] = {}
         """By device with a slow radio: when its queue, which all its links share, will be empty."""
         self.nodes: dict[str, StandInNode] = {}
         """The nodes that run."""
-        self.withheld = 0
-        """How often a report was kept from a device that did not read it."""
+
+    def is_cut_off(self, device: str) -> bool:
+        """Return whether a device reaches no other."""
+        return device in self.in_dead_spot or bool(self._plan.fault("partition", device, now_s()))
 
     def arrival_s(self, origin: str, to: str) -> float | None:
         """Return when a message that is sent now arrives; None if it is lost."""
@@ -60,9 +64,7 @@ class Links:
         delay_s = plan.delay_s * self._random.uniform(0.3, 1)
         for end in (origin, to):
             loss = plan.fault("loss", end, at_s)
-            if plan.fault("partition", end, at_s) or (
-                loss and self._random.random() < 0.1 + loss.severity / 2
-            ):
+            if self.is_cut_off(end) or (loss and self._random.random() < 0.1 + loss.severity / 2):
                 return None
             if delay := plan.fault("delay", end, at_s):
                 delay_s += 0.2 + 1.5 * delay.severity
@@ -87,7 +89,8 @@ class StandInNode:
         links: The links.
         device: The device's id.
         incarnation: The number of this run.
-        on_command: Called with the device, topic, payload and `decided_s` of what a subscriber here gets.
+        on_command: Called with the device, topic and payload of what a subscriber here gets, and with the time at which
+            it was sent, unless this device has made it up for another.
     """
 
     def __init__(
@@ -117,8 +120,6 @@ class StandInNode:
         self.retained: dict[str, Delivered] = {}
         self.sent: dict[str, tuple[float, dict[str, float]]] = {}
         """By topic: when the last message was sent, and when it arrives at each device."""
-        self.decided_s: float | None = None
-        """When the input of the model's newest result was filled. It accompanies commands, for the checks only."""
 
     @property
     def is_running(self) -> bool:
@@ -147,6 +148,19 @@ class StandInNode:
     def subscribed_leases(self) -> list[tuple[str, str]]:
         """Return nothing, since only the gateway follows the commands of others."""
         return []
+
+    def retained_entries(self, topic_filter: str) -> list[Any]:
+        """Return nothing, since no operator has published a setting."""
+        return []
+
+    async def committed(self) -> None:
+        """Return at once, since disks take no time."""
+
+    def deliver_postponed(self) -> None:
+        """Do nothing, since no message is postponed."""
+
+    def send_now(self) -> None:
+        """Do nothing, since each message is sent at once."""
 
     def review_interest(self) -> None:
         """Do nothing, since `reads` is asked for each report."""
@@ -205,7 +219,6 @@ class StandInNode:
                 arrivals_s[name] = at_s
                 if may_skip and not node.reads(topic):
                     self._withheld[topic].append((at_s, node, message))
-                    self._links.withheld += 1
                 else:
                     call_at(at_s, node._receive, message)
         if self._withheld[topic]:
@@ -219,12 +232,12 @@ class StandInNode:
         if not self.is_running:
             return
         lease = Lease(left_ms, time.monotonic_ns() // MS + left_ms, fallback)
-        self._to_subscribers(topic, payload, self.decided_s)
+        self._to_subscribers(topic, payload, now_s())
         self._leases.hold_own(topic, payload, lease)
         gateway = self._links.nodes.get(GATEWAY)
         if gateway and (at_s := self._links.arrival_s(self.device, GATEWAY)):
             message = self._message(topic, payload, with_lease(lease), retained=False)
-            call_at(at_s, gateway._receive_leased, message, self.decided_s)
+            call_at(at_s, gateway._receive_leased, message, now_s())
 
     def _message(
         self, topic: str, payload: bytes, properties: bytes, *, retained: bool
@@ -238,15 +251,15 @@ class StandInNode:
         if self.is_running:
             self.deliver([message])
 
-    def _receive_leased(self, message: Any, decided_s: float | None) -> None:
+    def _receive_leased(self, message: Any, sent_s: float | None) -> None:
         event = DeliveryEvent(
             message.origin, message.incarnation, [message], rebuild=False, made_ns=message.made_ns
         )
         if self._leases.admit(message, event):
-            self._to_subscribers(message.topic, message.payload, decided_s)
+            self._to_subscribers(message.topic, message.payload, sent_s)
 
-    def _to_subscribers(self, topic: str, payload: bytes, decided_s: float | None = None) -> None:
-        self._on_command(self.device, topic, payload, decided_s)
+    def _to_subscribers(self, topic: str, payload: bytes, sent_s: float | None = None) -> None:
+        self._on_command(self.device, topic, payload, sent_s)
 
     def _publish_wills(self) -> None:
         if self.device not in self._links.nodes and (gateway := self._links.nodes.get(GATEWAY)):

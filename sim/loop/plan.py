@@ -6,25 +6,31 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.loop.hall import Mover, draw_hall, draw_movers
+from sim.loop.hall import draw_hall, draw_lane_worker, draw_passer_by, draw_route
 from sim.randomness import stream
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from random import Random
 
-    from flockmq_agent.apps.hall.layout import Box, Pose
+    from sim.judge.geometry import Box
     from sim.loop.hall import Hall
+    from sim.loop.motion import Circuit, Mover
 
 __all__ = ["FAULTS", "GATEWAY", "Fault", "ObserverPlan", "Plan", "RobotPlan", "draw_plan"]
 
 GATEWAY: Final = "gateway"
 """The device at which remote drives subscribe."""
-FLAWS: Final = "ghosts", "gap", "word", "overlook", "hidden"
+FLAWS: Final = "ghosts", "misses", "word", "overlook", "hidden", "dead-spot"
 """Faults of the installation, which last for the whole run."""
 OF_OBSERVERS: Final = "death", "hang", "lag", "stutter", "refused", "partial"
 OF_LINKS: Final = "partition", "delay", "loss", "slow", "roam"
-OF_ROBOTS: Final = "pose", "model-error", "model-hang", "kill", "stop"
+OF_ROBOTS: Final = "pose", "wrong-pose", "kill", "stop"
 FAULTS: Final = *FLAWS, *OF_OBSERVERS, *OF_LINKS, *OF_ROBOTS
+NEED_A_CEILING: Final = {"word", "overlook", "hidden", "death"}
+LASTS_S: Final = {"wrong-pose": (0.2, 0.5, 1.0), "kill": (0.3, 1.5, 5), "stop": (0.3, 1.5, 5)}
+"""How long a fault may last, unless it is one of `USUALLY_LASTS_S`."""
+USUALLY_LASTS_S: Final = 0.7, 2, 4, 10, 30
 
 
 class Fault(NamedTuple):
@@ -40,7 +46,7 @@ class Fault(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ObserverPlan:
-    """The observer of a device: on the ceiling if it has a `tile`, on a wall if it has a `pose`, else on a robot."""
+    """The observer of a device: on the ceiling if it has a `tile`, else on a robot."""
 
     device: str
     is_camera: bool
@@ -54,48 +60,33 @@ class ObserverPlan:
     word: str
     """The observer's word for a person."""
     is_renamed: bool
-    range_m: float
-    view_deg: float
-    coverage: str
-    """`honest`: it states what it sees. `nominal`: a sector, through shelves. `shadowed`: a sector, with `solid`."""
     tile: Box | None = None
-    pose: Pose | None = None
+    range_m: float = 0.0
+    view_deg: float = 360.0
     overlooks: str = ""
     """Somebody whom the observer never detects, although it claims their ground."""
-
-    def reports(self, kind: str) -> bool:
-        """Return whether the observer detects a kind, and the fleet understands its word for it."""
-        return kind in self.kinds and (kind != "person" or self.word == kind or self.is_renamed)
 
 
 @dataclass(frozen=True, slots=True)
 class RobotPlan:
-    """A robot that shuttles along a lane."""
+    """A robot with the recommended file."""
 
     device: str
-    control: str
-    """`command` at its own device, the same as a `lease` at the gateway, or a pause `rule`."""
-    lane_y: float
-    start_x: float
-    heads_east: bool
-    turn_rad_s: float
+    route: Circuit
+    start_m: float
     pose_period_s: float
-    inference_s: float
-    kinds: tuple[str, ...]
-    rows: int
-    view_deg: float
-    is_safe: bool
-    is_watched: bool
-    requires: tuple[str, ...]
-    age_max_s: float
+    needed_age_s: float
+    """The least `age_max_ms` that the manual advises for its sources, in seconds."""
+    is_remote: bool
+    """Whether the drive subscribes at the gateway, and not at the robot's own device."""
+    zone: Box | None
+    """A second command stops the robot while a person is in here."""
 
 
 class Plan(NamedTuple):
     """Everything that is decided before a run."""
 
     seed: int
-    has_guards: bool
-    """False if the devices use only the keys of release 0.5.0."""
     delay_s: float
     """The longest delay of a healthy link."""
     hall: Hall
@@ -103,63 +94,51 @@ class Plan(NamedTuple):
     observers: list[ObserverPlan]
     robots: list[RobotPlan]
     fault_kinds: list[str]
-    faults: list[Fault]
+    faults: dict[tuple[str, str], list[Fault]]
+    """By kind and device."""
+    dead_spot: Box | None
 
     def fault(self, kind: str, device: str, at_s: float) -> Fault | None:
         """Return the fault of a kind that a device has at a time."""
-        for each in self.faults:
-            if each.kind == kind and each.device == device and each.from_s <= at_s < each.to_s:
+        for each in self.faults.get((kind, device), ()):
+            if each.from_s <= at_s < each.to_s:
                 return each
         return None
 
 
 def draw_plan(seed: int, seconds: float, faults: str) -> Plan:
-    """Return the plan of a seed. Leaving out a fault changes nothing else.
+    """Return the plan of a seed. A shorter run has the same beginning.
 
     Raises:
         ValueError: A fault is unknown.
     """
     random, kinds = stream(seed, "plan"), _fault_kinds(stream(seed, "faults"), faults)
-    hall, has_guards = draw_hall(random), random.random() < 0.7
-    delay_s = random.choice((0.002, 0.02, 0.08))
-    names = ["robot-1", "robot-2"][: random.choice((1, 2))]
-    focus_x = random.choice(
-        hall.aisles_x
-    )  # most robots head for this aisle, and most faults strike there
-    observers = _draw_observers(random, hall, names, has_guards=has_guards)
-    robots = [
-        _draw_robot(random, name, hall, focus_x, lane_y, observers, delay_s, has_guards=has_guards)
-        for name, lane_y in zip(names, hall.lanes_y, strict=False)
-    ]
-    shrunk, foreign = random.randrange(2), random.randrange(2)
-    if "gap" in kinds and (tile := observers[shrunk].tile):
-        observers[shrunk] = replace(observers[shrunk], tile=tile._replace(north=2))
-    if "word" in kinds:
-        detected = random.choice((("person",), observers[foreign].kinds))
-        observers[foreign] = replace(
-            observers[foreign], word="pedestrian", is_renamed=False, kinds=detected
-        )
-    if "overlook" in kinds:
-        observers[:2] = (replace(each, overlooks="person-0") for each in observers[:2])
-    failures = [
-        _draw_fault(stream(seed, kind), kind, observers, robots, seconds, focus_x)
-        for kind in kinds
-        if kind not in FLAWS
-    ]
-    movers = draw_movers(stream(seed, "movers"), hall, seconds, (focus_x, hall.lanes_y[0]))
-    if "hidden" in kinds:
-        observers[2:] = (replace(each, overlooks="worker") for each in observers[2:])
-        place = focus_x + 0.6, hall.lanes_y[0] - 0.8
-        movers.append(Mover("worker", "person", [-1, seconds + 1], [place, place]))
-    return Plan(seed, has_guards, delay_s, hall, movers, observers, robots, kinds, failures)
+    hall, delay_s = draw_hall(random), random.choice((0.002, 0.02, 0.08))
+    names = [f"r{number + 1}" for number in range(random.choice((1, 1, 2, 2, 3)))]
+    observers = _draw_observers(random, hall, names, kinds)
+    robots: list[RobotPlan] = []
+    for name in names:
+        robots.append(_draw_robot(random, name, hall, observers, delay_s, robots))
+    movers = [draw_lane_worker(stream(seed, "worker"), "person-0", robots[0].route, seconds)]
+    for number in range(1, random.choice((1, 2, 2, 3, 4))):
+        kind = "forklift" if random.random() < 0.2 else "person"
+        name = f"{kind}-{number}"
+        movers.append(draw_passer_by(stream(seed, name), hall, name, kind, seconds))
+    dead_spot = hall.draw_junction(random, random.uniform(2, 7)) if "dead-spot" in kinds else None
+    failures: dict[tuple[str, str], list[Fault]] = {}
+    for kind in kinds:
+        for each in _draw_faults(stream(seed, kind), kind, observers, names, seconds):
+            failures.setdefault((kind, each.device), []).append(each)
+    observers = [_with_flaws(each, kinds) for each in observers]
+    return Plan(seed, delay_s, hall, movers, observers, robots, kinds, failures, dead_spot)
 
 
 def _fault_kinds(random: Random, faults: str) -> list[str]:
     if faults == "swarm":
-        count = random.choice((0, 1, 2, 3, 5))
-        chosen = {*random.sample(FAULTS, count), *(["ghosts"] if random.random() < 0.2 else [])}
-        if random.random() < 0.25:  # the only camera that sees somebody fails: too rare by chance
-            chosen |= {"hidden", random.choice(("death", "hang", "refused", "partition"))}
+        chosen = set(random.sample(FAULTS, random.choice((0, 1, 2, 3, 5))))
+        chosen |= {kind for kind in ("ghosts", "misses") if random.random() < 0.25}
+        if random.random() < 0.25:  # the only observer that sees somebody is lost: rare by chance
+            chosen |= {"hidden", random.choice(("death", "hang", "partition", "dead-spot"))}
     else:
         chosen = set(faults.split(",")) - {"none"}
     if unknown := chosen - set(FAULTS):
@@ -168,105 +147,89 @@ def _fault_kinds(random: Random, faults: str) -> list[str]:
 
 
 def _draw_observers(
-    random: Random, hall: Hall, robots: list[str], *, has_guards: bool
+    random: Random, hall: Hall, robots: list[str], faults: list[str]
 ) -> list[ObserverPlan]:
-    """Return two observers on the ceiling, which together see all ground, and some whose view shelves block."""
+    """Return observers on the ceiling for all ground, a part or none, and the robots' scanners."""
+    kinds = ("person", "forklift", "robot")[: random.choice((2, 2, 3))]
 
-    def draw(device: str, *, is_camera: bool, is_honest: bool = False) -> ObserverPlan:
-        is_renamed = has_guards and random.random() < 0.2
-        stated = "honest", "nominal", "shadowed" if has_guards else "nominal"
+    def draw(device: str, *, is_camera: bool) -> ObserverPlan:
+        is_renamed = random.random() < 0.2
         return ObserverPlan(
             device,
             is_camera,
-            period_s=1 / random.choice((1, 2, 3, 5, 5, 5, 10, 10) if is_camera else (5, 5, 10)),
-            latency_s=random.choice((0.02, 0.06, 0.15) if is_camera else (0.005, 0.03)),
+            period_s=1 / random.choice((1, 2, 3, 5, 5, 5, 6, 10) if is_camera else (5, 5, 5, 10)),
+            latency_s=random.choice((0.02, 0.06, 0.15, 0.3) if is_camera else (0.005, 0.03)),
             noise_m=random.choice((0.02, 0.05, 0.1)),
             miss_share=random.choice((0, 0, 0.1, 0.3)),
             ids="none" if is_camera else random.choice(("none", "true", "index")),
-            kinds=("person", "forklift", "robot")[: 3 if sees_robots else 2],
+            kinds=kinds,
             word="pedestrian" if is_renamed else "person",
             is_renamed=is_renamed,
-            range_m=random.choice((4, 6, 10)),
-            view_deg=random.choice((90, 180, 270)),
-            coverage="honest" if is_honest else random.choice(stated),
         )
 
-    sees_robots, walls = random.random() < 0.4, hall.walls
+    walls = hall.walls
     seam_x, overlap_m = round(walls.east * random.uniform(0.3, 0.7)), random.choice((0, 0.5, 2))
-    tiles = walls._replace(east=seam_x + overlap_m), walls._replace(west=seam_x - overlap_m)
-    observers = [
-        replace(draw(name, is_camera=random.random() < 0.8, is_honest=True), tile=tile)
-        for name, tile in zip(("west", "east"), tiles, strict=True)
+    tiles = {
+        "west": walls._replace(east=seam_x + overlap_m),
+        "east": walls._replace(west=seam_x - overlap_m),
+    }
+    layouts = (("west", "east"), ("west",), ())[: 2 if NEED_A_CEILING & {*faults} else 3]
+    ceiling = [
+        replace(draw(name, is_camera=random.random() < 0.8), tile=tiles[name])
+        for name in random.choice(layouts)
     ]
-    if random.random() < 0.4:
-        pose = random.choice(hall.aisles_x), 0.2, round(math.pi / 2 + random.uniform(-0.5, 0.5), 2)
-        observers.append(replace(draw("wall", is_camera=True), pose=pose, range_m=10, view_deg=90))
-    return observers + [draw(name, is_camera=False) for name in robots if random.random() < 0.7]
+    views = (8, 360), (8, 360), (8, 270), (6, 180), (5, 120)
+    return ceiling + [
+        replace(draw(name, is_camera=False), range_m=range_m, view_deg=view_deg)
+        for name in robots
+        for range_m, view_deg in [random.choice(views)]
+        if len(ceiling) < len(tiles) or random.random() < 0.5
+    ]
+
+
+def _with_flaws(observer: ObserverPlan, kinds: list[str]) -> ObserverPlan:
+    if ("overlook" if observer.tile else "hidden") in kinds:
+        observer = replace(observer, overlooks="person-0")
+    if "word" in kinds and observer.device == "west":
+        observer = replace(observer, word="pedestrian", is_renamed=False)
+    return observer
 
 
 def _draw_robot(
     random: Random,
     name: str,
     hall: Hall,
-    focus_x: float,
-    lane_y: float,
     observers: list[ObserverPlan],
     delay_s: float,
-    *,
-    has_guards: bool,
+    others: list[RobotPlan],
 ) -> RobotPlan:
-    control = random.choice(("command", "command", "lease", "rule"))
-    is_guarded = has_guards and control != "rule"
-    kinds = observers[0].kinds if has_guards else ("person", "forklift")
-    is_watched = is_guarded and random.random() < 0.8
-    if is_guarded and random.random() < 0.5:
-        kinds = "person", "forklift", "robot"  # even if only their poses tell of robots
-    pose_period_s = 1 / random.choice((1, 2, 5, 5, 10, 10, 10, 20))
-    inference_s = random.choice((0.005, 0.03, 0.06))
+    route, start_m = draw_route(random, hall), random.uniform(0, 100)
+    while any(
+        math.dist(route.pose(start_m)[:2], each.route.pose(each.start_m)[:2]) < 2 for each in others
+    ):
+        route, start_m = draw_route(random, hall), random.uniform(0, 100)
+    pose_period_s = 1 / random.choice((2, 5, 5, 5, 10, 10))
     # As the manual advises: the pause between two reports, a scan period, and all delays on the way.
     scan_s = max(0.2 + each.period_s + each.latency_s for each in observers)
-    age_max_s = max(scan_s, pose_period_s + 0.1) + 2 * delay_s + 2 * inference_s
-    required = random.sample(observers, 0 if is_watched else random.randint(0, 2))
-    offset_m = random.choice((-1, 1)) * random.uniform(2, 7)
+    age_s = math.ceil((max(scan_s, pose_period_s + 0.1) + 2 * delay_s) * 10) / 10
+    is_remote, zone = random.random() < 0.15, hall.draw_junction(random, 1.0)
+    is_watched = any(each.tile and all(map(each.tile.contains, zone.corners)) for each in observers)
+    has_zone = random.random() < 0.3 and is_watched and not is_remote
     return RobotPlan(
-        name,
-        control,
-        lane_y,
-        start_x=min(max(focus_x + offset_m, 2), hall.walls.east - 2),
-        heads_east=(offset_m < 0) == (random.random() < 0.75),
-        turn_rad_s=random.choice((0.8, 1.5)),
-        pose_period_s=pose_period_s,
-        inference_s=inference_s,
-        kinds=("person",) if control == "rule" else kinds,
-        rows=random.choice((1, 4)),
-        view_deg=random.choice((120, 180, 360)) if is_guarded else 360,
-        is_safe=is_guarded and random.random() < 0.85,
-        is_watched=is_watched,
-        requires=() if control == "rule" else tuple(each.device for each in required),
-        age_max_s=math.ceil(age_max_s * 10) / 10,
+        name, route, start_m, pose_period_s, age_s, is_remote, zone if has_zone else None
     )
 
 
-def _draw_fault(
-    random: Random,
-    kind: str,
-    observers: list[ObserverPlan],
-    robots: list[RobotPlan],
-    seconds: float,
-    focus_x: float,
-) -> Fault:
-    moving = [each.device for each in robots]
-    fixed = [each.device for each in observers if each.device not in moving]
+def _draw_faults(
+    random: Random, kind: str, observers: list[ObserverPlan], robots: list[str], seconds: float
+) -> Iterator[Fault]:
+    """Yield the episodes of one kind of fault: about two in a minute."""
+    fixed = [each.device for each in observers if each.tile]
     if kind in OF_OBSERVERS:
         devices = fixed if kind == "death" else [each.device for each in observers]
     else:
-        devices = moving if kind in OF_ROBOTS else fixed + moving
-    if kind not in OF_ROBOTS and random.random() < 0.4:
-        devices = [o.device for o in observers if o.tile and o.tile.west <= focus_x <= o.tile.east]
-    from_s = round(random.uniform(0.15, 0.6) * seconds, 2)
-    lasts_s = random.choice(
-        (0.3, 1.5) if kind in {"kill", "stop"} else (0.7, 2, 4, seconds, seconds)
-    )
-    if kind == "stutter":  # five lapses take most of a run
-        from_s, lasts_s = 1.0, seconds
-    return Fault(kind, random.choice(devices), from_s, from_s + lasts_s, random.random())
+        devices = robots if kind in OF_ROBOTS else fixed + robots
+    to_s = 0.0
+    while devices and kind not in FLAWS and (from_s := to_s + random.uniform(4, 35)) < seconds:
+        to_s = from_s + random.choice(LASTS_S.get(kind, USUALLY_LASTS_S))
+        yield Fault(kind, random.choice(devices), from_s, to_s, random.random())

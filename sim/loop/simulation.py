@@ -1,36 +1,40 @@
-"""One run of the closed loop. Beside each robot drives a twin that knows the truth, and that nobody sees."""
+"""One run of the closed loop."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import tempfile
-from dataclasses import dataclass
+import time
+from collections import Counter
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
 from flockmq.testing.virtual_time import virtual_clocks
-from flockmq_agent.actions.commands.part import CommandsPart
+from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.fleet.interest import floor_interest
+from sim.checkers.checker import Violation
 from sim.faults.plants import planted
-from sim.loop.checks.evidence import EvidenceChecks
-from sim.loop.checks.liveness import LivenessChecks
-from sim.loop.checks.objects import ObjectChecks
-from sim.loop.checks.status import StatusChecks
 from sim.loop.clock import ThreadlessLoop, now_s
+from sim.loop.motion import STEP_S
+from sim.loop.odometry import Odometry
 from sim.loop.plan import draw_plan
 from sim.loop.plants import PLANTS
-from sim.loop.robot import STEP_S, Robot
+from sim.loop.sensors import Sensor
 from sim.loop.site import Site
+from sim.loop.story import Moment, Story
 
 if TYPE_CHECKING:
-    from flockmq_agent.apps.hall.layout import Pose
-    from sim.checkers.checker import Violation
-    from sim.loop.ledger import ScanLog
+    from sim.judge.judge import Finding
     from sim.loop.plan import Plan
-    from sim.loop.robot import ModelResult
+    from sim.loop.robot import Robot
 
-__all__ = ["Moment", "Options", "Result", "simulate"]
+__all__ = ["Options", "Result", "simulate"]
+
+ENDS: Final = {"death", "kill", "stop"}
+"""The faults that end a device."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,22 +42,10 @@ class Options:
     """The options of a run, as on the command line."""
 
     seed: int = 1
-    seconds: float = 12.0
+    seconds: float = 180.0
     faults: str = "swarm"
     plant: str = ""
     log: bool = False
-
-
-class Moment(NamedTuple):
-    """A robot at one step, for the story of a run."""
-
-    at_s: float
-    robot: Robot
-    pose: Pose
-    order_mps: float
-    result: ModelResult | None
-    why: str
-    """Why the command has its fallback, in the words of its status."""
 
 
 @dataclass(slots=True)
@@ -62,10 +54,11 @@ class Result:
 
     options: Options
     plan: Plan
-    violations: list[Violation]
-    counts: dict[str, int]
-    moments: list[Moment]
-    scans: list[ScanLog]
+    violations: list[Violation] = field(default_factory=list)
+    counts: dict[str, int] = field(default_factory=Counter)
+    """All but those that begin with `cpu` are the same in each run of a seed."""
+    story: list[tuple[float, str]] = field(default_factory=list)
+    """What led to the first finding of each question; with `log`, everything."""
 
 
 def simulate(options: Options) -> Result:
@@ -87,56 +80,98 @@ def simulate(options: Options) -> Result:
         virtual_clocks(loop),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
-        return runner.run(_run(options, plan, Path(folder)))
+        return runner.run(_Run(options, Site(plan, Path(folder))).run())
 
 
-async def _run(options: Options, plan: Plan, folder: Path) -> Result:
-    site = Site(plan, folder)
-    asyncio.get_running_loop().set_exception_handler(
-        lambda _, what: site.violate(
-            "no-exception", "", f"{what['message']}: {what.get('exception')!r}"
+class _Run:
+    """Steps the truth, lets the judges look, and acts as the operator who releases a robot that is stuck."""
+
+    def __init__(self, options: Options, site: Site) -> None:
+        self._options, self._site, self._result = options, site, Result(options, site.plan)
+        self._stories = {name: Story(name, is_whole=options.log) for name in site.robots}
+
+    async def run(self) -> Result:
+        site, plan, began_s = self._site, self._site.plan, time.thread_time()
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, what: site.exceptions.append(
+                (now_s(), "", f"{what['message']}: {what.get('exception')!r}")
+            )
         )
-    )
-    robots, twins = site.robots.values(), [Robot(each, plan.hall) for each in plan.robots]
-    objects = {robot: ObjectChecks(site, robot) for robot in robots}
-    checks = [each.on_step for each in objects.values()]
-    for robot in robots:
-        checks += EvidenceChecks(site, robot).on_step, LivenessChecks(site, robot).on_step
-        checks.append(StatusChecks(site, robot).on_step)
-    site.on_order = lambda robot: objects[robot].on_order()
-    await site.start()
-    moments = []
-    async with asyncio.TaskGroup() as group:
-        ends = [each for each in plan.faults if each.kind in {"death", "kill", "stop"}]
-        interruptions = [group.create_task(site.interrupt(each)) for each in ends]
-        for step in range(round(options.seconds / STEP_S)):
-            await asyncio.sleep(step * STEP_S - now_s())
-            for robot, twin in zip(robots, twins, strict=True):
-                robot.step(is_connected=robot.plan.control == "lease" or robot.name in site.devices)
-                twin.follow_truth([*plan.movers, *twins])
-                twin.step()
-                moments.append(_moment(site, robot))
-            for check in checks:
-                check()
-        for task in interruptions:
-            task.cancel()
-    for device in site.devices.values():
-        site.end(device)
-    case = {(): "without faults", ("ghosts",): "with ghosts"}.get(
-        tuple(plan.fault_kinds), "with faults"
-    )
-    site.counts[f"driven_mm: {case}"] = round(sum(each.driven_m for each in robots) * 1_000)
-    site.counts[f"ideal_mm: {case}"] = round(sum(each.driven_m for each in twins) * 1_000)
-    site.counts["reports withheld"] = site.links.withheld
-    site.counts.update(f"fault: {kind}" for kind in plan.fault_kinds)
-    return Result(
-        options, plan, site.violations, dict(site.counts), moments, [*site.scans.values()]
-    )
+        odometries = {name: Odometry(site, robot) for name, robot in site.robots.items()}
+        for each in plan.observers:
+            Sensor(site, each, odometries.get(each.device))
+        await site.start()
+        async with asyncio.TaskGroup() as group:
+            ends = [each for faults in plan.faults.values() for each in faults if each.kind in ENDS]
+            interruptions = [group.create_task(site.interrupt(each)) for each in ends]
+            for step in range(round(self._options.seconds / STEP_S)):
+                await asyncio.sleep((step + 1) * STEP_S - now_s())
+                site.timed(self._step)
+            for task in interruptions:
+                task.cancel()
+        for device in site.devices.values():
+            site.end(device)
+        return self._finish(time.thread_time() - began_s)
 
+    def _step(self) -> None:
+        site, at_s, dead_spot = self._site, now_s(), self._site.plan.dead_spot
+        robots = site.robots.values()
+        people = [each.at(at_s) for each in site.plan.movers]
+        bodies, twins = (
+            [getattr(each, who).at(at_s) for each in robots] for who in ("vehicle", "twin")
+        )
+        for robot in robots:
+            vehicle, twin, judge = robot.vehicle, robot.twin, robot.judge
+            events, speed_mps = self._stories[robot.name].events, vehicle.speed_mps
+            vehicle.step(at_s)
+            things = people + [each for each in bodies if each.name != robot.name]
+            events.extend(robot.pass_on(at_s, site.started_s.get(robot.name, math.inf)))
+            status = self._status(robot) if self._options.log else ""
+            events.append(
+                (at_s, Moment(vehicle.pose, speed_mps, vehicle.command_mps, things, status))
+            )
+            known = len(judge.findings)
+            judge.look(at_s, vehicle.pose, speed_mps, things)
+            for finding in judge.findings[known:]:
+                self._on_finding(robot, finding)
+            others = people + [each for each in twins if each.name != robot.name]
+            twin.command_mps = robot.limit.among(twin.pose_at(at_s), others)
+            twin.step(at_s)
+        if dead_spot:
+            site.links.in_dead_spot = {
+                each.name for each in bodies if dead_spot.contains(each.place)
+            }
 
-def _moment(site: Site, robot: Robot) -> Moment:
-    at_s, device = now_s(), site.devices.get(robot.name)
-    why = "" if device else "the device is down"
-    if device and (commands := device.parts.find(CommandsPart)):
-        why = commands._commands[0].status.why
-    return Moment(at_s, robot, robot.pose(at_s), robot.order.speed_mps, robot.result, why)
+    def _status(self, robot: Robot) -> str:
+        device = self._site.devices.get(robot.name)
+        return device.status() if device else "the device is down"
+
+    def _on_finding(self, robot: Robot, finding: Finding) -> None:
+        result, (at_s, question, text) = self._result, finding
+        if not (self._options.log or result.counts[f"violated: {question}"]):
+            result.story += self._stories[robot.name].lines(at_s)
+        self._violate(at_s, question, robot.name, f"{text}; status: {self._status(robot)}")
+        if question == "standstill" and (device := self._site.devices.get(robot.name)):
+            device.node.publish_nowait(RELEASE_TOPIC, b"now")
+
+    def _violate(self, at_s: float, question: str, device: str, text: str) -> None:
+        self._result.counts[f"violated: {question}"] += 1
+        self._result.violations.append(Violation(round(at_s * 1_000), question, device, text))
+
+    def _finish(self, cpu_s: float) -> Result:
+        site, result = self._site, self._result
+        for at_s, device, text in site.exceptions:
+            self._violate(at_s, "no-exception", device, text)
+        counts = Counter(result.counts)
+        case = "with faults" if site.plan.fault_kinds else "without faults"
+        for robot in site.robots.values():
+            counts.update(robot.judge.counts)
+            counts[f"driven_mm: {case}"] += round(robot.vehicle.driven_m * 1_000)
+            counts[f"ideal_mm: {case}"] += round(robot.twin.driven_m * 1_000)
+            counts["robot_ms"] += round(self._options.seconds * 1_000)
+            if self._options.log:
+                result.story += self._stories[robot.name].lines()
+        counts.update(f"fault: {kind}" for kind in site.plan.fault_kinds)
+        counts.update(cpu_us=round(cpu_s * 1e6), cpu_own_us=round(site.own_cpu_s * 1e6))
+        result.counts = dict(counts)
+        return result

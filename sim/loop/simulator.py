@@ -1,40 +1,21 @@
-"""The simulation of the closed loop, for shrinking, sweeps and the command line."""
+"""The simulation of the closed loop, for sweeps and the command line."""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sim.judge.judge import QUESTIONS
 from sim.loop.plan import FAULTS
 from sim.loop.report import as_json, as_text, summary
 from sim.loop.simulation import simulate
 from sim.runs.simulator import Simulator
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+__all__ = ["LOOP"]
 
-    from sim.loop.simulation import Options, Result
-
-__all__ = ["CHECKS", "LOOP"]
-
-SHRINK_RUNS_MAX: Final = 12
-"""Enough to leave out each fault of a seed twice."""
-CHECKS: Final = (
-    "detected", "bodies", "held", "safe", "fresh", "required", "watched", "steady", "full-speed",
-    "lasting-named", "chatter-named", "word-named",
-)  # fmt: skip
 MUST_HAPPEN: Final = (
-    *(f"checked: {check}" for check in CHECKS),
+    *(f"asked: {question}" for question in QUESTIONS),
     *(f"fault: {kind}" for kind in FAULTS),
 )
 
-
-def _smaller(result: Result) -> Iterator[Options]:
-    """Yield options that each leave out one fault."""
-    kinds = result.plan.fault_kinds
-    for left_out in kinds:
-        rest = ",".join(kind for kind in kinds if kind != left_out)
-        yield replace(result.options, faults=rest or "none")
-
-
-LOOP: Final = Simulator(simulate, _smaller, SHRINK_RUNS_MAX, MUST_HAPPEN, as_text, as_json, summary)
+LOOP: Final = Simulator(simulate, lambda _: iter(()), 0, MUST_HAPPEN, as_text, as_json, summary)
+"""A failed run is not shrunk: without one of its faults, the robots are soon elsewhere and meet other people."""

@@ -1,7 +1,6 @@
 """The benchmark of the floor, on generated recordings."""
 
 import csv
-import gzip
 import json
 import math
 
@@ -12,6 +11,7 @@ from bench.common.processes import BenchFailed
 from bench.tracking.floor_recording import Recording
 from bench.tracking.lapses import Lapses, count_lapses, kept_detecting
 from tests.agent.sensors.camera.pinhole import Pinhole
+from tests.project.bench.recordings import write
 
 STEPS = [step / 4 for step in range(17)]
 CAMERAS = {"west": Pinhole(), "east": Pinhole(14, 0, math.pi)}
@@ -19,11 +19,6 @@ CAMERAS = {"west": Pinhole(), "east": Pinhole(14, 0, math.pi)}
 
 def people(time_s):
     return {"anna": (6, time_s / 2 - 1), "ben": (8, 1 - time_s / 2)}
-
-
-def write(path, header, rows):
-    with gzip.open(path, "wt", newline="") as file:
-        csv.writer(file).writerows([header.split(), *rows])
 
 
 def record(folder, observers):

@@ -1,95 +1,66 @@
-"""Robots keep the invariants of the closed loop, and each check finds a known bug."""
+"""The closed loop runs, repeats itself, and tells the story of what its judge finds."""
 
 import json
+import math
 import os
 import subprocess
 import sys
+from itertools import pairwise
 
 import pytest
 
-from sim.loop.plants import PLANTS
+from sim.loop.plan import draw_plan
 from sim.loop.simulation import Options, simulate
-from sim.loop.simulator import CHECKS, LOOP
-from sim.runs.sweep import sweep
 from tests.support.paths import ROOT
 
-FOUND_BY = {
-    "tidy-map": "detected",
-    "no-sector": "full-speed",
-    "no-body": "bodies",
-    "own-obstacle": "full-speed",
-    "forgets-the-lost": "held",
-    "plain-fallback": "safe",
-    "age-from-report": "fresh",
-    "age-from-arrival": "fresh",
-    "ageless-pose": "fresh",
-    "endless-lease": "fresh",
-    "requires-nothing": "required",
-    "all-is-watched": "watched",
-    "far-scans-count": "steady",
-    "only-samples": "steady",
-    "silent-fallback": "lasting-named",
-    "silent-chatter": "chatter-named",
-    "silent-word": "word-named",
-}
-"""By bug: the check that finds it."""
+
+def repeatable(counts):
+    return {name: number for name, number in counts.items() if not name.startswith("cpu")}
 
 
-def test_a_few_seeds_have_no_violations():
-    done = sweep(LOOP, Options(), range(1, 7))
-    assert done.failed_by_guarantee == {}
-    assert all(done.counts[f"checked: {check}"] for check in ("detected", "fresh", "full-speed"))
+def test_a_robot_drives_and_is_judged():
+    result = simulate(Options(1, seconds=15, faults="none"))
+    assert result.violations == []
+    assert (
+        result.counts["driven_mm: without faults"] > 0.5 * result.counts["ideal_mm: without faults"]
+    )
 
 
-@pytest.mark.long
-def test_many_seeds_have_no_violations_and_exercise_every_check():
-    done = sweep(LOOP, Options(), range(1, 101))
-    assert done.failed_by_guarantee == {}
-    assert done.never_happened == []
+@pytest.mark.parametrize("seed", range(5))
+def test_nobody_passes_through_a_shelf_or_a_wall(seed):
+    plan = draw_plan(seed, 100, "none")
+    paths = [each.points for each in plan.movers]
+    for robot in plan.robots:
+        paths.append([robot.route.pose(step / 2)[:2] for step in range(250)])
+        assert all(0.48 < math.dist(*leg) < 0.501 for leg in pairwise(paths[-1]))
+    for leg in (leg for path in paths for leg in pairwise(path)):
+        assert plan.hall.walls.contains(leg[1], -0.3)
+        assert not any(shelf.blocks(*leg) for shelf in plan.hall.shelves)
 
 
-@pytest.mark.slow
-def test_robots_drive_nearly_as_far_as_those_that_know_the_truth():
-    counts = sweep(LOOP, Options(faults="none"), range(1, 11)).counts
-    assert counts["driven_mm: without faults"] >= 0.9 * counts["ideal_mm: without faults"]
-
-
-def test_each_check_has_a_bug():
-    assert FOUND_BY.keys() == PLANTS.keys()
-    assert set(FOUND_BY.values()) == set(CHECKS)
-
-
-@pytest.mark.parametrize("name", PLANTS)
-def test_a_planted_bug_is_found_and_its_story_told(name):
-    plant = PLANTS[name]
-    for seed in range(plant.seed, plant.seed + 60):
-        result = simulate(Options(seed, faults=plant.faults, plant=name))
-        if any(each.guarantee == FOUND_BY[name] for each in result.violations):
-            break
-    text = LOOP.as_text(result, {"seconds": 0})
-    assert f" {FOUND_BY[name]}: robot-" in text
-    assert " is told " in text
-    assert text.endswith(f"--seed {seed} --seconds 12 --faults {plant.faults} --plant {name}")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", PLANTS)
-def test_the_seed_of_a_bug_has_no_violation_without_it(name):
-    assert simulate(Options(PLANTS[name].seed, faults=PLANTS[name].faults)).violations == []
+def test_a_shorter_run_has_the_same_beginning():
+    short, long = (draw_plan(3, seconds, "kill,hang,dead-spot") for seconds in (50, 200))
+    assert (short.robots, short.observers, short.dead_spot) == (
+        long.robots,
+        long.observers,
+        long.dead_spot,
+    )
+    assert [each.at(49) for each in short.movers] == [each.at(49) for each in long.movers]
+    assert short.faults
+    assert all(long.faults[key][: len(faults)] == faults for key, faults in short.faults.items())
 
 
 @pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_another_process():
     done = subprocess.run(
-        [sys.executable, "-m", "sim", "--loop", "--seed=9", "--faults=ghosts,loss,kill", "--json", "--no-shrink"],
+        [sys.executable, "-m", "sim", "--loop", "--seed=9", "--seconds=40", "--faults=ghosts,loss,kill", "--json"],
         env=os.environ | {"PYTHONHASHSEED": "1"},
         cwd=ROOT,
         capture_output=True,
         check=False,
     )  # fmt: skip
-    assert (
-        json.loads(done.stdout)["counts"] == simulate(Options(9, faults="ghosts,loss,kill")).counts
-    )
+    here = simulate(Options(9, 40, "ghosts,loss,kill"))
+    assert repeatable(json.loads(done.stdout)["counts"]) == repeatable(here.counts)
 
 
 @pytest.mark.parametrize("options", [Options(faults="rain"), Options(plant="rain")])

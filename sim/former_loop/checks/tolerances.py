@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Point
-    from sim.loop.ledger import Detection, ScanLog
+    from sim.former_loop.ledger import Detection, ScanLog
 
 TICK_S: Final = 0.2
 """The longest pause between two reports of an observer that sees no change."""

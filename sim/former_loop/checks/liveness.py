@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from sim.loop.checks.tolerances import MISSED_S, SMOOTHING_M, TICK_S, VELOCITY_S
-from sim.loop.clock import BOOT_S, now_s
-from sim.loop.plan import OF_LINKS
-from sim.loop.settings import FALLBACK_MPS, FULL_MPS, RESUME_M, SLOW_M
+from sim.former_loop.checks.tolerances import MISSED_S, SMOOTHING_M, TICK_S, VELOCITY_S
+from sim.former_loop.clock import BOOT_S, now_s
+from sim.former_loop.plan import OF_LINKS
+from sim.former_loop.settings import FALLBACK_MPS, FULL_MPS, RESUME_M, SLOW_M
 
 if TYPE_CHECKING:
-    from sim.loop.ledger import Detection, ScanLog
-    from sim.loop.robot import Robot
-    from sim.loop.site import Site
+    from sim.former_loop.ledger import Detection, ScanLog
+    from sim.former_loop.robot import Robot
+    from sim.former_loop.site import Site
 
 __all__ = ["LivenessChecks"]
 

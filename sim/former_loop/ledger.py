@@ -9,16 +9,16 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from sim.loop.hall import is_inside
+from sim.former_loop.hall import is_inside
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq_agent.apps.hall.layout import Box, Point
     from flockmq_agent.apps.hall.sight import View
-    from sim.loop.hall import Mover
-    from sim.loop.plan import ObserverPlan
-    from sim.loop.robot import Robot
+    from sim.former_loop.hall import Mover
+    from sim.former_loop.plan import ObserverPlan
+    from sim.former_loop.robot import Robot
 
 __all__ = ["Detection", "Scan", "ScanLog", "TopView"]
 

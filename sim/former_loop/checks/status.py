@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.actions.commands.part import CommandsPart
 from flockmq_agent.sensors.floor.part import FloorPart
-from sim.loop.checks.tolerances import around
-from sim.loop.clock import now_s
-from sim.loop.settings import FALLBACK_MPS
+from sim.former_loop.checks.tolerances import around
+from sim.former_loop.clock import now_s
+from sim.former_loop.settings import FALLBACK_MPS
 
 if TYPE_CHECKING:
-    from sim.loop.device import LoopDevice
-    from sim.loop.robot import Robot
-    from sim.loop.site import Site
+    from sim.former_loop.device import LoopDevice
+    from sim.former_loop.robot import Robot
+    from sim.former_loop.site import Site
 
 __all__ = ["StatusChecks"]
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from sim.loop.checks.tolerances import GAP_M, TIMER_S, around
-from sim.loop.clock import now_s
-from sim.loop.settings import FALLBACK_MPS, RANGE_M
+from sim.former_loop.checks.tolerances import GAP_M, TIMER_S, around
+from sim.former_loop.clock import now_s
+from sim.former_loop.settings import FALLBACK_MPS, RANGE_M
 from sim.randomness import stream
 
 if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Point
-    from sim.loop.ledger import Scan
-    from sim.loop.robot import Robot
-    from sim.loop.site import Site
+    from sim.former_loop.ledger import Scan
+    from sim.former_loop.robot import Robot
+    from sim.former_loop.site import Site
 
 __all__ = ["EvidenceChecks"]
 

@@ -5,16 +5,22 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.loop.checks.tolerances import MISSED_S, PREDICTED_S, TICK_S, around, position_error_m
-from sim.loop.clock import BOOT_S, now_s
-from sim.loop.settings import FALLBACK_MPS, FULL_MPS, PAUSE_M, SLOW_M, speed_for
+from sim.former_loop.checks.tolerances import (
+    MISSED_S,
+    PREDICTED_S,
+    TICK_S,
+    around,
+    position_error_m,
+)
+from sim.former_loop.clock import BOOT_S, now_s
+from sim.former_loop.settings import FALLBACK_MPS, FULL_MPS, PAUSE_M, SLOW_M, speed_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sim.loop.ledger import Detection, ScanLog
-    from sim.loop.robot import Robot
-    from sim.loop.site import Site
+    from sim.former_loop.ledger import Detection, ScanLog
+    from sim.former_loop.robot import Robot
+    from sim.former_loop.site import Site
 
 __all__ = ["ObjectChecks"]
 

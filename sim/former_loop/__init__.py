@@ -1,0 +1,1 @@
+"""The closed loop from sensors to motors, checked against ground truth."""

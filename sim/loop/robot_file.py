@@ -1,0 +1,46 @@
+"""The robot's file that the manual recommends. The closed loop and `bench shift` take it from here alone."""
+
+from __future__ import annotations
+
+import copy
+import tomllib
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sim.judge.geometry import Box
+
+__all__ = ["SCANNER", "robot_file", "speed_topic"]
+
+MANUAL: Final = Path(__file__).parents[2] / "docs" / "guards.md"
+"""Its first TOML block is the file."""
+SCANNER: Final = "lidar"
+"""The file's name for the robot's own sensor."""
+
+
+def robot_file(device: str, walls: Box, shelves: Sequence[Box] = ()) -> dict[str, Any]:
+    """Return the tables of the recommended file, for one robot in one hall."""
+    tables = copy.deepcopy(_recommended())
+    tables["device"] = device
+    tables["floor"] |= {"walls": walls.corners, "solid": [each.corners for each in shelves]}
+    return tables
+
+
+def speed_topic(tables: dict[str, Any]) -> str:
+    """Return the topic of a robot's speed."""
+    return str(tables["command"][0]["topic"]).format(device=tables["device"])
+
+
+@cache
+def _recommended() -> dict[str, Any]:
+    tables = tomllib.loads(MANUAL.read_text().split("```toml\n")[1].partition("```")[0])
+    if tables.pop("model", None):  # a model needs real time, so the README's curve takes its place
+        tables["command"][0] |= {
+            "input": {"nearest": ["person", "robot"], "view_deg": 180},
+            "curve": [[1.0, 0.0], [4.0, 1.5]],
+        }
+        tables["command"][0]["watched"]["kinds"] = ["person"]
+    return tables
