@@ -28,6 +28,7 @@ from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
+from flockmq_broker.server.clients.client_list import count_connected
 from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.sessions import persistence, subscriptions
 from flockmq_broker.server.clients.sessions.kept_past import KeptPast
@@ -320,7 +321,7 @@ class EmbeddedBroker:
         sessions = self._router.sessions
         return BrokerStatistics(
             connections=len(self._connections.open),
-            clients=self._router.connected,
+            clients=count_connected(sessions.values()),
             sessions=len(sessions),
             subscriptions=self.filters.count - self._router.reader_filters,
             log=self._router.backlogs.statistics(sessions.values(), self._router.migration),

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["ClientRow", "TopicPreview", "list_clients", "writers_of"]
+__all__ = ["ClientRow", "TopicPreview", "count_connected", "list_clients", "writers_of"]
 
 SHOWN_MAX: Final = 5
 """Maximum topics that are listed per client; the rest are only counted. More do not fit in a row."""
@@ -54,6 +54,11 @@ def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
         for session in _clients(sessions)
     ]
     return sorted(rows, key=lambda row: (not row.is_connected, row.name))
+
+
+def count_connected(sessions: Iterable[Session]) -> int:
+    """Return the number of connected clients."""
+    return sum(each.output is not None for each in _clients(sessions))
 
 
 def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:

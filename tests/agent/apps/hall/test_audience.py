@@ -17,6 +17,7 @@ from flockmq_agent.apps.hall.layout import DEVICES
 from flockmq_agent.apps.hall.story import Step
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
+from tests.support.waiting import until
 
 STORY_S, COMPARISON_S = 100, 20
 
@@ -125,10 +126,17 @@ async def test_headless_check_waits_for_nobody(play):
     assert (seen.began_s, seen.status) == (0, 0)
 
 
+def neighbour_of(device, folder):
+    neighbour = {"name": "camera-1", "host": "127.0.0.1", "port": device.port}
+    settings = {"device": "robot-1", "state": str(folder / "robot"), "broker": {"port": 0}}
+    return Device(settings | {"neighbour": [neighbour]})
+
+
 async def test_loaded_page_and_further_clients_of_a_real_device_are_an_audience(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text('device = "camera-1"\n[broker]\nport = 0\n[http]\nport = 0\n')
-    async with Device(load(path)) as device:
+    async with Device(load(path)) as device, neighbour_of(device, tmp_path):
+        await until(lambda: device.report()["links"], "the link, which is no client")
         audience = Audience(fleet_with({DEVICES[0]: device.report}))
         audience.has_terminal = False
         hardware, narrator, watcher = (aiomqtt.Client("127.0.0.1", device.port) for _ in range(3))
