@@ -76,11 +76,14 @@ async def test_sites_meet_with_their_own_certificates(fleet, call):
             identity = partial(lambda device: device.report()["identity"], north["till-1"])
             await until(lambda: identity()["tags"]["fleet_key"] == 3, "the newest key")
             count = identity()["revoked"]
+            by_other_name = ("--backbone", "--via", f"127.1:{port}")  # not in its certificate
+            refused = await asyncio.to_thread(call, "ca", "rotate-key", *by_other_name)
         finally:
             for device in (*north.values(), *south.values()):
                 await device.stop()
     assert (revoked[0], "published to site south" in revoked[1], count) == (0, True, 1)
     assert (published[0], "published to all sites" in published[1]) == (0, True)
+    assert (refused.code, "no TLS connection" in refused.err) == (2, True), refused.err
 
 
 @pytest.mark.slow
