@@ -238,7 +238,8 @@ class FaultyHub:
         for writer in list(self._clients):
             linger = struct.pack("ii", 1, 0)
             sock = writer.get_extra_info("socket")
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+            with contextlib.suppress(OSError):  # the client has closed it meanwhile
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             writer.transport.abort()
 
     def publish(self, topic, payload):

@@ -52,6 +52,7 @@ def test_minutes_are_found_again_after_their_hour_and_a_restart(tmp_path):
     assert found["sensor/a/b/c"] == {START + at: flat(float(at)) for at in range(10, 141)}
     assert list(found["late"]) == [START + at for at in range(101, 141)]
     assert [event.at_ms for event in file.events()] == list(range(150))
+    file.close()
 
 
 @pytest.mark.slow
@@ -89,6 +90,7 @@ def test_only_as_many_hours_as_wanted_are_kept(tmp_path):
         file.write(MinuteRecord(START + hour * HOUR, {f"value/{hour // 3}": flat(1.0)}, [event]))
     assert [event.at_ms for event in file.events()] == list(range(5, 30))  # and the present one
     assert sorted(file.paths) == [f"value/{n}" for n in range(1, 10)]
+    file.close()
 
 
 def test_a_clock_that_jumps_deletes_nothing(tmp_path):
@@ -98,6 +100,7 @@ def test_a_clock_that_jumps_deletes_nothing(tmp_path):
         file.write(MinuteRecord(at, {"v": flat(float(minute))}, ()))
     found = file.read(["v"], START, START + HOUR)["v"]
     assert found == {START: flat(0.0), START + 1: flat(1.0), START + 2: ValueSummary(4.0, 4.5, 5.0)}
+    file.close()
 
 
 def test_more_values_than_places_leave_the_known_ones_alone(tmp_path):
@@ -108,6 +111,7 @@ def test_more_values_than_places_leave_the_known_ones_alone(tmp_path):
     assert len(file.paths) == VALUES_MAX
     assert "v/0" in file.paths
     assert "v/1200" not in file.paths
+    file.close()
 
 
 @pytest.mark.slow
@@ -128,6 +132,7 @@ def test_values_that_were_silent_make_room_and_those_that_were_there_for_long_st
     assert len(file.paths & {"phone/1", "phone/2"}) == 1
     assert len(file.paths) == VALUES_MAX
     assert flat(2.0) not in file.read(["new"], START, START + 100 * HOUR)["new"].values()
+    file.close()
 
 
 def test_a_damaged_file_is_replaced_and_the_newest_one_kept(tmp_path):
@@ -152,6 +157,7 @@ def test_a_history_is_read_on_a_disk_that_cannot_be_written(tmp_path, was_killed
     file = HistoryFile(path, 48, 100 * MB, is_read_only=True)
     assert file.read(["v"], START, START)["v"] == {START: flat(1.0)}
     assert len(file.events()) == 1
+    file.close()
 
 
 def test_a_file_of_another_version_is_replaced(tmp_path):

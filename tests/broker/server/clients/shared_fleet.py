@@ -1,7 +1,6 @@
 """A simulated fleet whose brokers share out the messages of one group, on virtual time."""
 
 import asyncio
-import sqlite3
 from collections import defaultdict
 from functools import partial
 from random import Random
@@ -19,6 +18,7 @@ from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.store.tables.sessions import SessionTable
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+from tests.support.databases import memory_database
 
 GROUP = "$share/g/jobs/+"
 
@@ -109,7 +109,7 @@ class Device:
         self.clock_last = 0
         self.skew_ms = 0  # by how much its clock is wrong
         self.refuses = False
-        self.database = sqlite3.connect(":memory:", isolation_level=None)
+        self.database = memory_database(isolation_level=None)
         self.database.executescript(SessionTable.SCHEMA)
         self.start()
 

@@ -250,8 +250,10 @@ async def test_client_that_has_closed_its_side_gets_all_acknowledgements(
         pump.send(b"".join(words))
         close_one_side(pump)
         received = b""
-        while data := await asyncio.to_thread(pump.socket.recv, 65_536):
-            received += data
+        # At the end, OpenSSL writes an alert to the closed side, whose failure Python 3.13 reports.
+        with contextlib.suppress(BrokenPipeError):
+            while data := await asyncio.to_thread(pump.socket.recv, 65_536):
+                received += data
         assert received.count(packets.encode_ack(packets.PUBACK, 7)) == 1000
 
 

@@ -1,6 +1,5 @@
 """The session journal: after any steps, what was stored restores the sessions."""
 
-import sqlite3
 from functools import partial
 from itertools import count
 from random import Random
@@ -20,6 +19,7 @@ from flockmq_broker.server.transport.time_slices import TimeSlices
 from flockmq_broker.storage.store.session_changes import PendingSessions
 from flockmq_broker.storage.store.tables.sessions import SessionTable
 from tests.broker.server.clients.harness import Nowhere
+from tests.support.databases import memory_database
 
 LIMITS = Limits(
     inflight_messages_max=5,
@@ -60,7 +60,7 @@ class World:
     def __init__(self, seed) -> None:
         self.random = Random(seed)
         self.node = Nowhere()
-        self.database = sqlite3.connect(":memory:")
+        self.database = memory_database()
         self.database.executescript(SessionTable.SCHEMA)
         self.router = Router(self.node, "self", LIMITS)
         self.pending = PendingSessions()
