@@ -11,6 +11,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
+from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, problems
 from tests.project.docs.pages import blocks, section
 from tests.project.docs.products import (
@@ -28,6 +29,7 @@ from tests.project.docs.products import (
 from tests.support.program import output_of
 
 GATE = 'device = "gate"\n[floor]\nzones = { press = [[4, 1], [6, 1], [6, 3], [4, 3]] }\n'
+STATS = '{"cameras": {"door": {"camera_fps": 5, "skipped_fps": %d, "detection_enabled": true}}}'
 
 
 def settings(*headings):
@@ -107,6 +109,35 @@ async def test_frigate_counts_a_standing_person_until_they_leave_or_its_camera_d
         await asyncio.sleep(20)
         assert people(gate) is None
         assert "door detects nothing (message on frigate/stats" in problems(gate)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("topic", "payload"),
+    [
+        ("available", "stopped"),
+        ("door/enabled/state", "OFF"),
+        ("door/detect/state", "OFF"),
+        ("door/status/detect", "offline"),
+        ("stats", STATS % 5),
+    ],
+)
+async def test_frigate_that_does_not_look_covers_nothing(topic, payload):
+    sensor = make("gate", {"scan": settings(FRIGATE)["sensor"][0]["scan"]})
+
+    def is_watching(topic, payload):
+        number = sensor.client_filters.index(topic := f"frigate/{topic}")
+        sensor.on_dated_message(
+            number, topic, payload.encode(), time.monotonic_ns(), retained=False
+        )
+        return sensor.observation().floor.is_whole
+
+    for _ in range(6):
+        is_watching("stats", STATS % 0)
+        await asyncio.sleep(15)
+    assert is_watching("stats", STATS % 0)
+    assert not is_watching(topic, payload)
+    assert not sensor.observation().floor.unplaced, "other observers can still watch its ground"
 
 
 @pytest.mark.virtual_time

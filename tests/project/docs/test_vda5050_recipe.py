@@ -147,6 +147,35 @@ async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free()
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
+async def test_vehicle_that_sends_only_what_version_3_requires_is_paused_and_resumed():
+    settings = recipe(VEHICLE) + recipe("Pause it for people")
+    settings = settings.replace("agvPosition", "mobileRobotPosition").replace(
+        "positionInitialized", "localized"
+    )
+    position = {"x": 0, "y": 0, "theta": 0, "mapId": "hall", "localized": True}
+    state, paused = {}, []
+    async with LocalFleet() as fleet:
+        agv = await fleet.add_device(tomllib.loads(settings))
+        orders = collected(agv, f"{TOPIC}/instantActions")
+        for step in range(40):
+            while orders:
+                (action,) = orders.pop(0)["actions"]
+                assert action["blockingType"] == "NONE"
+                state = {"startPause": {"paused": True}, "stopPause": {}}.get(
+                    action["actionType"], state
+                )
+            if step % 5 == 4:
+                await agv.publish(f"{TOPIC}/state", json.dumps(state))
+            told = {"velocity": {"vx": 1}} if step % 2 else {"mobileRobotPosition": position}
+            await agv.publish(f"{TOPIC}/visualization", json.dumps(told))
+            people = [thing("person", 4, 1)] * (step >= 30)
+            await send(agv, {"objects": people, "covers": HALL if step > 6 else None})
+            paused.append(bool(state))
+    assert (any(paused[:10]), any(paused[20:30]), all(paused[32:])) == (True, False, True)
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("fault", ["kill", pytest.param("cut", marks=pytest.mark.long)])
 async def test_vehicle_behind_bridges_is_paused_when_its_device_is_lost(monkeypatch, fault):
     module, paused = sys.modules[LocalFleet.start.__module__], [False]

@@ -36,7 +36,9 @@ class PauseLatch:
         self._risk, self._config = command.risk, command.pause
         self.is_wanted, self.is_own, self.is_doubtful = True, is_own, False
         self.reported: bool | None = None
-        self._asks_first = command.pause.state is not None
+        self._wait_s = command.pause.state.wait_ms / 1e3 if command.pause.state else 0.0
+        self._waits_until_s: float | None = None
+        """Until when the first order waits for the machine's state; None before the first request."""
         self._has_changed = True
         """Whether the order for the present wish is still to be sent."""
         self._sent_s = -math.inf
@@ -60,6 +62,7 @@ class PauseLatch:
     def on_state(self, *, is_paused: bool) -> None:
         """Note what the machine says."""
         self._has_changed |= self.is_wanted and not is_paused and self.reported is not False
+        self.is_own |= self.is_doubtful and not is_paused  # that pause is still on its way
         self.reported = is_paused
         self.is_doubtful &= is_paused
         if is_paused:
@@ -75,19 +78,19 @@ class PauseLatch:
         if self.reported is False and not (self.is_wanted or is_unanswered):
             self.is_own = False
         is_due = is_last or now_s - self._sent_s >= REPEAT_S
-        if self._asks_first and self.reported is None and not is_last:
-            if self._sent_s == -math.inf:
+        if self._waits_until_s is None:
+            self._waits_until_s = now_s + self._wait_s
+        if self.reported is None and now_s < self._waits_until_s and not is_last:
+            if is_due:
                 self._sent_s = now_s
-                return ["request"]
-            if not is_due:
-                return []
+            return ["request"] if is_due else []
         if not (is_due or self._has_changed):
             return []
         orders: list[Order] = ["request"] if self.reported is None else []
         orders += (
             self._pause(now_s, is_unanswered=is_unanswered) if self.is_wanted else self._resume()
         )
-        self._has_changed = self._asks_first = False
+        self._has_changed, self._waits_until_s = False, -math.inf
         if orders:
             self._sent_s = now_s
         return orders

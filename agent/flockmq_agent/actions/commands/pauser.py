@@ -130,7 +130,9 @@ class Pauser:
             if message.topic != state.topic or message.rebuild:
                 continue
             try:
-                is_paused = value_at(msgspec.json.decode(message.payload), state.field)
+                content = msgspec.json.decode(message.payload)
+                absent = False if state.optional and isinstance(content, dict) else None
+                is_paused = value_at(content, state.field, absent)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 is_paused = None
             if isinstance(is_paused, bool):

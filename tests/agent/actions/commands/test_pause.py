@@ -22,6 +22,8 @@ class Vehicle:
         self._folder, self._now_s, self._answers = folder, 0.0, []
         self.is_paused, self.loses, self.got = False, 0, []
         self.deliver = lambda _: None
+        self.silent_until_s = 0.0
+        self.state_of = lambda paused: {"paused": paused}
 
     def start(self, **pause):
         (command,) = load(curve_settings(pause=PAUSE | pause)).command
@@ -43,12 +45,14 @@ class Vehicle:
 
     def turns(self, *, paused):
         self.is_paused = paused
-        self._answers.append(json.dumps({"paused": paused}))
+        self._answers.append(json.dumps(self.state_of(paused)))
 
     def is_paused_at(self, value):
         for _ in range(50):
             self._now_s += 0.1
             self.pauser.on_value(value)
+            if self._now_s < self.silent_until_s:
+                continue
             answers, self._answers = self._answers, []
             self.deliver(
                 [
@@ -102,6 +106,28 @@ def test_pause_of_unknown_origin_is_not_resumed_but_named(vehicle):
     assert vehicle.start(state=STATE | {"request": ""})
     assert vehicle.is_paused_at(1)
     assert "resume it by hand" in vehicle.problems
+
+
+@pytest.mark.parametrize("was_paused", [False, True])
+def test_vehicle_may_leave_its_field_out_while_it_runs(vehicle, was_paused):
+    vehicle.is_paused = was_paused
+    vehicle.state_of = lambda paused: {"paused": True} if paused else {}
+    assert vehicle.start(state=STATE | {"optional": True})
+    assert (vehicle.is_paused_at(1), vehicle.problems) == (was_paused, "[]")
+
+
+@pytest.mark.parametrize("was_paused", [False, True])
+def test_first_pause_waits_for_a_slow_answer(vehicle, was_paused):
+    vehicle.is_paused, vehicle.silent_until_s = was_paused, 1.4
+    assert vehicle.start(state=STATE | {"wait_ms": 2_000})
+    assert [each["do"] for each in vehicle.got[:4]] == ["request"] * 3 + ["pause"]
+    assert vehicle.is_paused_at(1) == was_paused
+
+
+def test_pause_that_overtakes_the_news_of_a_running_vehicle_is_resumed(vehicle):
+    vehicle.silent_until_s = 5.5
+    assert vehicle.start(state=STATE)
+    assert not vehicle.is_paused_at(1)
 
 
 def test_unreadable_state_is_named(vehicle):

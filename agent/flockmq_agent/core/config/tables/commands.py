@@ -80,6 +80,10 @@ class PauseStateConfig(ConfigTable, frozen=True):
     """The JSON field that is true during a pause, with dots for nested fields; default: the whole payload."""
     request: Annotated[str, Meta(max_length=ORDER_CHARACTERS_MAX)] = ""
     """A payload for the pause's topic that makes the machine publish its state."""
+    optional: bool = False
+    """Whether the machine leaves `field` out while it runs."""
+    wait_ms: Annotated[int, Meta(ge=100, le=10_000)] = 500
+    """How long a device that starts waits for the state before its first pause."""
 
 
 class PauseConfig(ConfigTable, frozen=True):

@@ -39,8 +39,9 @@ def read_lens(path: str, rotate: int) -> Intrinsics:
         raise SensorError(str(error)) from None
     except (ValueError, TypeError, yaml.YAMLError, RecursionError) as error:
         why = str(error).partition("\n")[0]
+        remedy = "" if "; " in why else "; give a file of OpenCV or ROS"
         raise SensorError(
-            f"lens in [sensor]: {path} cannot be used: {why}; give a file of OpenCV or ROS, see docs/calibration.md"
+            f"lens in [sensor]: {path} cannot be used: {why}{remedy}, see docs/calibration.md"
         ) from None
     for _ in range(rotate // 90):
         lens = Intrinsics(lens.focal[::-1], (1 - lens.centre[1], lens.centre[0]), lens.bend)
@@ -78,6 +79,10 @@ def _lens_of(fields: dict[str, Any]) -> Intrinsics:
     matrix = _numbers(fields, (9,), "camera_matrix", "k", "mtx")
     if fields.keys() & {"cameraresolution", "imagesize"}:
         size = _numbers(fields, (2,), "camera_resolution", "image_size")
+    elif not fields.keys() & {"imagewidth", "width"}:
+        raise ValueError(
+            "it lacks the size of the photos; add image_width and image_height to it, in pixels"
+        )
     else:
         size = np.concatenate(
             [_numbers(fields, (1,), f"image_{side}", side) for side in ("width", "height")]
