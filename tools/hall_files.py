@@ -1,4 +1,4 @@
-"""Writes the files that `flockmq demo hall` ships: the versions of its speed model, and its floor plan.
+"""Writes the files that `flockmq demo hall` ships: the versions of its speed model.
 
     python -m tools.hall_files
 
@@ -23,22 +23,19 @@ import numpy as np
 from ai_edge_litert import schema_py_generated as schema
 
 from flockmq_agent.apps.hall.fleet import FILES, MODEL
-from flockmq_agent.apps.hall.layout import LANE_ENDS_M, LANES, SHELVES, WALLS, Box
 from flockmq_agent.apps.hall.policy import CREEP_MPS, TOP_MPS, VERSIONS, Policy
-from tools.png import encode_png
 from tools.tflite_builder import Builder
 
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-__all__ = ["floor_plan", "speed_model"]
+__all__ = ["speed_model"]
 
 PEOPLE: Final = 4
 INPUT: Final = (0.1, 0)
 """Scale and zero point of the input: steps of 10 cm, up to 12.7 m."""
 SPEED: Final = (TOP_MPS / 255, -128)
 """Scale and zero point of all other tensors. They saturate at 0 and at TOP_MPS, so they need no activation function."""
-PIXELS_PER_M: Final = 20
 
 
 def speed_model(policy: Policy) -> bytes:
@@ -86,22 +83,8 @@ def _dense(
     return output
 
 
-def floor_plan() -> bytes:
-    """Return the floor plan as a PNG file. It is grey and translucent, which suits a light and a dark page."""
-    height, width = round(WALLS.north * PIXELS_PER_M), round(WALLS.east * PIXELS_PER_M)
-    pixels = np.full((height, width, 2), (128, 160), np.uint8)  # grey and opacity
-    inside = Box(0.1, 0.1, WALLS.east - 0.1, WALLS.north - 0.1)
-    lanes = [Box(LANE_ENDS_M[0], y - 0.05, LANE_ENDS_M[1], y + 0.05) for y in LANES.values()]
-    for boxes, opacity in (([inside], 0), (lanes, 50), (list(SHELVES), 160)):
-        for box in boxes:
-            west, south, east, north = (round(each * PIXELS_PER_M) for each in box)
-            pixels[south:north, west:east, 1] = opacity
-    return encode_png(pixels)
-
-
 def main() -> None:
-    """Write the floor plan, and pack each version with `flockmq model pack`."""
-    (FILES / "hall.png").write_bytes(floor_plan())
+    """Pack each version with `flockmq model pack`."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / f"{MODEL}.tflite"
         for version, policy in VERSIONS.items():

@@ -1,6 +1,7 @@
 """`flockmq doctor` recommends the guards that a device lacks, and only those."""
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq_agent.apps.hall.fleet import FILES
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
@@ -73,7 +74,11 @@ def test_doctor_shows_the_recommendation_and_does_not_fail(tmp_path):
     assert {each.state for each in findings} == {"ok", "warn"}
 
 
-def test_file_of_a_release_gets_only_warnings_and_the_demo_none():
+def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_hall(tmp_path):
     findings = check_guards(load(DATA / "release-0.5.0" / "device.toml"))
     assert {each.state for each in findings} == {"warn"}
-    assert list(check_guards(load(FILES / "robot-1.toml"))) == []
+    robot = replace(load(FILES / "robot-1.toml"), state=str(tmp_path))
+    (finding,) = check_guards(robot)
+    assert "flockmq hall set" in finding.advice
+    (tmp_path / "settings.json").write_text('{"past": {"flockmq-hall-hall": []}}')
+    assert list(check_guards(robot)) == []

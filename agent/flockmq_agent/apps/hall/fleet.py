@@ -1,6 +1,6 @@
 """The hall's devices: a copy of the shipped folder with fresh identities, a process for each, and their operator.
 
-The operator runs `flockmq model`, as a user would, so each version is signed, uploaded and fetched by the devices.
+The operator runs `flockmq hall` and `flockmq model`, as a user would, so the hall and each version are signed.
 """
 
 from __future__ import annotations
@@ -103,12 +103,12 @@ class HallFleet:
         self.processes.start(name)
 
     async def operate(self, device: str, *arguments: str) -> None:
-        """Run `flockmq model` with these arguments, as an operator who is connected to a device.
+        """Run `flockmq` with these arguments, as an operator who is connected to a device.
 
         Raises:
             DeviceCommandError: The command failed.
         """
-        command = [sys.executable, "-P", "-m", "flockmq", "model", *arguments]
+        command = [sys.executable, "-P", "-m", "flockmq", *arguments]
         command += ["--host", HOST, "--port", str(self.ports[device] + TLS_PORT_OFFSET)]
         command += ["--identity", str(identity_of(self.directory, DESK))]
         process = await asyncio.create_subprocess_exec(
@@ -127,6 +127,10 @@ class HallFleet:
         if process.returncode:
             raise DeviceCommandError(errors.decode(errors="replace").strip())
 
+    async def set_hall(self, device: str) -> None:
+        """Publish the walls, shelves and zones through a device; see `operate`."""
+        await self.operate(device, "hall", "set", str(self.directory / "hall.toml"))
+
     async def publish(self, version: str, device: str = ROBOTS[0]) -> None:
         """Publish a version of the model through a device; see `operate`."""
-        await self.operate(device, "publish", str(self.directory / f"{MODEL}-{version}"))
+        await self.operate(device, "model", "publish", str(self.directory / f"{MODEL}-{version}"))

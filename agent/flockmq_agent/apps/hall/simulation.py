@@ -135,7 +135,6 @@ class Hall:
             for number in range(PEOPLE - 1)
         ]
         self._noise = {name: Random(f"{seed} {name}") for name in DEVICES}  # noqa: S311 - simulated values are no secrets
-        self._fixed_outlines = {name: self.view(name).outline() for name in CAMERAS}
         self.robots = {name: Robot(x, LANES[name], to) for name, (x, to) in STARTS.items()}
         self.time_s = 0.0
         self.people = [person.position(0) for person in self._people]
@@ -183,7 +182,7 @@ class Hall:
                 self.detected[device][number] = position
                 x, y = (round(noise.gauss(each, kind.error_m), 2) for each in position)
                 objects.append({"kind": "person", "x": x, "y": y, "error_m": kind.error_m})
-        return {"objects": objects, "covers": self._fixed_outlines.get(device) or view.outline()}
+        return {"objects": objects}
 
     def hidden_witness(self, robot: str) -> str | None:
         """Return a device that sees a person near and ahead of a robot, if the robot itself has seen nobody there."""

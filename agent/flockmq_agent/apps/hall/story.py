@@ -76,7 +76,7 @@ def _follow_models(hall: Hall, robots: Iterable[str] = ROBOTS) -> bool:
 
 
 async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> None:
-    """Publish the first version through these devices, and wait until it commands all robots.
+    """Publish the hall and the first version through these devices, and wait until it commands all robots.
 
     Raises:
         DeviceCommandError: That takes too long.
@@ -87,6 +87,7 @@ async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> 
             f"{late} did not start within {START_S:g} s; the machine may be too busy"
         )
     for device in publish_at:
+        await fleet.set_hall(device)
         await fleet.publish("1", device)
     # A robot stands until its first result with full evidence. No model of the hall commands 0.
     if not await _until(lambda: all(each.command_mps for each in hall.robots.values()), START_S):
@@ -309,7 +310,7 @@ class Story:
             states = {name: (each.version, each.state) for name, each in statuses.items()}
             return states == dict.fromkeys(ROBOTS, ("2", "active"))
 
-        await self._fleet.operate(ROBOTS[0], "rollback", MODEL, "--to", "2")
+        await self._fleet.operate(ROBOTS[0], "model", "rollback", MODEL, "--to", "2")
         if await self._expect("bad-model-is-withdrawn", all_are_well):
             self._say(
                 "The operator has withdrawn version 3 by a rollback, and all is well again.",
@@ -337,7 +338,7 @@ class Story:
                         del self._steps[told:]  # a request is no step of the story
                     case FaultInjection.ROLL_BACK:
                         self._say("An operator rolls the model back.", MODEL_STATUSES)
-                        await self._fleet.operate(ROBOTS[0], "rollback", MODEL)
+                        await self._fleet.operate(ROBOTS[0], "model", "rollback", MODEL)
             except FlockmqError as error:
                 self._say(f'The request "{request.drill}" has failed: {error}', OBJECTS)
 

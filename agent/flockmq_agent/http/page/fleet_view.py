@@ -111,6 +111,7 @@ class FleetView:
             "objects": ViewSection(floor_records.object_record),
             "observers": ViewSection(floor_records.observer_record),
             "zones": ViewSection(floor_records.zone_record),
+            "halls": ViewSection(floor_records.hall_record),
             "places": ViewSection(floor_records.place_record),
             "agreement": ViewSection(_unchanged),
             "commands": ViewSection(_unchanged),

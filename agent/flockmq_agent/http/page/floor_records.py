@@ -17,12 +17,20 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.http.page.steps import Steps
+    from flockmq_agent.world.floor.hall import Hall
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Zone
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["FloorSources", "object_record", "observer_record", "place_record", "zone_record"]
+__all__ = [
+    "FloorSources",
+    "hall_record",
+    "object_record",
+    "observer_record",
+    "place_record",
+    "zone_record",
+]
 
 _Key = tuple[str, str]
 """A frame, and a name in it."""
@@ -55,6 +63,7 @@ class FloorSources:
                 (at, each.name): each for at, floor in floors for each in floor.observers
             },
             "zones": zones,
+            "halls": {(at, "hall"): floor.hall for at, floor in floors if not floor.hall.is_open},
             "places": {
                 (at, device): _Place(pose, (at, device) in fixed)
                 for at, floor in floors
@@ -108,6 +117,15 @@ def observer_record(key: _Key, observer: Observing) -> tuple[str, Any]:
 def zone_record(key: _Key, zone: Zone) -> tuple[str, Any]:
     """Return the page's key and record of a zone. Its `count` is None, never 0, while it is not watched."""
     return _record(key, outline=_flat(zone.outline), count=zone.count(), least=zone.at_least())
+
+
+def hall_record(key: _Key, hall: Hall) -> tuple[str, Any]:
+    """Return the page's key and record of a frame's walls and shelves."""
+    return _record(
+        key,
+        walls=_flat(hall.walls or ()),
+        shelves=[_flat(each.outline) for each in hall.shelves],
+    )
 
 
 def place_record(key: _Key, place: _Place) -> tuple[str, Any]:

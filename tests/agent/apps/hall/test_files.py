@@ -1,7 +1,6 @@
-"""The files that the hall ships: settings, models and floor plan."""
+"""The files that the hall ships: settings, hall and models."""
 
 import tomllib
-import zlib
 
 import numpy as np
 import pytest
@@ -12,9 +11,10 @@ from flockmq_agent.apps.hall.hardware import speed_topic
 from flockmq_agent.apps.hall.layout import CAMERAS, DEVICES, ROBOTS, SHELVES, WALLS
 from flockmq_agent.apps.hall.policy import AGE_MAX_S, FALLBACK_MPS, INPUT_M, VERSIONS, WATCHED_M
 from flockmq_agent.apps.hall.referee import ROUNDING_MPS
+from flockmq_agent.cli.commands.hall.hall import read_hall
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.inference.models.packing import builder
-from tools.hall_files import SPEED, floor_plan, speed_model
+from tools.hall_files import SPEED, speed_model
 
 
 def settings(device, port=PORT):
@@ -45,7 +45,8 @@ def test_all_ports_move_together():
 def test_settings_agree_with_the_simulation():
     for camera, pose in CAMERAS.items():
         assert settings(camera)["floor"]["pose"] == pytest.approx(pose, abs=1e-3)
-    assert settings(DEVICES[0])["floor"]["plan"]["area"] == list(WALLS)
+    hall = read_hall(FILES / "hall.toml")
+    assert (hall.walls, hall.solid) == (WALLS.corners, tuple(each.corners for each in SHELVES))
     for robot in ROBOTS:
         config = load(FILES / f"{robot}.toml")
         (command,), near = settings(robot)["command"], config.model.options["inputs"]["near"]
@@ -53,8 +54,6 @@ def test_settings_agree_with_the_simulation():
         assert (command["safe"], command["age_max_ms"]) == ("low", 1000 * AGE_MAX_S)
         assert command["watched"] == {"range_m": WATCHED_M, "view_deg": 180}
         assert (near["range_m"], near["view_deg"]) == (INPUT_M, 180)
-        assert config.floor.walls == WALLS.corners
-        assert config.floor.solid == tuple(each.corners for each in SHELVES)
     assert FALLBACK_MPS / SPEED[0] % 1 == pytest.approx(0.5), "no model gives the fallback"
 
 
@@ -73,11 +72,6 @@ def test_model_gives_what_the_referee_expects(version):
 def test_shipped_files_are_those_of_the_script():
     for version, policy in VERSIONS.items():
         assert (FILES / f"speed-{version}" / "speed.tflite").read_bytes() == speed_model(policy)
-
-    def pixels(png):
-        return zlib.decompressobj().decompress(png.partition(b"IDAT")[2])
-
-    assert pixels((FILES / "hall.png").read_bytes()) == pixels(floor_plan())
 
 
 def test_second_version_waits_only_for_people_who_come():

@@ -5,11 +5,17 @@ from random import Random
 
 import pytest
 
+from flockmq_agent.apps.hall.fleet import FILES
 from flockmq_agent.apps.hall.layout import DEVICES, LANE_ENDS_M, WALLS
 from flockmq_agent.apps.hall.sight import View
 from flockmq_agent.apps.hall.simulation import Hall, Robot
-from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX
-from flockmq_agent.world.floor.geometry import contains, depth_in
+from flockmq_agent.cli.commands.hall.hall import read_hall
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.fleet.settings.halls import hall_in_force
+from flockmq_agent.sensors.floor.placement import coverage_of
+from flockmq_agent.world.floor.geometry import covers_point, depth_in
+from flockmq_agent.world.floor.visibility import Occluders
 
 STEP_S = 0.1
 
@@ -32,14 +38,18 @@ def test_sensor_sees_only_along_free_lines_in_its_field(point, is_seen):
 
 
 @pytest.mark.parametrize("device", DEVICES)
-def test_coverage_is_what_the_sensor_sees(device):
+def test_coverage_from_the_shipped_files_is_what_the_sensor_sees(device):
     hall, random = drive(Hall(1), 5, robot_1=1.5, robot_2=1.5, robot_3=1.5), Random(1)
-    view, outline = hall.view(device), hall.scan(device)["covers"]
-    assert len(outline) <= POLYGON_POINTS_MAX
+    view, floor = hall.view(device), load(FILES / f"{device}.toml").floor
+    (observer,), plan = floor.observers.values(), read_hall(FILES / "hall.toml")
+    occluders = Occluders(hall_in_force(floor, plan))
+    covers = coverage_of(observer, FloorScan(), view.pose, floor.extent_m, occluders)
+    assert "covers" not in hall.scan(device)
     points = [(random.uniform(0, WALLS.east), random.uniform(0, WALLS.north)) for _ in range(600)]
     assert any(map(view.sees, points))
     for point in points:
-        assert contains(outline, *point) == view.sees(point) or abs(depth_in(outline, *point)) < 0.2
+        edge_m = min(abs(depth_in(each, *point)) for each in (covers.outline, *covers.blind))
+        assert covers_point(covers, *point) == view.sees(point) or edge_m < 0.2
 
 
 def test_scans_have_noise_and_misses_but_no_hidden_people():

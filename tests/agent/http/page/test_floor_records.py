@@ -7,6 +7,7 @@ from flockmq.testing import LocalFleet
 from flockmq_agent.http.page import plan
 from flockmq_agent.http.page.caption import CAPTION_TOPIC, read_caption
 from flockmq_agent.http.part import HttpPart
+from flockmq_agent.world.floor.hall import NO_HALL, Hall, Shelf
 from tests.agent.http.page.pages import (
     frame_with,
     layout,
@@ -35,6 +36,22 @@ async def test_object_that_several_observers_see_is_sent_once(tmp_path):
     (found,) = fleet["objects"].values()
     assert (found["name"], found["position"], found["observers"]) == ("1-a", [1, 2], ["b", "c"])
     assert fleet["obstacles"].keys() == {"d o-2"}
+
+
+async def test_page_gets_the_hall_and_its_end(tmp_path):
+    async with served(tmp_path) as here:
+        hall = Hall(((0, 0), (9, 0), (9, 9)), [Shelf(((5, 1), (6, 1), (6, 2)))])
+        here.world.floor_state.set_hall("map", hall)
+        async with here.open() as feed:
+            (record,) = (await feed.receive_json())["fleet"]["halls"].values()
+            assert (record["walls"], record["shelves"]) == (
+                [0, 0, 9, 0, 9, 9],
+                [[5, 1, 6, 1, 6, 2]],
+            )
+            here.world.floor_state.set_hall("map", NO_HALL)
+            while "halls" not in (fleet := (await feed.receive_json()).get("fleet", {})):
+                pass
+            assert fleet["halls"] == {"map hall": None}
 
 
 async def test_zone_loses_its_count_when_its_observer_falls_silent(tmp_path):

@@ -5,11 +5,14 @@ Each guard needs a choice by the user, and files of earlier releases have none. 
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.actions.commands.curve import Curve
 from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.hall import hall_setting
+from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.inference.local import field_inputs
 
 if TYPE_CHECKING:
@@ -36,7 +39,7 @@ def check_guards(config: Config) -> Iterator[Finding]:
     if moves:
         curves = [Curve(each).need for each in config.command if each.curve]
         yield from _check_body(floor, [*needs, *curves])
-    yield from _check_building(floor)
+    yield from _check_hall(floor, Path(config.state))
 
 
 def _floor_needs(config: Config) -> Sequence[Need]:
@@ -100,16 +103,24 @@ def _check_body(floor: FloorConfig, needs: Sequence[Need]) -> Iterator[Finding]:
         )
 
 
-def _check_building(floor: FloorConfig) -> Iterator[Finding]:
+def _check_hall(floor: FloorConfig, state: Path) -> Iterator[Finding]:
     ranged = [
         name
         for name, each in floor.observers.items()
         if each.range_m is not None and not each.blind
     ]
-    if ranged and floor.walls is None and not floor.solid:
+    if ranged and floor.walls is None and not floor.solid and not _has_hall(state, floor.frame):
         yield Finding(
             "warn",
-            f"[floor] has no solid, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
+            f"the device has no hall yet, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
             "behind a shelf",
-            "add the shelves as solid = [[[x, y], ...], ...]; in an open hall, add its outline as walls",
+            "list the walls and shelves in a file, and run `flockmq hall set FILE`; see docs/floor.md",
         )
+
+
+def _has_hall(state: Path, frame: str) -> bool:
+    """Return whether the device has stored a setting with this frame's hall."""
+    try:
+        return f'"{hall_setting(frame)}"'.encode() in (state / SETTING.file).read_bytes()
+    except OSError:
+        return False

@@ -3,7 +3,7 @@
 import { byDevices, count, moment, names, rounded } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "places", "agreement", "captions", "commands", "models", "running", "decisions", "readings"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "places", "agreement", "captions", "commands", "models", "running", "decisions", "readings"];
 const NONE_LEFT_OUT = { obstacles: 0, objects: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;

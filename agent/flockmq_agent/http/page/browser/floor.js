@@ -7,6 +7,7 @@ const MARGIN = 0.035; // on each side, as a share of the map's width or height
 const MARGIN_M = 0.75; // the least margin
 const SPAN_M = 6; // the least width and height of a map
 const SHRINK_MS = 20_000; // the map grows at once, but shrinks only after this time, so that it does not pump
+const NO_HALL = { walls: [], shelves: [] };
 
 export class Floor {
   /** `area` is that of the floor plan, as `[left, bottom, right, top]`, if there is one. */
@@ -20,6 +21,8 @@ export class Floor {
     this.observers = new Map();
     this.places = new Map();
     this.zones = new Map();
+    this.hall = NO_HALL;
+    this.hallArea = []; // the bounds of its walls and shelves
     this.extent = new Glide();
     this.fitted = 0; // when the extent last was no larger than twice what is needed
   }
@@ -39,6 +42,9 @@ export class Floor {
     this.follow(this.observers, fleet.observers, ({ glide }, { outline }) => glide.aim(outline, now));
     this.follow(this.places, fleet.places, ({ glide }, { pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
     this.follow(this.zones, fleet.zones, () => {});
+    const hall = fleet.halls.get(`${this.frame} hall`) ?? NO_HALL;
+    if (hall !== this.hall) this.hallArea = hall === NO_HALL ? [] : bounds([hall.walls, ...hall.shelves].flat());
+    this.hall = hall;
     // A lost robot stays where it was last heard.
     for (const [name, place] of before) if (!this.places.has(name) && !place.fixed && fleet.isExpected(name)) this.places.set(name, { ...place, isOld: true, record: null });
     this.fit(now);
@@ -57,13 +63,14 @@ export class Floor {
     for (const name of items.keys()) if (!names.has(name)) items.delete(name);
   }
 
-  /** Choose the extent: the plan and all that is known. Without a plan, it includes what is watched. */
+  /** Choose the extent: the plan, the hall and all that is known. Without a plan or walls, it includes what is watched. */
   fit(now) {
     const points = [
       ...[...this.objects.values()].map(({ position }) => position),
       ...[...this.places.values()].map(({ pose }) => pose.slice(0, 2)),
-      ...[...this.zones.values(), ...(this.area ? [] : this.observers.values())].map(({ outline }) => outline),
+      ...[...this.zones.values(), ...(this.area || this.hall.walls.length ? [] : this.observers.values())].map(({ outline }) => outline),
       this.area ?? [],
+      this.hallArea,
     ].flat();
     const needed = bounds(points.length ? points : [0, 0]);
     const held = this.extent.values.length ? this.extent.values : needed;

@@ -62,7 +62,7 @@ export class FloorMap {
 
   update(fleet, wanted = this.frames.value) {
     this.fleet = fleet;
-    const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones].flatMap((section) => [...section.values()]);
+    const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones, fleet.halls].flatMap((section) => [...section.values()]);
     const frames = [...new Set([this.plan?.frame, ...[...new Set(records.map(({ frame }) => frame))].sort(), this.floor?.frame])].filter(Boolean);
     if (!frames.length) return;
     this.section.hidden = false;
@@ -134,7 +134,8 @@ export class FloorMap {
     const objects = [...floor.objects.values()];
     const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are left out` : "";
     const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "nothing is known";
-    const summary = `${seen}${left}; ${count(floor.observers.size, "observer")}`;
+    const solids = floor.hall.shelves.length ? `; ${count(floor.hall.shelves.length, "solid")}` : "";
+    const summary = `${seen}${left}; ${count(floor.observers.size, "observer")}${solids}`;
     write(this.part("about"), summary);
     this.canvas.setAttribute("aria-label", `Map of ${floor.frame}: ${summary}`);
     const agreement = fleet.agreed();

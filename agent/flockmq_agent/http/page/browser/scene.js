@@ -47,6 +47,7 @@ export class Scene {
     const people = seen.filter(({ kind }) => kind === "person");
     const small = Math.min(Math.max(this.scale * 0.25, 0.5), this.unit);
     this.drawGround();
+    this.drawHall();
     if (remembered.length > CROWD) this.drawStock(remembered, small);
     else for (const object of remembered) this.drawObject(object, this.unit);
     for (const zone of floor.zones.values()) this.drawZone(zone);
@@ -70,7 +71,8 @@ export class Scene {
     const { width, height } = this.surface;
     context.save();
     context.beginPath();
-    context.roundRect(...(floor.area ? this.box(floor.area) : [0, 0, width, height]), 7);
+    if (floor.hall.walls.length) this.trace(floor.hall.walls);
+    else context.roundRect(...(floor.area ? this.box(floor.area) : [0, 0, width, height]), 7);
     context.clip();
     context.beginPath();
     for (let x = -height; x < width; x += HATCH) {
@@ -91,6 +93,20 @@ export class Scene {
       });
     }
     context.restore();
+  }
+
+  /** Draw the shelves, which are neither watched nor unwatched, and the walls. */
+  drawHall() {
+    const { colours, floor } = this;
+    const isFine = this.scale > 4; // a thick rim on small shelves would hide the aisles
+    for (const outline of floor.hall.shelves) {
+      this.trace(outline);
+      this.fill(colours.line);
+      this.stroke(colours.soft, isFine ? 1 : 0.5, 0.7);
+    }
+    if (!floor.hall.walls.length) return;
+    this.trace(floor.hall.walls);
+    this.stroke(colours.soft, 2);
   }
 
   /** Call `paint` with an observer's outline as the path, and with its blind spots protected. */
