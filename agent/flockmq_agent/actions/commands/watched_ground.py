@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_agent.world.floor.evidence import Evidence, survey
-from flockmq_agent.world.floor.ground import Building, Sector
+from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.values.floor_basis import object_evidence, other_kinds_hint
 from flockmq_agent.world.values.floor_values import NO_POSE, FloorMoment
@@ -33,7 +33,6 @@ class WatchedGround:
         self._sector = Sector(config.range_m, config.view_deg)
         self._kinds = {kind_name(each) for each in config.kinds}
         self._frame, self._device = floor.frame, device
-        self._building = Building(floor.walls, floor.solid)
         self._body = floor.body and Sector(floor.body.radius_m)
 
     def evidence(self, basis: FloorBasis, now_ns: int) -> Iterator[Evidence]:
@@ -46,7 +45,7 @@ class WatchedGround:
             yield Evidence.missing(NO_POSE)
             return
         ground, (x, y, _) = self._sector.ground(moment.pose), moment.pose
-        open_cells = self._building.open_cells(ground.window)
+        open_cells = moment.floor.hall.open_cells(ground.window)
         if not open_cells >> ground.window.bit(x, y) & 1:
             yield Evidence.missing(f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls")
             return

@@ -101,7 +101,8 @@ export class Scene {
     const isFine = this.scale > 4; // a thick rim on small shelves would hide the aisles
     for (const outline of floor.hall.shelves) {
       this.trace(outline);
-      this.fill(colours.line);
+      this.fill(colours.panel);
+      this.fill(colours.strong, 0.5);
       this.stroke(colours.soft, isFine ? 1 : 0.5, 0.7);
     }
     if (!floor.hall.walls.length) return;
