@@ -20,6 +20,7 @@ from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.fleet.sites.backbone import BackboneConnection
 from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
 from flockmq_agent.inference.models.manifest import encode_manifest
+from flockmq_broker.base.runtime import host_lookup
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -50,7 +51,7 @@ def fleet(tmp_path, monkeypatch, call):
 
 
 @needs_mosquitto
-async def test_sites_meet_with_their_own_certificates(fleet, call):
+async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
     port = free_ports(1)
     async with mosquitto(fleet / "backbone", port):
         north = await start(fleet, "north", SITES["north"], port)
@@ -76,7 +77,10 @@ async def test_sites_meet_with_their_own_certificates(fleet, call):
             identity = partial(lambda device: device.report()["identity"], north["till-1"])
             await until(lambda: identity()["tags"]["fleet_key"] == 3, "the newest key")
             count = identity()["revoked"]
-            by_other_name = ("--backbone", "--via", f"127.1:{port}")  # not in its certificate
+            # Under a name that its certificate lacks, the same broker is refused.
+            found = host_lookup._addresses("127.0.0.1", port)
+            monkeypatch.setattr(host_lookup, "_addresses", lambda *_: found)
+            by_other_name = ("--backbone", "--via", f"other.localhost:{port}")
             refused = await asyncio.to_thread(call, "ca", "rotate-key", *by_other_name)
         finally:
             for device in (*north.values(), *south.values()):
