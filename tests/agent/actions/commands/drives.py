@@ -10,10 +10,12 @@ from flockmq_agent.actions.commands.command import Command
 from flockmq_agent.actions.commands.curve_runner import CurveRunner
 from flockmq_agent.actions.commands.requirements import Requirements
 from flockmq_agent.contract.payloads.floor import Coverage
+from flockmq_agent.contract.payloads.hall import HallPlan
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.parts.events import ResultEvent
+from flockmq_agent.fleet.settings.halls import hall_in_force
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.world.floor.own_pose import OwnPose
@@ -45,6 +47,7 @@ class Drive:
         floor = msgspec.convert({"frame": "hall", "pose": "pose"} | (floor or {}), FloorConfig)
         self.world, self.pose, self.scans, self.sent = World(SITE, "robot"), (0, 0, 0), {}, []
         self.has_model = self.has_floor_inputs = True
+        self.world.floor_state.set_hall("hall", hall_in_force(floor, HallPlan("hall")))
         if config.safe:
             self.world.floor_state.remember_lost((), 0)
         if floor.body:
