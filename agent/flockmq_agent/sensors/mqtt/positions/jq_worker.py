@@ -11,6 +11,7 @@ import socket
 import struct
 import sys
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
@@ -23,12 +24,14 @@ RESULT_BYTES_MAX: Final = 512 * 1024
 """The size of all results for one message: two kilobytes for each of the most objects in a scan."""
 PROGRAMS_MAX: Final = 256
 """Compiled expressions that are kept, of about 50 KB each. A device has at most 16 sensors with a few each."""
+FAILURE_CHARACTERS_MAX: Final = 1_000
+"""The length of an error's text, which an expression can make as long as it likes."""
 _LENGTH: Final = struct.Struct("!I")
 
 
-def send(connection: socket.socket, message: object) -> None:
+def send(connection: socket.socket, message: Any) -> None:
     """Send one message of plain values."""
-    data = marshal.dumps(message)  # type: ignore[arg-type]
+    data = marshal.dumps(message)
     connection.sendall(_LENGTH.pack(len(data)) + data)
 
 
@@ -55,6 +58,18 @@ def _compiled(text: str, cpu_s: float) -> Any:
     return jq.compile(text)
 
 
+def _limited(results: Iterable[Any], results_max: int) -> Iterator[Any]:
+    """Yield results. Raises ValueError in place of the first that exceeds a limit."""
+    size = 0
+    for number, result in enumerate(results):
+        size += len(marshal.dumps(result))
+        if size > RESULT_BYTES_MAX:
+            raise ValueError(f"its results exceed {RESULT_BYTES_MAX // 1024} KiB; select less")
+        if number == results_max:
+            raise ValueError(f"it gives over {results_max} results; select fewer")
+        yield result
+
+
 def _answer(
     text: str, compile_s: float, content: str | None, run_s: float, results_max: int
 ) -> tuple[list[Any], str, float]:
@@ -64,18 +79,14 @@ def _answer(
     except ValueError as error:
         return [], str(error), 0.0
     results: list[Any] = []
-    failure, size, start_s = "", 0, time.process_time()
+    failure, start_s = "", time.process_time()
     signal.setitimer(signal.ITIMER_PROF, run_s)
     try:
-        for result in () if content is None else program.input_text(content):
-            size += len(marshal.dumps(result))
-            if size > RESULT_BYTES_MAX:
-                raise ValueError(f"its results exceed {RESULT_BYTES_MAX // 1024} KiB; select less")  # noqa: TRY301
-            if len(results) == results_max:
-                raise ValueError(f"it gives over {results_max} results; select fewer")  # noqa: TRY301
-            results.append(result)
+        if content is not None:
+            # `extend` keeps the results that precede a failure.
+            results.extend(_limited(program.input_text(content), results_max))
     except (ValueError, RecursionError) as error:
-        failure = str(error)[:1_000] or "an error without a text"
+        failure = str(error)[:FAILURE_CHARACTERS_MAX] or "an error without a text"
     return results, failure, time.process_time() - start_s
 
 
