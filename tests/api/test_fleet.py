@@ -127,6 +127,7 @@ def test_identity_of_a_viewer_is_refused_for_its_role(tmp_path):
         flockmq.connect("127.0.0.1:1", identity=folder)
 
 
+@pytest.mark.slow
 def test_script_publishes_and_reads(kitchen):
     with connect(kitchen) as fleet:
         messages = fleet.messages("home/#")
@@ -179,6 +180,7 @@ def test_messages_published_just_before_the_end_arrive(kitchen, loop):
     assert loop.run(read()) == list(range(100))
 
 
+@pytest.mark.slow
 async def test_cell_that_computes_does_not_stop_the_link(kitchen, loop):
     """Also where an event loop runs already, as in Jupyter."""
 
@@ -191,6 +193,7 @@ async def test_cell_that_computes_does_not_stop_the_link(kitchen, loop):
         raise AssertionError("the value has not arrived")
 
 
+@pytest.mark.slow
 def test_readings_from_before_are_there_at_once(tmp_path, monkeypatch):
     (tmp_path / "odometer.py").write_text(ONE_READING)
     monkeypatch.syspath_prepend(tmp_path)
@@ -235,6 +238,7 @@ async def test_notebook_of_the_manual_runs(tmp_path, capsys):
     assert message == "robot-1/at {'x_m': 0}"
 
 
+@pytest.mark.slow
 def test_fleet_with_identities_wants_one(tmp_path, loop):
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     where = {"port": 0, "tls_host": "127.0.0.1", "tls_port": 0}
@@ -269,6 +273,7 @@ def test_address_without_a_device_is_named():
         flockmq.connect("192.168.10", timeout=0)
 
 
+@pytest.mark.slow
 def test_script_that_ends_waits_for_a_device_that_starts_again(loop, tmp_path):
     async def start(port):
         node = flockmq.Node("kitchen", port=port, state=tmp_path)
@@ -287,6 +292,7 @@ def test_script_that_ends_waits_for_a_device_that_starts_again(loop, tmp_path):
     loop.run(node.stop())
 
 
+@pytest.mark.slow
 def test_script_is_told_if_its_last_messages_have_not_arrived(kitchen, loop, monkeypatch, caplog):
     monkeypatch.setattr(member, "LEAVE_S", 0)
     with connect(kitchen) as fleet:
@@ -295,6 +301,7 @@ def test_script_is_told_if_its_last_messages_have_not_arrived(kitchen, loop, mon
     assert "the last messages may be lost" in caplog.text
 
 
+@pytest.mark.slow
 def test_script_works_on_jobs_and_an_exception_hands_one_back(kitchen):
     tried = []
     with connect(kitchen) as fleet, fleet.messages("$share/g/jobs", timeout=DEADLINE_S) as jobs:
@@ -310,6 +317,7 @@ def test_script_works_on_jobs_and_an_exception_hands_one_back(kitchen):
     assert tried == [0, 1, 0]
 
 
+@pytest.mark.slow
 def test_script_that_fails_is_not_done_with_its_job(kitchen):
     with connect(kitchen) as fleet:
         others = fleet.messages("$share/g/jobs", timeout=DEADLINE_S)
@@ -320,6 +328,7 @@ def test_script_that_fails_is_not_done_with_its_job(kitchen):
         assert next(others).payload == b"paint"
 
 
+@pytest.mark.slow
 def test_closing_ends_the_streams_of_other_threads(kitchen):
     with ThreadPoolExecutor() as threads:
         with connect(kitchen) as fleet:
@@ -328,6 +337,7 @@ def test_closing_ends_the_streams_of_other_threads(kitchen):
         assert [each.result(DEADLINE_S) for each in reading] == [[], []]
 
 
+@pytest.mark.slow
 def test_stream_goes_on_after_a_cell_was_interrupted(kitchen):
     with connect(kitchen) as fleet:
         messages = fleet.messages("door", timeout=DEADLINE_S)
@@ -340,6 +350,7 @@ def test_stream_goes_on_after_a_cell_was_interrupted(kitchen):
         assert next(messages).payload == b"open"
 
 
+@pytest.mark.slow
 def test_retained_values_from_before_are_there_at_once(kitchen, loop):
     with connect(kitchen) as fleet:  # the kitchen has a history from now on
         for number in range(50):

@@ -100,6 +100,7 @@ async def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(se
         assert await robots.finish(100) <= in_hand
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("loses_power", "within_s"), [(False, 4), (True, 6)])
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.virtual_time
@@ -175,6 +176,7 @@ async def test_robot_that_comes_late_gets_what_waits_in_sessions_elsewhere(resta
         assert await robots.finish(20) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_robot_that_returns_from_a_cut_helps_with_what_was_published_meanwhile():
     async with LocalFleet("a", "b") as fleet:
@@ -200,6 +202,7 @@ async def test_jobs_that_fail_on_one_robot_go_to_another():
         assert await robots.finish(30, timeout=6) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_robot_waits_until_it_knows_all_among_whom_jobs_are_divided():
     """The desk hears of the near robot before that one hears of the far one."""
@@ -235,6 +238,7 @@ async def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_ha
         assert await robots.finish(40) <= {in_hand}
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_them():

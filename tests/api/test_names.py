@@ -80,6 +80,7 @@ def test_earlier_names_are_the_same_modules_in_the_checkout():
     assert done.stderr == ""
 
 
+@pytest.mark.slow
 def test_earlier_names_can_be_run(tmp_path):
     """As the releases 0.1.0 and 0.2.0 could be, for example by a service."""
     command = [sys.executable, "-m", "agent.cli", "--version"]
@@ -103,6 +104,7 @@ def test_earlier_names_import_with_two_installations(tmp_path):
     assert run("import broker.errors", folder=tmp_path).stderr == ""
 
 
+@pytest.mark.slow
 def test_own_copy_of_an_example_comes_before_the_shipped_one(tmp_path):
     """Release 0.1.0 had the examples in a folder `examples`, to be copied and changed."""
     (tmp_path / "examples").mkdir()
@@ -113,6 +115,7 @@ def test_own_copy_of_an_example_comes_before_the_shipped_one(tmp_path):
     assert run(OWN_EXAMPLE, folder=tmp_path).stderr == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", ["agent.py", "broker.py", "agent/__init__.py", "agent/sensor.py"])
 def test_own_module_beside_device_toml_wins_as_a_factory(tmp_path, file):
     own = tmp_path / "device" / file

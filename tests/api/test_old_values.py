@@ -10,6 +10,7 @@ from flockmq.testing import LocalFleet
 from tests.broker.server.clients.client5 import client5
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_age_of_others_grows_without_a_link_although_own_messages_go_on():
     async with LocalFleet() as fleet:

@@ -54,6 +54,7 @@ async def test_two_robots_do_each_task_once():
     assert sorted(await story()) == sorted(f"tasks/{number}" for number in range(20))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [each for each in vars(robot_tests) if each.startswith("test_")])
 def test_tests_of_the_robots_pass(name):
     getattr(robot_tests, name)()

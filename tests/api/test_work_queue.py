@@ -45,6 +45,7 @@ async def test_busy_program_leaves_messages_to_idle_members():
         assert [await next_payload(idle) for _ in range(3)] == [b"1", b"2", b"3"]
 
 
+@pytest.mark.slow
 async def test_unfinished_message_of_a_dropped_stream_goes_to_an_mqtt_client():
     async with flockmq.Node("kitchen", port=0) as node:
         stream = node.messages(JOBS)

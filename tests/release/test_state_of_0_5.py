@@ -31,6 +31,7 @@ def folders(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("name", ["merged", "apart"])
 async def test_two_sessions_of_a_client_give_each_unread_message_once(folders, name):

@@ -213,6 +213,7 @@ async def test_link_reports_to_its_device_and_loses_the_limit_with_it(tmp_path):
             await asyncio.to_thread(link.close)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_of_the_manual_follows_the_reports_of_the_node(tmp_path):
     view = re.search(r"`(observers\..*?)`", MANUAL)[1]

@@ -197,6 +197,7 @@ def test_commands_run_with_closed_standard_streams(tmp_path, closed):
     assert (tmp_path / "ended").read_text() == "0 0 2 2 ", done.stderr
 
 
+@pytest.mark.slow
 def test_characters_that_the_output_encoding_lacks_are_escaped(kitchen):
     publish(kitchen, "odd/lamp", "on…", "-r")
     environment = os.environ | {"PYTHONIOENCODING": "ascii"}
@@ -204,6 +205,7 @@ def test_characters_that_the_output_encoding_lacks_are_escaped(kitchen):
     assert shown.endswith(" on\\u2026\n")
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_watch_without_output(kitchen):
     publish(kitchen, "watched/lamp", "on", "-r")
     with running("watch", "watched/#", "-p", kitchen) as watch:
@@ -326,6 +328,7 @@ def lot(tmp_path_factory):
             yield config, port
 
 
+@pytest.mark.slow
 def test_invalid_payload_is_counted(lot):
     _, port = lot
     publish(port, "flock/v1/town/obstacle/lot-1/x", '{"kind": 7}')

@@ -49,6 +49,7 @@ def trial(tpu, tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.slow
 def test_model_of_a_camera_is_timed_on_the_edge_tpu_and_on_the_processor(trial, tmp_path):
     camera = f'source = 0\nmodel = "{MODELS}/detector.tflite"\nedge_tpu_model = "{COMPILED}"'
     code, told = trial("--config", device_toml(tmp_path, f"[sensor]\n{camera}\n"))

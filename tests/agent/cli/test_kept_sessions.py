@@ -20,6 +20,7 @@ def target():
         yield Target("127.0.0.1", port)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mqtt5", [True, False])
 async def test_messages_from_the_absence_are_printed_once(target, capsys, mqtt5):
     async with contextlib.AsyncExitStack() as stack:

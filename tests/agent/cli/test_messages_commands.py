@@ -43,6 +43,7 @@ def shown(target, capsys, wanted):
     return [{key: each[key] for key in each if key != "at_ms"} for each in messages]
 
 
+@pytest.mark.slow
 def test_message_is_published_and_shown(target):
     assert output_of("pub", "-p", target.port, "a/text", "größe", "-r") == ""
     for name in ("sub", "watch"):
@@ -117,6 +118,7 @@ async def test_each_line_of_standard_input_is_published(target, tmp_path, monkey
         assert await received(target, "a/lines", 3, publishing) == [b"1", b"", b"2"]
 
 
+@pytest.mark.slow
 async def test_standard_input_is_published_as_one_message(target):
     command = [*PROGRAM, "pub", "a/whole", "-p", str(target.port), "--stdin", "--retain"]
     subprocess.run(command, input=BINARY, check=True, timeout=DEADLINE_S)

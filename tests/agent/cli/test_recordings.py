@@ -61,6 +61,7 @@ async def received(target, topic_filter, count):
     ]
 
 
+@pytest.mark.slow
 def test_recorded_messages_are_published_again(target, tmp_path, capsys):
     path = tmp_path / "day.jsonl"
     by_me = encoded(MessageProperties(user=[("by", "me")]))
@@ -89,6 +90,7 @@ def test_recorded_messages_are_published_again(target, tmp_path, capsys):
     ]
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_recording(target, tmp_path):
     path = tmp_path / "day.jsonl"
     output_of("pub", "-p", target.port, "c/kept", "x", "-r")

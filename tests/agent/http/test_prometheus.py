@@ -112,6 +112,7 @@ async def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
     await story()
 
 
+@pytest.mark.slow
 async def test_metrics_follow_the_conventions(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
 

@@ -107,6 +107,7 @@ async def test_each_message_crosses_once_and_does_not_return(tmp_path, kind):
         ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_leased_message_crosses_without_being_retained_and_its_fallback_follows(
     tmp_path, kind
@@ -127,6 +128,7 @@ async def test_leased_message_crosses_without_being_retained_and_its_fallback_fo
         await until(lambda: ("out/speed", b"stop") in outside.counts, "the fallback")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_retained_values_and_deletions_cross_in_both_directions(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker:
@@ -161,6 +163,7 @@ async def test_retained_values_and_deletions_cross_in_both_directions(tmp_path, 
                 await until(lambda: b.retained_value("in/old") == b"", "the deletion")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_qos_1_messages_wait_until_a_killed_broker_returns(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
@@ -238,6 +241,7 @@ async def test_messages_of_the_takeover_enter_once_although_the_crashed_device_s
         assert received.payloads("in/x") == [*(b"%d" % n for n in range(5 * COUNT)), b"last"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_messages_wait_at_the_broker_while_no_device_reaches_it(tmp_path, kind):
     async with (
@@ -265,6 +269,7 @@ async def crash(node):
     await node.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_stopped_device_hands_over_and_is_standby_when_it_returns(tmp_path, kind):
     async with (
@@ -291,6 +296,7 @@ async def test_stopped_device_hands_over_and_is_standby_when_it_returns(tmp_path
         await again.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_each_part_of_a_split_mesh_has_an_active_device(tmp_path, kind):
     async with (
@@ -345,6 +351,7 @@ async def test_message_on_an_exclusive_topic_is_dropped_and_the_next_one_enters(
         assert a.other_writers("in/speed") == ["a bridge of a"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_bridge_gets_each_command_that_its_filters_name_and_then_the_fallback(tmp_path):
     plant = await start("plant", tmp_path)

@@ -78,6 +78,7 @@ async def change_both_sides(chance, numbers, cable, plant, device, directory, at
     return again
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("cable_type", [Cable, VersionGate], ids=["mqtt-5", "mqtt-3.1.1"])
 async def test_mesh_and_broker_agree_after_random_changes(tmp_path, cable_type, seed):

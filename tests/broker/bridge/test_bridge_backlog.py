@@ -118,6 +118,7 @@ async def test_messages_keep_their_order_when_a_filter_loses_its_keep(tmp_path):
         assert site.received("out/kept/x") == numbers(0, 240)
 
 
+@pytest.mark.slow
 async def test_kept_messages_of_any_qos_say_when_they_were_made_and_delay_no_others(tmp_path):
     async with site_without_hub(tmp_path) as site:
         gateway = await site.start("a", KEPT)
@@ -170,6 +171,7 @@ async def test_messages_that_are_older_than_their_filter_allows_are_counted(tmp_
         assert [loss.cause for loss in gateway.clients.log.losses] == [LossCause.TOO_OLD]
 
 
+@pytest.mark.slow
 async def test_connected_hub_gets_messages_although_the_log_takes_none(tmp_path, monkeypatch):
     async with site_without_hub(tmp_path) as site:
         gateway = await site.start("a", PLAIN)
@@ -230,6 +232,7 @@ async def test_gateway_that_is_stopped_just_after_a_puback_repeats_nothing(tmp_p
         assert bridge(await site.start("a", PLAIN)).waiting == 0
 
 
+@pytest.mark.slow
 async def test_gateway_that_was_off_repeats_nothing_that_another_has_sent(tmp_path):
     async with site_without_hub(tmp_path) as site:
         first, second = [await site.start(name, KEPT) for name in "ab"]
@@ -246,6 +249,7 @@ async def test_gateway_that_was_off_repeats_nothing_that_another_has_sent(tmp_pa
         assert bridge(second).counters["out_by_a"] == 500
 
 
+@pytest.mark.slow
 async def test_gateway_that_stands_by_sends_what_the_active_one_never_got(tmp_path, monkeypatch):
     monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
 

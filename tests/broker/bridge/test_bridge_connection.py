@@ -44,6 +44,7 @@ async def test_idle_bridge_pings_once_in_a_keep_alive(keys, demanded_s, pings):
         assert await pings_in_a_minute(broker) in pings
 
 
+@pytest.mark.slow
 async def test_bridge_with_a_standby_pings_often(tmp_path):
     async with bridged(tmp_path, Habits()) as (broker, site, _):
         await add_standby(site)
@@ -65,6 +66,7 @@ async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_
         await until(lambda: broker.payloads("out/x"), "the message")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("habits", "keys", "version"),
     [
@@ -85,6 +87,7 @@ async def test_client_id_is_the_users():
         assert set(broker.sessions) == {"thing-gate", "thing-gate-ask"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mqtt5", [True, False])
 async def test_refused_filter_is_named_and_tried_again_while_all_else_crosses(mqtt5):
     async with HostedBroker(Habits(mqtt5, forbidden=("a/#",))) as broker, gateway(broker) as device:

@@ -172,6 +172,7 @@ async def test_readings_that_the_mesh_no_longer_has_arrive_once_and_in_order(
         assert all(b"at_ms" in m.properties for m in site.at_hub.received if m.topic == TOPIC)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_gap_over_a_restart_of_the_source_is_filled(tmp_path):
     async with site_of(tmp_path, "a", "barn") as site:
@@ -214,6 +215,7 @@ async def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_p
         assert len(site.received) <= 720 + repeated + 2 * IN_FLIGHT_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns", [True, False])
 def test_source_that_is_away_holds_up_nothing(tmp_path, returns):
     async def story():
@@ -236,6 +238,7 @@ def test_source_that_is_away_holds_up_nothing(tmp_path, returns):
     run(story(), timeout=2 * WEEK_S)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
     async with site_of(tmp_path, "a", "barn") as site:
@@ -249,6 +252,7 @@ async def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
         assert site.losses("a") == [(30, LossCause.SOURCE_LACKS)]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_gap_beyond_the_limit_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr(gaps, "GAPS_MAX", 0)
@@ -286,6 +290,7 @@ async def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, mon
         await story(port)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_readings_that_the_mesh_delivers_late_are_not_fetched_again(tmp_path):
     async with site_of(tmp_path, "a") as site:
@@ -309,6 +314,7 @@ async def test_readings_that_the_mesh_delivers_late_are_not_fetched_again(tmp_pa
         assert site.losses("a") == []
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_path):
     async with site_of(tmp_path, "a") as site:
@@ -319,6 +325,7 @@ async def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_report
         assert "barn" in site["a"].statistics().mesh.missing
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     def entry(topic, payload, properties=b""):
@@ -343,6 +350,7 @@ async def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     assert not client_may_publish(call, "a", None, secured=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at_ms", "bundle", "oldest"),
     [(-(2**63), 11, (0, 1)), (2**64 - 1, -(2**63), (0, 1)), (0, 11, (0, 2**64 - 1))],
@@ -363,6 +371,7 @@ async def test_numbers_of_a_false_answer_stop_nothing(tmp_path, at_ms, bundle, o
         await site["a"].publish("t", b"stored", qos=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("more_s", "too_old"), [(-20, 2), (20, 3)])
 def test_hub_that_is_away_for_eight_days_gets_exactly_the_last_seven(tmp_path, more_s, too_old):
     """Of two readings a day, the third is some minutes younger than a week in the end, or older."""

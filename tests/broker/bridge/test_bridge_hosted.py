@@ -60,6 +60,7 @@ async def test_backlog_slows_down_to_the_brokers_rate_and_loses_nothing(tmp_path
         assert "out_refused" not in status(node).counters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_newest_message_of_each_topic_comes_last_after_random_refusals(tmp_path, seed):
     chance = Random(seed)
@@ -77,6 +78,7 @@ async def test_newest_message_of_each_topic_comes_last_after_random_refusals(tmp
         assert not losses(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [RateLimits(bytes_s=50_000), RateLimits(messages_s=50)])
 async def test_configured_rate_holds_and_qos_0_leaves_half_of_it_to_the_backlog(tmp_path, limits):
     async with bridged(tmp_path, Habits(), limits=limits) as (broker, _, node):
@@ -103,6 +105,7 @@ async def test_many_filters_are_subscribed_in_small_packets(tmp_path):
         assert len(broker.sessions["flockmq-a-cloud"]) == 20
 
 
+@pytest.mark.slow
 @HOSTED
 async def test_values_that_changed_at_the_broker_win_after_a_restart(tmp_path, habits):
     """There are more topics than AWS IoT Core allows subscriptions."""
@@ -120,6 +123,7 @@ async def test_values_that_changed_at_the_broker_win_after_a_restart(tmp_path, h
         assert len(broker.accepted) == sent
 
 
+@pytest.mark.slow
 async def test_newer_value_survives_while_the_broker_is_too_busy_for_a_query(tmp_path):
     async with bridged(tmp_path, AWS) as (broker, site, node):
         await publish(node, "both/x", [b"old"], retained=True)
@@ -132,6 +136,7 @@ async def test_newer_value_survives_while_the_broker_is_too_busy_for_a_query(tmp
         await until(lambda: values(again) == broker.retained == {"both/x": b"new"}, "the value")
 
 
+@pytest.mark.slow
 async def test_gateways_with_different_prefixes_say_so(tmp_path):
     async with bridged(tmp_path, EMQX) as (_, site, node):
         site.at = site.at._replace(prefixes=TopicPrefixes(remote="north/"))
@@ -140,6 +145,7 @@ async def test_gateways_with_different_prefixes_say_so(tmp_path):
         assert "a has other prefixes" in status(standby).last_failure
 
 
+@pytest.mark.slow
 async def test_broker_that_keeps_the_session_but_goes_back_in_time_gets_the_values(tmp_path):
     """So does a Mosquitto that is killed, and loads its last autosave."""
     async with bridged(tmp_path, EMQX) as (broker, _, node):
@@ -152,6 +158,7 @@ async def test_broker_that_keeps_the_session_but_goes_back_in_time_gets_the_valu
         assert values(node) == {"out/x": b"new", "both/x": b"new"}
 
 
+@pytest.mark.slow
 @HOSTED
 @pytest.mark.parametrize(
     ("local", "remote"), [("", "shops/1/"), ("far/", ""), ("far/", "shops/1/")]
@@ -186,6 +193,7 @@ async def test_notices_about_clients_stay_in_the_mesh(tmp_path):
         assert [topic for topic, _, _ in broker.accepted] == ["out/x"]
 
 
+@pytest.mark.slow
 async def test_two_way_message_that_only_the_standby_has_is_sent_and_does_not_return(tmp_path):
     async with bridged(tmp_path, EMQX) as (broker, site, node):
         standby = await add_standby(site)
@@ -198,6 +206,7 @@ async def test_two_way_message_that_only_the_standby_has_is_sent_and_does_not_re
         assert not losses(standby)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["stays", "restarts", "never returns"])
 async def test_old_value_from_the_other_part_of_a_split_mesh_is_replaced(
     tmp_path, monkeypatch, fate

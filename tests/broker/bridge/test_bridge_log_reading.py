@@ -176,6 +176,7 @@ async def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_s
         assert not gateway.outward.has_newer("both/lamp")
 
 
+@pytest.mark.slow
 async def test_messages_from_before_a_filter_got_keep_go_first():
     async with running() as gateway:
         for number, payload in enumerate(numbers(1_200)):
@@ -229,6 +230,7 @@ async def test_new_messages_overtake_none_that_have_to_be_read(monkeypatch, seed
         assert gateway.sent == numbers(300) and gateway.log.losses == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["TAKEN_MAX", "TAKEN_BYTES_MAX"])
 async def test_messages_do_not_pile_up_in_memory_behind_an_unanswered_one(monkeypatch, limit):
     monkeypatch.setattr(backlog, limit, 1_000)

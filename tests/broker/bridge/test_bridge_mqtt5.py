@@ -166,6 +166,7 @@ async def test_changes_of_properties_alone_reach_the_other_side(tmp_path, restar
                 pass
 
 
+@pytest.mark.slow
 @needs_mosquitto
 @pytest.mark.parametrize("limit", ["max_qos 0", "retain_available false", "max_packet_size 500"])
 async def test_bridge_keeps_within_the_brokers_limits(tmp_path, limit):
@@ -231,6 +232,7 @@ async def test_session_of_an_earlier_release_continues(tmp_path):
             assert status(node).mqtt == "5"
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_retained_value_that_expires_is_deleted_at_an_older_broker(tmp_path, monkeypatch):
     monkeypatch.setattr(outward, "EXPIRED_MS", 1_100)

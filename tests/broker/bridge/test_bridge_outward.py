@@ -239,6 +239,7 @@ async def test_mesh_wins_a_conflict_if_the_broker_cannot_be_queried(monkeypatch)
     task.cancel()
 
 
+@pytest.mark.slow
 def test_filters_of_waiting_values_are_checked_once(monkeypatch):
     """They are listed every second, so with many of them that would keep the event loop busy."""
     checked, match = Counter(), BridgeFilters._match

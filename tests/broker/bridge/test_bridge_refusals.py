@@ -118,6 +118,7 @@ async def test_quota_that_all_topics_compete_for_loses_nothing(tmp_path, quota):
         assert broker.payloads("out/a") == broker.payloads("out/b") == payloads
 
 
+@pytest.mark.slow
 async def test_rest_of_a_daily_byte_quota_is_no_evidence_against_a_large_message(tmp_path):
     async with bridged(tmp_path, OLD) as (broker, _, node):
         broker.answer = Quota(len(LARGE) - 1, 86_400, len)
@@ -129,6 +130,7 @@ async def test_rest_of_a_daily_byte_quota_is_no_evidence_against_a_large_message
         assert broker.payloads("out/large") == [LARGE]
 
 
+@pytest.mark.slow
 async def test_poison_message_without_other_traffic_waits_and_is_tried_rarely(tmp_path):
     async with bridged(tmp_path, OLD) as (broker, _, node):
         broker.answer = lambda topic, _: HANG_UP if topic == "out/bad" else None
@@ -139,6 +141,7 @@ async def test_poison_message_without_other_traffic_waits_and_is_tried_rarely(tm
         assert broker.refusals <= 20
 
 
+@pytest.mark.slow
 @ANSWERS
 async def test_forbidden_topic_is_given_up_while_others_flow(tmp_path, monkeypatch, answer):
     if answer == codes.QUOTA_EXCEEDED:  # such a topic is given up only if it holds up the others
@@ -176,6 +179,7 @@ async def test_witnesses_are_found_behind_more_forbidden_messages_than_may_wait(
         await until(lambda: broker.payloads("out/good") == numbers(200), "the others", 500)
 
 
+@pytest.mark.slow
 async def test_size_limit_costs_only_the_large_messages_and_their_outdated_value(tmp_path):
     async with bridged(tmp_path, OLD) as (broker, _, node):
         broker.answer = lambda _, payload: HANG_UP if len(payload) > 2_000 else None
@@ -190,6 +194,7 @@ async def test_size_limit_costs_only_the_large_messages_and_their_outdated_value
         assert (broker.retained, values(node)) == ({}, {"both/value": LARGE})
 
 
+@pytest.mark.slow
 async def test_later_messages_on_the_topic_are_witnesses_if_the_broker_answers_them(tmp_path):
     async with bridged(tmp_path, Habits()) as (broker, _, node):
         broker.answer = lambda _, payload: codes.UNSPECIFIED_ERROR if payload == b"bad" else None
@@ -209,6 +214,7 @@ async def test_message_that_the_broker_calls_invalid_needs_no_witness(tmp_path, 
         assert losses(node) == [(LossCause.REFUSED, 1)]
 
 
+@pytest.mark.slow
 async def test_qos_0_messages_flow_beside_a_forbidden_topic_and_are_its_witnesses(tmp_path):
     async with bridged(tmp_path, OLD) as (broker, _, node):
         broker.answer = lambda topic, _: HANG_UP if topic == "out/bad" else None
@@ -220,6 +226,7 @@ async def test_qos_0_messages_flow_beside_a_forbidden_topic_and_are_its_witnesse
         assert status(node).counters["out_refused"]
 
 
+@pytest.mark.slow
 async def test_poison_message_does_not_make_the_gateways_take_turns(tmp_path):
     async with bridged(tmp_path, OLD) as (broker, site, node):
         standby = await add_standby(site)
@@ -246,6 +253,7 @@ async def test_one_poison_message_does_not_cost_the_backlog_of_its_topic(
         assert last_copies(broker.payloads("out/x")) == numbers(60)
 
 
+@pytest.mark.slow
 async def test_quota_of_one_topic_loses_nothing_while_it_holds_up_no_other(tmp_path):
     async with bridged(tmp_path, Habits()) as (broker, _, node):
         broker.answer = lambda topic, _: codes.QUOTA_EXCEEDED if topic == "out/x" else None

@@ -161,6 +161,7 @@ async def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs
         await until_both_have(node, broker, AFTER)
 
 
+@pytest.mark.slow
 async def test_deleted_value_does_not_return_if_the_first_comparison_was_interrupted(
     tmp_path, monkeypatch
 ):
@@ -219,6 +220,7 @@ async def test_both_sides_agree_after_connections_that_were_lost_silently(
         await until_both_have(node, broker, wanted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_large_value_that_has_not_arrived_yet_is_no_deletion(tmp_path, kind):
     """The mesh has a newer large value than the broker, and this device has only its placeholder at first."""
@@ -247,6 +249,7 @@ async def test_large_value_that_has_not_arrived_yet_is_no_deletion(tmp_path, kin
             await until_both_have(node, broker, {**dict.fromkeys(old, large), "out/end": b"x"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_changes_during_a_disconnection_survive_a_restart_of_the_device(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, Cable(broker) as cable:
@@ -262,6 +265,7 @@ async def test_changes_during_a_disconnection_survive_a_restart_of_the_device(tm
             await until_both_have(node, broker, AFTER)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_off", [True, False], ids=["while off", "after the restart"])
 async def test_expired_values_are_deleted_at_an_older_broker_after_a_restart(tmp_path, is_off):
     """Unless the broker has newer ones."""
@@ -284,6 +288,7 @@ async def test_expired_values_are_deleted_at_an_older_broker_after_a_restart(tmp
             await until_both_have(node, broker, {"both/changed": b"2"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True], ids=["broker restarts", "both restart"])
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_broker_that_lost_its_data_gets_all_values_and_keeps_new_ones(
@@ -323,6 +328,7 @@ async def test_broker_that_lost_its_data_gets_all_values_and_keeps_new_ones(
         await until_both_have(node, broker, before | changed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_retained_values_are_not_sent_again_to_a_broker_that_has_them(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, Cable(broker) as cable:
@@ -349,6 +355,7 @@ async def test_retained_values_are_not_sent_again_to_a_broker_that_has_them(tmp_
             assert len(outside.received) == len(values) + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_message_over_the_size_limit_is_reported_and_holds_up_no_other_topic(tmp_path, kind):
     async with (

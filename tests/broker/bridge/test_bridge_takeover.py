@@ -62,6 +62,7 @@ async def return_of_a(site, seconds=20):
     return node
 
 
+@pytest.mark.slow
 @VERSIONS
 @pytest.mark.parametrize("fault", ["crash", "stop", "shut out"])
 async def test_standby_lets_in_what_the_failed_gateway_has_missed(tmp_path, habits, fault):
@@ -79,6 +80,7 @@ async def test_standby_lets_in_what_the_failed_gateway_has_missed(tmp_path, habi
         assert not status(standby).last_failure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "payloads", [lambda: repeat(b"1"), lambda: cycle([b"on", b"on", b"off"])], ids=["1", "on off"]
 )
@@ -151,6 +153,7 @@ async def test_gateway_drains_its_session_if_an_earlier_release_has_taken_over(t
         assert Counter(received.payloads("in/x")) == Counter(published)
 
 
+@pytest.mark.slow
 async def test_standby_takes_over_from_an_earlier_release_without_a_loss(tmp_path, monkeypatch):
     monkeypatch.setattr(SessionHandover, "claim", lambda *_: None)
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):
@@ -177,6 +180,7 @@ async def test_standby_that_could_not_hold_everything_relieves_nobody(tmp_path, 
         assert Counter(received.payloads("in/x")) == Counter(published)
 
 
+@pytest.mark.slow
 async def test_standby_that_was_off_does_not_repeat_what_the_broker_queued_for_it(tmp_path):
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):
         await add_standby(site)
@@ -189,6 +193,7 @@ async def test_standby_that_was_off_does_not_repeat_what_the_broker_queued_for_i
         assert "in" not in status(spare).counters
 
 
+@pytest.mark.slow
 @VERSIONS
 async def test_echoes_and_outdated_values_do_not_enter_at_a_takeover(tmp_path, habits):
     async with bridged(tmp_path, habits) as (broker, site, node):
@@ -208,6 +213,7 @@ async def test_echoes_and_outdated_values_do_not_enter_at_a_takeover(tmp_path, h
         assert values(standby) == broker.retained
 
 
+@pytest.mark.slow
 async def test_standby_does_not_subscribe_to_filters_at_qos_0_or_shared_ones(tmp_path):
     inward = (Filter("in/#", 1), Filter("cheap/#", 0), Filter("$share/site/jobs/#", 1))
     async with bridged(tmp_path, QUEUEING, inward) as (broker, site, _):
@@ -218,6 +224,7 @@ async def test_standby_does_not_subscribe_to_filters_at_qos_0_or_shared_ones(tmp
         assert len(broker.sessions[B]) == len(inward)
 
 
+@pytest.mark.slow
 @VERSIONS
 async def test_message_that_only_the_active_gateway_got_hides_no_equal_one(tmp_path, habits):
     async with bridged(tmp_path, habits) as (broker, site, _):
@@ -234,6 +241,7 @@ async def test_message_that_only_the_active_gateway_got_hides_no_equal_one(tmp_p
         assert received.payloads("in/x") == [b"pressed", *published]
 
 
+@pytest.mark.slow
 @VERSIONS
 async def test_message_is_not_taken_for_the_echo_of_an_equal_one_that_was_never_sent(
     tmp_path, habits
@@ -250,6 +258,7 @@ async def test_message_is_not_taken_for_the_echo_of_an_equal_one_that_was_never_
         assert broker.payloads("both/light") == [b"toggle"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missed", [2, pytest.param(7, marks=pytest.mark.slow)])
 async def test_drained_messages_are_not_taken_for_copies_of_later_equal_ones(tmp_path, missed):
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):
@@ -268,6 +277,7 @@ async def test_drained_messages_are_not_taken_for_copies_of_later_equal_ones(tmp
         assert gaps(standby) == {"in_gaps": 1, "in_gaps_ended": 1}
 
 
+@pytest.mark.slow
 async def test_loss_is_counted_if_the_broker_has_ended_the_awaited_session(tmp_path):
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):
         standby = await add_standby(site)

@@ -5,6 +5,7 @@ import re
 import subprocess
 
 import aiomqtt
+import pytest
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
@@ -48,6 +49,7 @@ async def test_example_of_a_hub_works(tmp_path):
             await device.stop()
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_example_of_a_bridge_works(tmp_path, monkeypatch):
     monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)

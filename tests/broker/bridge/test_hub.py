@@ -93,6 +93,7 @@ async def test_devices_exchange_messages_through_a_hub(tmp_path, kind, named):
         assert status.integrity == "tag"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_no_qos_1_message_is_lost_when_the_hub_restarts(tmp_path, kind):
     async with foreign(kind, tmp_path) as hub, pair(tmp_path, hub) as (a, b):
@@ -152,6 +153,7 @@ async def test_direct_link_replaces_the_hub_until_it_is_lost(tmp_path):
         assert received.payloads("t") == payloads(40)
 
 
+@pytest.mark.slow
 async def test_more_devices_than_one_may_have_links_are_all_connected(tmp_path, monkeypatch):
     monkeypatch.setattr(peers, "CHOSEN", 1)
     monkeypatch.setattr(hubs, "PEERS_MAX", 4)
@@ -192,6 +194,7 @@ async def test_devices_at_two_hubs_use_the_same_one(tmp_path):
             await node.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_qos_1_messages_arrive_once_and_in_order_through_a_faulty_hub(tmp_path, seed):
     chance = Random(seed)
@@ -233,6 +236,7 @@ async def test_qos_1_messages_arrive_once_and_in_order_through_a_faulty_hub(tmp_
         assert a.statistics().mesh.counters.get("bad_frames", 0) == 0
 
 
+@pytest.mark.slow
 async def test_forged_frames_are_rejected(tmp_path):
     async with faulty_hub() as hub, pair(tmp_path, hub) as (a, b):
         received = Listener(b)
@@ -321,6 +325,7 @@ async def test_large_messages_pass_a_hub_that_accepts_only_small_packets(tmp_pat
         await until(lambda: received.payloads("t") == payloads(10), "the others")
 
 
+@pytest.mark.slow
 async def test_device_links_to_an_earlier_version_that_reads_the_key_file_differently(tmp_path):
     old = b"\xef\xbb\xbf" + KEY
 
@@ -340,6 +345,7 @@ async def test_device_links_to_an_earlier_version_that_reads_the_key_file_differ
         await until(lambda: linked(a, c) and linked(b, c) and linked(a, b), "all links")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_mute_ends_although_a_hub_loses_the_first_word_of_it(tmp_path):
     async with faulty_hub() as hub, pair(tmp_path, hub) as (robot, remote):

@@ -50,6 +50,7 @@ class PeersAtHub:
         return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [True, False], ids=["together", "one after another"])
 def test_all_devices_are_connected_although_there_are_more_than_links(together):
     fleet = PeersAtHub(1)

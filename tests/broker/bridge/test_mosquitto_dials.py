@@ -26,6 +26,7 @@ bridge_protocol_version {version}
 """
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_state_of_mosquittos_bridge_is_shown(tmp_path):
     topic = "$SYS/broker/connection/plant/state"
@@ -45,6 +46,7 @@ async def test_state_of_mosquittos_bridge_is_shown(tmp_path):
         assert b.retained_count() == 0, "it stays on the device"
 
 
+@pytest.mark.slow
 @needs_mosquitto
 @pytest.mark.parametrize("version", ["mqttv311", "mqttv50"])
 async def test_mosquittos_bridge_passes_deletions_and_causes_no_echo(tmp_path, version):

@@ -16,6 +16,7 @@ def row(seed=0, **options):
     return Network("abc", ["ab", "bc"], seed, watchers=[ages], **options), ages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("qos", [0, 1])
 def test_age_is_never_too_low_under_stalls_loss_and_new_links(seed, qos):

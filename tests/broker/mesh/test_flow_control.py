@@ -149,6 +149,7 @@ def test_bulk_messages_are_not_starved_by_urgent_ones():
     assert sum(len(p) < 100 for p in received[:last_urgent]) > 0
 
 
+@pytest.mark.slow
 def test_lost_records_do_not_use_up_credit():
     network = Network("ab", [("a", "b")], loss=0.2, seed=3)
     network.run(1_000)

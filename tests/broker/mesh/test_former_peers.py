@@ -59,6 +59,7 @@ def test_restored_link_sends_only_changed_digest_entries(digests_sent):
         assert {b"meanwhile", b"here too"} <= set(network.payloads(name))
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_restarted_neighbour_is_sent_a_full_digest(digests_sent):
     network = fleet_with_many_streams()

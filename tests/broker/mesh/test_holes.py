@@ -55,6 +55,7 @@ def test_messages_come_as_soon_as_their_origin_is_linked_again(payloads):
     assert not network.devices["b"].running.holes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_search_crosses_restarted_relays_over_lossy_links(seed):
     ring = [("a", "c"), ("c", "d"), ("c", "e"), ("d", "e"), ("b", "d"), ("b", "e")]

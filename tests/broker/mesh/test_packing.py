@@ -106,6 +106,7 @@ def _earlier(kind, body):
     return msgspec.msgpack.encode(msgspec.msgpack.decode(body)[:6])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 def test_devices_of_all_releases_get_everything(seed, loss):

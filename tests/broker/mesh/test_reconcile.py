@@ -107,6 +107,7 @@ def test_differences_that_logs_can_supply_start_no_reconciliation():
     assert maps(network)[0] == maps(network)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut_after_ms", [0, 3, 6, 9, 12, 1_000])
 def test_maps_agree_if_both_start_while_values_change_and_the_link_fails(cut_after_ms):
     network = separated(2_000)

@@ -152,6 +152,7 @@ def test_neighbour_may_ask_again_in_the_next_time_window():
     assert sum(len(a.entries) for a in answers(mesh, later_ns)) == 2_000
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_queues_for_neighbour_that_does_not_read_are_bounded(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.retained.map_exchange.RECONCILE_DUE_MAX", 1_000)

@@ -88,6 +88,7 @@ def test_messages_of_users_keep_their_order_whatever_their_expiry(links, lifetim
     assert len(radio.arrivals["b", "t"]) == len(sent)  # an overtaken one would be dropped
 
 
+@pytest.mark.slow
 @paths
 def test_reports_overtake_small_pictures_that_expire(links):
     radio = Radio(**links)
@@ -104,6 +105,7 @@ def test_link_that_became_slow_while_it_was_idle_is_not_flooded():
     assert_fresh(radio, "b", 2.5)
 
 
+@pytest.mark.slow
 def test_own_queue_never_becomes_the_least_round_trip():
     radio = Radio(ab=2)
     saturate(radio, 65)
@@ -155,6 +157,7 @@ def test_flood_of_readings_starves_neither_reports_nor_reliable_messages():
         assert max(radio.delays_ms("b", topic)) < 3 * SCAN_MS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("topics", [1, 1_000])
 def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
     radio, numbers = Radio(ab=2, ac=100, bc=2), iter(range(1_000))
@@ -173,6 +176,7 @@ def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
     assert max(each.queued_bytes for each in radio.mesh("a").statistics().peers) <= OUTBOX_BYTES_MAX
 
 
+@pytest.mark.slow
 def test_tight_loop_at_qos_0_is_slowed_to_the_fast_link_and_not_to_the_weak_one():
     radio, sent = Radio(ab=2, ac=40), 0
     for _ in range(300):
@@ -183,6 +187,7 @@ def test_tight_loop_at_qos_0_is_slowed_to_the_fast_link_and_not_to_the_weak_one(
     assert all(radio.arrivals["c", f"tile/{each}"] for each in range(400))
 
 
+@pytest.mark.slow
 def test_weak_robot_lags_in_a_reliable_stream_and_slows_its_publisher_only_to_lose_nothing():
     radio, sent = Radio(ab=2, ac=100), []
 

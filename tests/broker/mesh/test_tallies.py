@@ -181,6 +181,7 @@ def test_messages_that_come_late_are_subtracted(monkeypatch):
     assert (len(new_payloads(network, "b")), missing(network)) == (3 + 9, {"a": (30, True)})
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
     network, requests = in_a_row(3), []

@@ -51,6 +51,7 @@ def publish_rounds(network, rounds, options, prefix="m"):
     network.run(1_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [pytest.param(KEPT, marks=pytest.mark.slow), FRESH], ids=["kept", "fresh"]
 )
@@ -66,6 +67,7 @@ def test_each_device_soon_receives_a_single_copy(options):
         assert len(set(network.devices[name].received)) == 25 * 16
 
 
+@pytest.mark.slow
 def test_urgent_bundles_use_every_link_once_and_change_no_tree():
     network = random_graph(12, 4, seed=5)
     network.run(3_000)

@@ -97,6 +97,7 @@ def test_single_bytes_parse_like_one_read(stream: bytes) -> None:
     assert parse([bytes((byte,)) for byte in stream]) == parse([stream])
 
 
+@pytest.mark.slow
 @given(topic_names, st.binary(max_size=300), st.integers(0, 2), packet_ids, st.data())
 def test_publish_survives_encoding_and_parsing(
     topic: str, payload: bytes, qos: int, packet_id: int, data: st.DataObject

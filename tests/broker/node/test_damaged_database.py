@@ -19,6 +19,7 @@ def damage(database):
     database.write_bytes(data)
 
 
+@pytest.mark.slow
 async def test_values_and_sessions_stay_and_old_messages_are_not_delivered_again(tmp_path):
     async with graph(tmp_path, [("b", "other-device")]) as nodes:
         b, other = nodes.values()

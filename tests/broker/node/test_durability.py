@@ -96,6 +96,7 @@ async def test_only_acknowledgements_wait_for_the_disk(tmp_path):
     await b.stop()
 
 
+@pytest.mark.slow
 async def test_clients_get_messages_while_all_disks_sync(tmp_path):
     """Each sync of the first device takes 20 ms, and ends only when the subscriber has the messages before it."""
 

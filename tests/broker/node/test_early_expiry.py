@@ -146,6 +146,7 @@ async def test_status_names_the_client_and_the_remedy(tmp_path):
         assert report.last_problem.endswith("values: 1, messages that neighbours may still need: 6")
 
 
+@pytest.mark.slow
 async def test_step_after_everything_is_due_reports_nothing(tmp_path):
     async with device_in(tmp_path) as device:
         await device.leave_messages("queue")
@@ -179,6 +180,7 @@ async def test_messages_that_are_dropped_while_the_session_moves_are_reported(tm
         assert (device.client.got, device.lost()) == ([], {"c": len(LIVE)})
 
 
+@pytest.mark.slow
 @WAITING
 @pytest.mark.parametrize("ahead_s", [HOUR_S, 30], ids=["set back too little", "due anyway"])
 async def test_messages_that_are_due_by_the_corrected_clock_are_no_loss(tmp_path, place, ahead_s):
@@ -228,6 +230,7 @@ async def test_messages_of_a_bridge_are_reported(tmp_path):
         assert device.lost() == {"cloud (keep)": len(LIVE)}
 
 
+@pytest.mark.slow
 async def test_many_retained_values_do_not_blur_the_count_of_a_client(tmp_path):
     async with device_in(tmp_path) as device:
         await device.leave_messages("queue")

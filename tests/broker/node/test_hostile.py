@@ -81,6 +81,7 @@ async def test_misbehaving_neighbour_is_dropped_and_status_says_why(tmp_path, ca
         assert f": link to h closed: {reason}" in text
 
 
+@pytest.mark.slow
 async def test_messages_of_a_good_neighbour_arrive_while_another_is_dropped(tmp_path):
     async with chain(tmp_path, "ab") as (a, b):
         received = Listener(b)

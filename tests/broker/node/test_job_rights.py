@@ -64,6 +64,7 @@ async def assert_done_once(shop, *workers):
     assert (shop.held(), shop.dropped()) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [1, 2])
 async def test_jobs_reach_the_members_that_may_read_them_among_several_devices(shop, qos):
     await shop.boot("abcd")
@@ -105,6 +106,7 @@ async def test_jobs_for_an_absent_member_outlast_its_device(shop, restarts):
     await assert_done_once(shop, red)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_absent", [False, True])
 async def test_jobs_reach_a_member_on_the_other_side_of_a_split(shop, is_absent):
     await shop.boot("ab")
@@ -136,6 +138,7 @@ async def test_jobs_that_were_kept_in_a_split_are_not_repeated_after_it(shop):
     await assert_done_once(shop, red, blue)
 
 
+@pytest.mark.slow
 async def test_member_that_joins_during_a_split_does_not_repeat_what_was_done_before(shop):
     await shop.boot("abc")
     await shop.worker("a", "blue")
@@ -191,6 +194,7 @@ async def test_jobs_that_wait_for_one_absent_member_are_no_loss_for_another(shop
     await assert_done_once(shop, red)
 
 
+@pytest.mark.slow
 async def test_member_whose_rights_are_widened_gets_the_jobs_that_wait(shop):
     await shop.boot("ab")
     blue, red = await shop.worker("a", "blue"), await shop.worker("b", "red")
@@ -201,6 +205,7 @@ async def test_member_whose_rights_are_widened_gets_the_jobs_that_wait(shop):
     await assert_done_once(shop, blue)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [1, 2])
 @pytest.mark.parametrize("rights", [{"red": BLUE}, {}], ids=["narrowed", "removed"])
 async def test_backlog_of_a_member_that_loses_its_rights_goes_to_another(shop, rights, qos):
@@ -232,6 +237,7 @@ async def test_busy_member_does_not_hold_up_jobs_for_a_member_of_another_device(
     await until(lambda: sorted(red.got) == sorted(JOBS), "the red jobs")
 
 
+@pytest.mark.slow
 async def test_local_jobs_wait_for_a_member_of_their_device(shop):
     await shop.boot("ab")
     shop.grant(red="local/red", blue="local/blue")
@@ -261,6 +267,7 @@ async def abandon_jobs(shop):
     assert shop.held()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("device", "bc")
 async def test_member_that_joins_before_jobs_are_dropped_gets_them_and_no_loss_is_counted(
     shop, device
@@ -272,6 +279,7 @@ async def test_member_that_joins_before_jobs_are_dropped_gets_them_and_no_loss_i
     await assert_done_once(shop, other)
 
 
+@pytest.mark.slow
 async def test_dropped_jobs_are_counted_although_a_device_has_joined_without_them(shop):
     await abandon_jobs(shop)
     await shop.boot("a")
@@ -316,6 +324,7 @@ async def test_jobs_still_wait_after_all_their_keepers_have_restarted(shop):
     await assert_done_once(shop, red)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_claim_from_a_clock_that_is_ahead_ends_when_its_device_refuses_the_jobs(shop):
     await shop.boot("abc")

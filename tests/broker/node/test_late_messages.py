@@ -7,6 +7,7 @@ import pytest
 from flockmq.testing import LocalFleet, until
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_messages_on_the_disk_of_a_killed_origin_come_once_after_restarts():
     async with LocalFleet("a", "b", "c") as fleet:

@@ -106,6 +106,7 @@ async def test_each_side_of_a_partition_is_right_and_nothing_late_crosses_when_i
         assert max(at - float(made) for at, made in there if made != b"stop") < 0.52
 
 
+@pytest.mark.slow
 @on_virtual_time
 @pytest.mark.parametrize("is_timed", [True, False])
 async def test_late_commands_never_pass_however_long_the_congestion_lasts(monkeypatch, is_timed):

@@ -47,6 +47,7 @@ def problem(node, kind):
     return next(each.why for each in own_problems(report, {}) if each.kind == kind)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_report_names_who_was_subscribed_when_the_gap_opened(site):
     await site.boot("abc", wait_s=4)
@@ -82,6 +83,7 @@ async def test_loss_is_reported_with_its_number_and_subscribers(site, monkeypatc
     assert "they may have been for client panel" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_client_whose_replica_had_the_messages_is_not_named(site):
     await site.boot("ab", wait_s=4)
@@ -96,6 +98,7 @@ async def test_client_whose_replica_had_the_messages_is_not_named(site):
     assert roamer.got == numbers(0, 30)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.interpreted
 async def test_gap_whose_list_a_kill_has_lost_is_attributed_at_the_next_start(site, monkeypatch):

@@ -147,6 +147,7 @@ async def test_neighbour_that_starts_later_is_linked(tmp_path):
     await a.stop()
 
 
+@pytest.mark.slow
 async def test_messages_published_while_the_radio_is_silent_arrive_later(tmp_path):
     async with chain(tmp_path) as (a, b, c):
         received = Listener(a)

@@ -119,6 +119,7 @@ async def test_client_is_told_of_the_refusal():
         assert fleet["r1"]._node.clients.counters.forbidden == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["r1", "b"])
 @pytest.mark.parametrize("prefix", ["", "$share/drives/"])
 async def test_session_gets_nothing_that_has_waited_since_before_the_claim(at, prefix):
@@ -187,6 +188,7 @@ async def test_lease_of_a_program_is_no_lease():
         assert payloads(got) == [b"9"]
 
 
+@pytest.mark.slow
 @on_virtual_time
 @of_both_kinds
 async def test_each_device_follows_one_of_two_commands(is_exclusive):
@@ -204,6 +206,7 @@ async def test_each_device_follows_one_of_two_commands(is_exclusive):
         assert list(map(changes, got[:2])) == [[b"go"], [b"go"]]
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_claim_takes_no_topic_from_a_live_command():
     async with LocalFleet("r1", "r2", "b") as fleet:

@@ -87,6 +87,7 @@ async def test_work_is_shared_across_devices_and_survives_a_worker(tmp_path):
         await other.die()
 
 
+@pytest.mark.slow
 async def test_split_network_processes_everything_and_repeats_nothing_when_it_heals(
     tmp_path, monkeypatch
 ):

@@ -53,6 +53,7 @@ def client_of(node, **options):
     return client(SimpleNamespace(broker=node), "x", **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("publisher", ["a", "b"])
 @pytest.mark.parametrize(("clean", "qos"), [(True, 0), (True, 1), (False, 0), (False, 1)])
 async def test_command_and_fallback_pass_while_qos_2_waits(row, publisher, clean, qos):

@@ -42,6 +42,7 @@ async def test_client_gets_the_present_value_once_and_a_work_queue_no_old_job(
             assert await received(client) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_persistent_session_gets_no_value_again_after_a_restart():
     async with LocalFleet("a", "b") as fleet:
@@ -58,6 +59,7 @@ async def test_persistent_session_gets_no_value_again_after_a_restart():
             assert await received(client) == []
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_stream_learns_of_a_deletion_only_if_it_has_had_the_value():
     async with LocalFleet("a", "b") as fleet:

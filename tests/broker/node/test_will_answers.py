@@ -52,6 +52,7 @@ def is_due(fleet, device):
     return bool(fleet.nodes[device].clients.wills._due)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_late_answer_about_an_earlier_connection_does_not_cancel_a_will(fleet):
     program, deliver = Program(fleet, "p", retained=False), hold_back_answers(fleet, "a")
@@ -150,6 +151,7 @@ async def test_answer_of_an_earlier_release_counts_unless_it_is_late_and_old(
     assert wills_at(fleet) == ([] if counts else [b"lost 1"])
 
 
+@pytest.mark.slow
 async def test_will_after_a_restart_is_not_taken_for_a_copy_of_an_earlier_one(fleet):
     program = Program(fleet, "p", retained=False)
     for _ in range(2):
@@ -162,6 +164,7 @@ async def test_will_after_a_restart_is_not_taken_for_a_copy_of_an_earlier_one(fl
     assert wills_at(fleet) == [b"lost 1", b"lost 2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("down_s", [5, 60])
 @pytest.mark.parametrize("edges", [["ab"], ["ab", "ac", "bc"]], ids=["two", "three"])
 async def test_device_that_returns_publishes_no_will_of_a_client_that_said_goodbye_elsewhere(

@@ -63,6 +63,7 @@ def cut(one, others):
         other.fault_switch.silence([one.device])
 
 
+@pytest.mark.slow
 async def test_one_neighbour_publishes_the_will_and_a_device_that_is_back_restores_the_value(
     tmp_path,
 ):
@@ -88,6 +89,7 @@ async def test_one_neighbour_publishes_the_will_and_a_device_that_is_back_restor
             )
 
 
+@pytest.mark.slow
 async def test_device_that_is_reached_through_others_is_not_lost(tmp_path):
     async with graph(tmp_path, ["ab", "ac", "bc"]) as nodes:
         a, b, c = nodes.values()
@@ -100,6 +102,7 @@ async def test_device_that_is_reached_through_others_is_not_lost(tmp_path):
             assert not b._broker._router.wills._due
 
 
+@pytest.mark.slow
 async def test_will_that_two_neighbours_publish_reaches_each_subscriber_once(tmp_path):
     async with graph(tmp_path, ["ab", "ac"]) as nodes:
         a, b, c = nodes.values()
@@ -128,6 +131,7 @@ async def test_will_that_two_neighbours_publish_reaches_each_subscriber_once(tmp
             assert not any(node._broker._router.wills._due for node in (b, c))
 
 
+@pytest.mark.slow
 async def test_program_that_said_goodbye_or_has_moved_has_no_will(tmp_path):
     async with chain(tmp_path, "abc") as (a, b, c):
         hurry(a, b, c)
@@ -148,6 +152,7 @@ async def test_program_that_said_goodbye_or_has_moved_has_no_will(tmp_path):
                 assert heard.payloads(TOPIC)[-1] == b"online"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_will", [None, ("other", b"gone", 1, False)])
 @pytest.mark.parametrize("elsewhere", ["b", "c"])
 async def test_program_that_has_restarted_elsewhere_with_another_will_is_not_shown_as_lost(
@@ -171,6 +176,7 @@ async def test_program_that_has_restarted_elsewhere_with_another_will_is_not_sho
                 assert set(heard.payloads(TOPIC)) == {b"online"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_new", [True, False])
 async def test_board_that_has_moved_on_with_another_id_is_not_shown_as_lost(tmp_path, is_new):
     """One that was there long before is another board."""
@@ -194,6 +200,7 @@ async def test_board_that_has_moved_on_with_another_id_is_not_shown_as_lost(tmp_
                 assert (b"offline" in heard.payloads(TOPIC)) is not is_new
 
 
+@pytest.mark.slow
 async def test_program_that_said_goodbye_while_its_device_was_cut_off_has_no_will(tmp_path):
     async with chain(tmp_path, "abc") as (a, b, _):
         hurry(b)

@@ -47,6 +47,7 @@ async def test_every_installed_system_delivers_every_update_in_order():
             assert all(value > 0 or name.startswith("cpu") for name, value in figures.items())
 
 
+@pytest.mark.slow
 async def test_missing_peer_is_reported(monkeypatch):
     for system, name in ((Zenoh, "zenoh"), (Nats, "nats")):
         monkeypatch.setattr(system, "missing", lambda _: "not here")

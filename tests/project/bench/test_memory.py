@@ -30,6 +30,7 @@ def test_shared_pages_count_once():
     assert SIZE / 1e6 < own_mb < 2 * SIZE / 1e6
 
 
+@pytest.mark.slow
 def test_files_count_as_files(tmp_path):
     path = tmp_path / "library"
     path.write_bytes(bytes(SIZE))

@@ -25,6 +25,7 @@ async def test_a_walker_is_followed_and_counted_at_each_rate(tmp_path):
         assert (unsure["crossings_missed"], unsure["count_off_by"]) == (4, 1)
 
 
+@pytest.mark.slow
 async def test_missing_and_damaged_recordings_are_named(tmp_path):
     with pytest.raises(BenchFailed, match="has no NAME_truth"):
         await run(data=tmp_path)

@@ -11,6 +11,7 @@ from bench.warehouse.stand_ins import probe_m
 from bench.warehouse.virtual import among_stand_ins
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", ["robot", "robot-4", "camera-9999", "forklift-25"])
 async def test_unknown_row_is_refused_before_anything_is_measured(row):
     with pytest.raises(BenchFailed, match=f"no row {row};"):

@@ -100,6 +100,7 @@ def pack(directory):
     return output_of(*command("model pack"), cwd=directory)
 
 
+@pytest.mark.slow
 def test_own_sensor_and_model_run_on_a_device(tmp_path):
     prepare(tmp_path)
     assert "input x: (1, 4) float32\noutput y: (1, 3) float32\n" in pack(tmp_path)
@@ -198,6 +199,7 @@ def shown(report):
     return out.getvalue()
 
 
+@pytest.mark.slow
 def test_state_that_is_too_old_is_not_decided_on_until_it_is_fresh_again(tmp_path, monkeypatch):
     prepare(tmp_path)
     pack(tmp_path)

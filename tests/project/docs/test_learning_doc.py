@@ -5,6 +5,7 @@ import re
 import shlex
 
 import msgspec
+import pytest
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
@@ -31,6 +32,7 @@ def result(each):
     return held and held.message
 
 
+@pytest.mark.slow
 async def test_the_five_commands_teach_a_label(tmp_path):
     (tmp_path / "motion.tflite").write_bytes(MODEL.read_bytes())
     path = tmp_path / "device.toml"

@@ -157,6 +157,7 @@ async def test_radar_counts_a_standing_person_until_they_leave_or_it_is_offline(
         assert people(gate) is None
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
     truth = [("person", 2 + number / 2, 2) for number in range(20)]
@@ -171,6 +172,7 @@ async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
             await asyncio.sleep(0.03)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("heading", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.2})]
@@ -192,6 +194,7 @@ async def test_quick_command_relies_on_tags_but_never_on_the_radar(heading, prod
         assert set(values) == speeds
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_person_whom_the_radar_has_lost_counts_until_it_sees_the_zone_empty():
     command = {

@@ -9,6 +9,7 @@ from types import ModuleType
 
 import aiomqtt
 import msgspec
+import pytest
 
 from flockmq_agent.core.config.device_config import BrokerConfig, load
 from flockmq_agent.device import Device
@@ -79,6 +80,7 @@ def test_page_shows_every_key_of_an_entry():
     assert shown == list(ReadingMapping.__struct_fields__)
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_hourly_counts_cross_the_bridge_and_readings_stay_inside(tmp_path, monkeypatch):
     monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.broker.bridge.brokers import needs_mosquitto
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
@@ -16,6 +18,7 @@ PAGE = (ROOT / "docs" / "sites.md").read_text()
 TRY = PAGE.partition("## Try it on one machine\n")[2].partition("\n## ")[0]
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_two_sites_are_joined_on_one_machine(tmp_path):
     """As shown, but on free ports, until both sites and one message of the other one are there."""

@@ -37,6 +37,7 @@ def device(folder, text, near=None):
     return Device(msgspec.structs.replace(config, state=str(folder / config.device)))
 
 
+@pytest.mark.slow
 async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
     draft = good(tmp_path / "models")
     printed = []

@@ -9,6 +9,7 @@ from sim.scene import Scene
 SEEDS = range(3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_rule_holds(name, seed):

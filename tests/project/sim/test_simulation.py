@@ -38,6 +38,7 @@ def test_without_faults_everything_arrives():
     assert "gaps" not in result.counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [163, 198, 253, 404, 542, 5240, 20169, 30537, 32074, 40657])
 def test_seed_that_once_found_a_bug_stays_clean(seed):
     assert simulate(Options(seed)).violations == []

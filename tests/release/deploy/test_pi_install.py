@@ -192,6 +192,7 @@ def test_wifi_power_saving_is_switched_off_once(machine, tmp_path):
     assert machine.files() == before
 
 
+@pytest.mark.slow
 def test_pins_beside_the_picamera2_of_debian_12_accept_numpy_1():
     functions = INSTALL.read_text().rpartition('\nmain "$@"')[0]
     script = f"{functions}\nPYTHON=true\nconstraints_for ."  # `true` has picamera2 and numpy 1

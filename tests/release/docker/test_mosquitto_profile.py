@@ -7,6 +7,7 @@ import time
 from types import SimpleNamespace
 
 import aiomqtt
+import pytest
 
 from flockmq_broker.security.identity.member import Moment
 from tests.broker.bridge.brokers import Cable, foreign, needs_mosquitto
@@ -48,6 +49,7 @@ async def test_messages_of_machines_reach_the_fleet(tmp_path):
         await until(lambda: listener.payloads("machines/press"), "the machine's message")
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_machines_get_what_they_missed_while_the_bridge_was_cut(tmp_path):
     async with (

@@ -121,6 +121,7 @@ def wait_gone(processes):
         wait_for_end(process.pid)
 
 
+@pytest.mark.slow
 def test_headless_run_with_all_faults_passes_and_cleans_up(start, port, tmp_path):
     process = start("headless=True", "seconds=9", "json_output=True")
     output, errors = process.communicate()

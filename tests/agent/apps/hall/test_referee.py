@@ -53,6 +53,7 @@ def test_only_a_corner_needs_the_camera(x_m, heard, command_mps, violated):
     assert Scene(x_m).run(2, command_mps, heard=heard) == violated
 
 
+@pytest.mark.slow
 def test_scan_holds_for_its_age_and_the_lag_of_the_device():
     scene = Scene(BEFORE_THE_CORNER_M)
     assert scene.run(0.8, TOP_MPS, heard=[ROBOT]) == []
@@ -86,6 +87,7 @@ def test_person_still_counts_when_the_camera_is_lost():
     assert scene.run(1, TOP_MPS, heard=[ROBOT]) == ["lost-person"]
 
 
+@pytest.mark.slow
 def test_lost_person_ends_when_the_robot_sees_the_place():
     scene = Scene(BEFORE_THE_CORNER_M, (10.5, 2.5))
     scene.run(2, 0, heard=[ROBOT])

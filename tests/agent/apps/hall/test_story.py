@@ -49,6 +49,7 @@ class Stage:
         return [step.name for step in self.steps if not step.happened]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("brakes_s", "to_mps", "happened"),
     [(3.9, 0.8, True), (3.9, FALLBACK_MPS, False), (5.6, 0.8, False), (3.9, 1.5, False)],
@@ -65,6 +66,7 @@ async def test_only_braking_for_a_hidden_person_counts(brakes_s, to_mps, happene
     assert [step.happened for step in stage.steps] == [happened]
 
 
+@pytest.mark.slow
 async def test_robots_that_ignore_everything_fail_the_steps():
     stage = Stage()
     stage.command(1.5)
@@ -79,6 +81,7 @@ async def test_robots_that_ignore_everything_fail_the_steps():
     ]
 
 
+@pytest.mark.slow
 async def test_robots_that_never_recover_fail_the_steps():
     stage = Stage()
     stage.command(FALLBACK_MPS)
@@ -89,6 +92,7 @@ async def test_robots_that_never_recover_fail_the_steps():
     assert "robots-crawl" not in stage.failed
 
 
+@pytest.mark.slow
 async def test_full_speed_without_a_camera_is_no_recovery():
     stage = Stage()
     stage.command(1.5)
@@ -97,6 +101,7 @@ async def test_full_speed_without_a_camera_is_no_recovery():
     assert {"camera-returns", "network-heals"} <= set(stage.failed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [False, True])
 async def test_bad_model_that_has_run_for_a_moment_is_not_refused(has_run):
     stage = Stage()

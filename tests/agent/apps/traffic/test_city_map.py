@@ -10,6 +10,7 @@ from flockmq_agent.world.floor.geometry import to_pose
 from tools.city_plan import city_plan
 
 
+@pytest.mark.slow
 def test_shipped_plan_is_that_of_the_script():
     def pixels(png):
         return zlib.decompressobj().decompress(png.partition(b"IDAT")[2])

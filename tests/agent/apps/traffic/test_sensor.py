@@ -146,6 +146,7 @@ def test_damaged_trace_is_explained(tmp_path, data, reason):
         trace.make("j", {"directory": str(tmp_path)})
 
 
+@pytest.mark.slow
 def test_gzip_bomb_is_refused(tmp_path):
     (tmp_path / "j.jsonl.gz").write_bytes(gzip.compress(bytes(trace.TRACE_BYTES_MAX + 10)))
     with pytest.raises(SensorError, match="unpacks to more than"):

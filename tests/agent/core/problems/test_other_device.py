@@ -1,5 +1,7 @@
 """What is wrong at one device is known at the others, with its reason."""
 
+import pytest
+
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -12,6 +14,7 @@ from tests.support.waiting import until
 EYE = "tests.agent.device.several_sensors:Eye"
 
 
+@pytest.mark.slow
 async def test_reason_travels_to_other_devices(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0)
 

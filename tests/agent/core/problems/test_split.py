@@ -35,6 +35,7 @@ async def test_both_sides_call_a_split_a_split_until_it_heals():
         assert not problems(fleet, "a")
 
 
+@pytest.mark.slow
 async def test_devices_that_fail_one_after_the_other_are_no_split():
     async with LocalFleet() as fleet:
         await add_devices(fleet)

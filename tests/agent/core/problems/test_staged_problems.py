@@ -234,6 +234,7 @@ def test_status_and_top_name_the_problem(staged):
         assert part in in_top
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("node") is None, reason="no Node.js")
 def test_page_names_each_problem(tmp_path):
     lists = json.dumps([found(staged)["problems"] for staged in STAGED])

@@ -90,6 +90,7 @@ def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(
     assert Signer(fleet.directory / "anna", at_broker).highest_counter(topic) == 0
 
 
+@pytest.mark.slow
 async def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
     async with running(fleet, "a") as a:
         await a.node.publish(SPEED, signed(fleet, "anna", SPEED, 1, 10))

@@ -76,6 +76,7 @@ async def test_each_change_is_recorded_once_and_later_but_with_the_floor_of_its_
     assert (late.flaw, late.outline, late.age_ms) == ("late", [], pytest.approx(1_100, abs=10))
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_chattering_command_keeps_the_budget_and_its_last_state_and_counts_the_rest():
     async with log_beside_a_crowd() as (log, records):
@@ -92,6 +93,7 @@ async def test_chattering_command_keeps_the_budget_and_its_last_state_and_counts
     assert sum(1 + each.skipped for each in records) == 1_001
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("x", "more", "value"),

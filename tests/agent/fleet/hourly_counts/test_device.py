@@ -30,6 +30,7 @@ def quick(monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 0.02)
 
 
+@pytest.mark.slow
 async def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path):
     config = Config(
         device="shop",

@@ -108,6 +108,7 @@ def test_distant_topics_come_as_samples_that_keep_the_world_whole(in_hall):
     in_hall(script)
 
 
+@pytest.mark.slow
 def test_small_site_samples_nothing(in_hall):
     async def script(hall):
         assert (await hall.scan())[FAR] == hall.heard[POSE] == 10
@@ -115,6 +116,7 @@ def test_small_site_samples_nothing(in_hall):
     in_hall(script, small_site=3)
 
 
+@pytest.mark.slow
 def test_distant_zone_is_never_taken_for_empty(in_hall):
     async def script(hall):
         await hall.until_sample(FAR)
@@ -125,6 +127,7 @@ def test_distant_zone_is_never_taken_for_empty(in_hall):
     in_hall(script)
 
 
+@pytest.mark.slow
 def test_driving_robot_has_the_ground_before_it_is_in_reach_and_drops_the_ground_behind(in_hall):
     async def script(hall):
         hall.x_m = 65
@@ -136,6 +139,7 @@ def test_driving_robot_has_the_ground_before_it_is_in_reach_and_drops_the_ground
     in_hall(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["robot", "far"])
 def test_jump_of_either_side_is_followed_at_once(in_hall, who):
     async def script(hall):
@@ -147,6 +151,7 @@ def test_jump_of_either_side_is_followed_at_once(in_hall, who):
     in_hall(script)
 
 
+@pytest.mark.slow
 def test_nearest_without_a_range_gets_each_report_of_the_nearest_object_however_far(in_hall):
     async def script(hall):
         hall.tracks["near"] = ()
@@ -156,6 +161,7 @@ def test_nearest_without_a_range_gets_each_report_of_the_nearest_object_however_
     in_hall(script)
 
 
+@pytest.mark.slow
 def test_first_object_of_an_empty_hall_is_the_nearest_at_once(in_hall):
     async def script(hall):
         hall.tracks = {"near": (), "far": ()}
@@ -239,6 +245,7 @@ def test_open_page_gets_every_report_unless_it_is_a_robots(in_hall, tables):
     in_hall(script, http={"host": "127.0.0.1", "port": 0}, **tables)
 
 
+@pytest.mark.slow
 def test_page_shows_no_fallback_between_the_samples_of_a_command_but_after_the_last(in_hall):
     async def script(hall):
         (tree := TopicTree(hall.robot.node)).watch(True)
@@ -267,6 +274,7 @@ def test_new_controller_gets_no_sample_that_a_stop_has_replaced(in_hall):
     in_hall(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cut", [False, True])
 def test_new_controller_gets_each_command_and_a_fallback_only_if_none_comes(in_hall, is_cut):
     async def script(hall):
@@ -328,6 +336,7 @@ def test_parts_get_every_message_that_they_read(in_hall, tables, topic):
     in_hall(script, **tables)
 
 
+@pytest.mark.slow
 def test_wishes_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_hall, monkeypatch):
     async def script(hall):
         hall.fleet.cut("robot")

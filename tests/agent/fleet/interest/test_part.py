@@ -45,6 +45,7 @@ def shown(device):
     return out.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_commands_come_once_go_on_without_the_relay_and_obey_the_owner_of_their_topic(site):
     _, relay, robot, got = await row(site)

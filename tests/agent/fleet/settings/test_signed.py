@@ -25,6 +25,7 @@ def here(tmp_path, monkeypatch):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_operators_set_show_and_trace_a_setting(here, call):
     assert call("ca", "init", "town")[0] == 0
     assert call("ca", "issue", "lot-1")[0] == 0

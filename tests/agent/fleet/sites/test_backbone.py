@@ -283,6 +283,7 @@ async def believed(port, folder, qos):
 ALLOWED = ["flock/v1/south/summary", "flock/v1/north/wanted-by/south/till-1", "flock/v1/south/part"]
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_site_cannot_write_for_another(fleet):
     """The broker drops what a gateway of the south publishes for the north."""
@@ -320,6 +321,7 @@ def test_setting_for_a_site_that_is_away_outlives_a_kill_of_the_broker(fleet, ca
     assert asyncio.run(story()) == (0, topic)
 
 
+@pytest.mark.slow
 def test_changes_in_the_brokers_configuration_are_kept(fleet, call):
     path = fleet / "backbone" / "mosquitto.conf"
     made = path.read_text()
@@ -347,6 +349,7 @@ def test_configuration_of_an_earlier_release_is_brought_up_to_date(fleet, call):
     assert path.read_text() == f"{made}log_type error\n"
 
 
+@pytest.mark.slow
 @needs_nats
 def test_nats_server_has_the_same_rules_and_a_line_for_each_site(tmp_path, monkeypatch, call):
     monkeypatch.chdir(tmp_path)
@@ -411,6 +414,7 @@ def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_gateway_leaves_the_broker_when_it_learns_that_it_is_revoked(fleet):
     """The broker admits it until it is restarted."""

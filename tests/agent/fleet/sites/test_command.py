@@ -16,6 +16,7 @@ from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import until
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_all_sites_are_shown_with_their_devices(tmp_path, capsys):
     shown = []

@@ -24,6 +24,7 @@ async def gateway_of(directory, name, broker):
         yield devices["gateway"], connection
 
 
+@pytest.mark.slow
 async def test_gateway_sends_more_as_soon_as_its_buffer_has_drained(tmp_path, monkeypatch):
     async with (
         HostedBroker(Habits(mqtt5=False)) as broker,

@@ -185,6 +185,7 @@ def test_revoked_gateway_that_stays_at_the_broker_does_not_silence_its_site():
     )
 
 
+@pytest.mark.slow
 def test_second_mesh_with_the_same_name_stays_out():
     clock, broker, north, south = sites(1)
     assert clock.run_until(knows(south, north), 10_000) is not None
@@ -201,6 +202,7 @@ def test_second_mesh_with_the_same_name_stays_out():
     assert clock.run_until(lambda: stranger.is_exchanging, 200_000) is not None
 
 
+@pytest.mark.slow
 def test_part_of_a_split_mesh_with_the_smaller_id_writes_the_summary():
     clock, broker, north, _ = sites(1)
     clock.run(10_000)

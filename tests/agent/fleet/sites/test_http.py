@@ -2,6 +2,7 @@
 
 import aiohttp
 import aiomqtt
+import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from tests.agent.fleet.sites.fleets import site
@@ -9,6 +10,7 @@ from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import until
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_one_device_shows_all_sites(tmp_path):
     options = {"http": HttpConfig(port=0)}

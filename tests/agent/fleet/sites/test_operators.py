@@ -36,6 +36,7 @@ def counter_of(payload):
     return read_setting(manifest_in(read_envelope(payload))).counter
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 async def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
     broker = Broker(seed)

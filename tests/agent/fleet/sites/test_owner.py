@@ -5,6 +5,7 @@ import pytest
 from sim.owner import SitesFaultRun
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_all_sites_agree_after_any_faults(seed):
     owner = SitesFaultRun(seed)

@@ -102,6 +102,7 @@ async def two_sites(directory):
         yield north, south["s-1"], south["s-1"].report()["http"]["address"]
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_page_shows_another_site_while_it_is_open(tmp_path):
     async with (
@@ -139,6 +140,7 @@ async def test_page_shows_another_site_while_it_is_open(tmp_path):
                 break
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_unknown_sites_and_too_many_are_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(remote_sites, "SITES_MAX", 1)

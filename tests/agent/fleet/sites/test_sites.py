@@ -67,6 +67,7 @@ async def test_client_gets_the_current_state_and_changes_of_another_site(tmp_pat
     assert own == "flock/v1/south/obstacle/s-1/seen-3"
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_model_uses_a_junction_of_another_site(tmp_path):
     """The road network calls it `north/n-1`."""
@@ -94,6 +95,7 @@ async def test_model_uses_a_junction_of_another_site(tmp_path):
     assert set(world.states(time.monotonic_ns())) == {"s-1"}
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_filter_that_cannot_be_served_harms_no_other(tmp_path):
     async def story():
@@ -112,6 +114,7 @@ async def test_filter_that_cannot_be_served_harms_no_other(tmp_path):
     assert (await story()).payload == obstacle()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BROKERS)
 async def test_readings_come_once_whoever_else_looks(tmp_path, kind):
     """Another client's filters overlap, and some brokers send a message for each of them."""
@@ -155,6 +158,7 @@ async def test_readings_come_once_whoever_else_looks(tmp_path, kind):
     assert len(got) == len(set(got)) > 10
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_end_of_an_obstacle_is_told_after_the_broker_was_away(tmp_path):
     async def story():
@@ -177,6 +181,7 @@ async def test_end_of_an_obstacle_is_told_after_the_broker_was_away(tmp_path):
     assert str((await story()).topic) == "flock/v1/north/obstacle/n-1/leak"
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_kept_session_gets_what_happened_at_another_site(tmp_path):
     async with (
@@ -206,6 +211,7 @@ async def test_kept_session_gets_what_happened_at_another_site(tmp_path):
 FALSE = "flock/v1/north/count/s-1/cars"
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_programs_of_the_own_mesh_cannot_speak_for_another_site(tmp_path):
     """Whether or not that one is there, and however a client asks."""

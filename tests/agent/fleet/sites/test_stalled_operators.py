@@ -201,6 +201,7 @@ async def test_values_of_all_sites_are_sent_before_any_answer(operators, monkeyp
     assert set(story.values(kind)) == {"aaa"}
 
 
+@pytest.mark.slow
 async def test_late_deletion_names_the_version_that_it_has_hit(operators, monkeypatch):
     story = Story(operators, monkeypatch)
 

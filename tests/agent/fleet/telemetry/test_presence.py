@@ -96,6 +96,7 @@ def test_device_whose_answers_arrive_but_not_its_heartbeats_is_declared_only_onc
         assert times == (minute >= 1) + (minute >= 8)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
     tell = {"topic": "lost/{device}", "on": "ON", "retain": True}

@@ -88,6 +88,7 @@ def test_model_answers_json_and_binary_alike_on_each_device(ask):
     ask(story)
 
 
+@pytest.mark.slow
 def test_requests_may_be_written_in_other_ways(ask):
     """Names of the model's own file, null for optional fields, a byte-order mark, and a tensor alone as bytes."""
 
@@ -114,6 +115,7 @@ def test_requests_may_be_written_in_other_ways(ask):
     ask(story)
 
 
+@pytest.mark.slow
 def test_server_is_ready_when_the_models_that_it_shares_are(ask):
     """KServe's client reads the body, and Triton's the status."""
     found = []
@@ -156,6 +158,7 @@ class Segments:
         return InferenceResponse(name, "1", {"y": self.output}, {})
 
 
+@pytest.mark.slow
 async def test_large_tensors_are_sent_as_bytes_only(tmp_path):
     async with serving(tmp_path, InferenceRoutes(Segments()).add_to) as server:
         infer = partial(http, server, "/v2/models/m/infer", "POST")
@@ -178,6 +181,7 @@ async def test_large_tensors_are_sent_as_bytes_only(tmp_path):
         assert found[int(answer.headers[LENGTH.lower()]) :] == Segments.output.tobytes()
 
 
+@pytest.mark.slow
 def test_other_requests_end_with_the_reason(ask):
     async def story(client, draft, own):
         values = np.zeros((1, 4), np.float32)

@@ -34,6 +34,7 @@ async def over_http(device, path):
         return await answer.json()
 
 
+@pytest.mark.slow
 async def test_device_without_a_model_is_ready_once_a_neighbour_shares_one(tmp_path):
     draft = good(tmp_path / "models")
     stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))

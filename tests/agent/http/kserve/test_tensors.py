@@ -25,6 +25,7 @@ pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 ROWS = [[5.1, 3.5, 1.4, 0.2], [6.3, 3.3, 6.0, 2.5]]
 
 
+@pytest.mark.slow
 async def test_classifier_answers_with_all_outputs(tmp_path):
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
@@ -73,6 +74,7 @@ async def test_classifier_answers_with_all_outputs(tmp_path):
                 assert "needs a request with JSON" in (await answer.json())["error"]
 
 
+@pytest.mark.slow
 async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
     grpc = pytest.importorskip("grpc")
     from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: PLC0415 - it needs protobuf

@@ -41,6 +41,7 @@ def test_worst_problem_is_the_title_and_the_others_follow(tmp_path):
     assert [other["title"] for other in found["others"]] == ["a: the disk is nearly full"]
 
 
+@pytest.mark.slow
 def test_fleet_without_problems_is_well(tmp_path):
     assert verdict(tmp_path, states={"a": "up", "b": "up", "c": "stopped"}) == {
         "level": "good",
@@ -49,6 +50,7 @@ def test_fleet_without_problems_is_well(tmp_path):
     }
 
 
+@pytest.mark.slow
 def test_links_of_a_stopped_device_are_not_broken(tmp_path):
     states = {"a": "up", "b": "up", "c": "stopped", "d": "lost"}
     links = {"b c": [False, None], "c b": [True, 1.5], "b d": [True, 1.5]}
@@ -59,6 +61,7 @@ def test_links_of_a_stopped_device_are_not_broken(tmp_path):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("agreement", "lost", "level", "text"),
     [

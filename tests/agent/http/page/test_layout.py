@@ -15,6 +15,7 @@ console.log(JSON.stringify([...arrange({devices}, {links})]));
 pytestmark = pytest.mark.skipif(shutil.which("node") is None, reason="no Node.js")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gone", [0, 1, 4])
 def test_devices_without_links_leave_room_for_the_others(tmp_path, gone):
     linked = [f"lot-{number}" for number in range(20)]

@@ -21,6 +21,7 @@ const print = (value) => console.log(JSON.stringify(value));
 """
 
 
+@pytest.mark.slow
 def test_page_repeats_neither_names_nor_problems_and_has_no_negative_zero(tmp_path):
     program = """
     const { nameOf, textOf } = await import("./readings.js");

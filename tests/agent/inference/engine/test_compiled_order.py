@@ -59,6 +59,7 @@ async def use_on_tpu(client, count):
     return version.info
 
 
+@pytest.mark.slow
 async def test_plain_model_keeps_the_names_of_its_signature(tpu):
     async with FailoverClient(edge_tpu=tpu.wish()) as client:
         await use_on_tpu(client, 1)

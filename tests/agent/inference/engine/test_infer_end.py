@@ -74,6 +74,7 @@ async def test_stop_ends_the_current_inference_and_leaves_no_process():
     await client.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("turns", [0, 1, 2, 3])
 async def test_cancelled_stop_completes(own_fork_server, turns):
     """A device may stop while it ends a worker for another reason."""
@@ -90,6 +91,7 @@ async def test_cancelled_stop_completes(own_fork_server, turns):
     assert children() == []
 
 
+@pytest.mark.slow
 async def test_every_stop_waits_for_the_end(own_fork_server):
     client = InferenceClient()
     await client.start()
@@ -118,6 +120,7 @@ async def test_worker_ignores_signals_to_the_process_group():
     await scenario()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy", [False, True])
 def test_worker_ends_when_its_device_is_killed(busy):
     program = """
@@ -145,6 +148,7 @@ asyncio.run(main(sys.argv[1] == "True"))
         wait_for_end(worker)
 
 
+@pytest.mark.slow
 def test_worker_stuck_in_the_runtime_ends_after_its_device():
     program = """
 import sys, time
@@ -172,6 +176,7 @@ worker.run(WorkerSettings.unpack(sys.argv[1].encode()), int(sys.argv[2]), int(sy
             assert process.wait(DEADLINE_S) == -signal.SIGALRM
 
 
+@pytest.mark.slow
 async def test_restarted_client_keeps_no_memory_of_earlier_workers():
     def mapped():
         gc.collect()

@@ -103,6 +103,7 @@ async def test_clients_share_one_fork_server_that_ends_with_the_last_client():
     assert children() == []
 
 
+@pytest.mark.slow
 async def test_client_without_a_model_checks_that_workers_start_and_keeps_none():
     async with FailoverClient() as client:
         assert children(fork_server_pid()) == []
@@ -112,6 +113,7 @@ async def test_client_without_a_model_checks_that_workers_start_and_keeps_none()
         assert statistics.runtime in {"ai_edge_litert", "tflite_runtime"}
 
 
+@pytest.mark.slow
 async def test_fork_server_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, "import warnings\nwarnings.simplefilter('error')\n")
 
@@ -139,6 +141,7 @@ async def test_fork_server_has_one_thread_and_none_of_its_workers_sockets(monkey
         await first.close()
 
 
+@pytest.mark.slow
 def test_workers_have_no_pipe_of_a_fork_server_that_uvloop_starts():
     uvloop = pytest.importorskip("uvloop")
 
@@ -172,6 +175,7 @@ async def test_fork_server_keeps_nothing_of_200_ended_workers():
         assert children() == [pid]
 
 
+@pytest.mark.slow
 async def test_crashed_worker_is_reported_with_its_last_output(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, CRASH)
 
@@ -181,6 +185,7 @@ async def test_crashed_worker_is_reported_with_its_last_output(monkeypatch, tmp_
             await fork()
 
 
+@pytest.mark.slow
 async def test_worker_already_reaped_by_its_fork_server_can_be_killed():
     async with held() as fork:
         worker = await fork()
@@ -252,6 +257,7 @@ async def test_stuck_fork_server_is_replaced():
         assert fork_server_pid() != stuck
 
 
+@pytest.mark.slow
 async def test_failed_fork_is_reported_and_the_fork_server_continues(monkeypatch, tmp_path):
     full = tmp_path / "full"
     code = REFUSE.format(full=str(full))
@@ -267,6 +273,7 @@ async def test_failed_fork_is_reported_and_the_fork_server_continues(monkeypatch
         assert fork_server_pid() == pid
 
 
+@pytest.mark.slow
 async def test_cancelled_start_leaves_no_worker():
     async with held() as fork:
         pid = await forked(fork)
@@ -311,6 +318,7 @@ asyncio.run(main())
     )
 
 
+@pytest.mark.slow
 def test_fork_server_and_workers_end_when_their_device_is_killed():
     program = """
 import asyncio

@@ -165,6 +165,7 @@ worker.run = run
         await InferenceClient().start()
 
 
+@pytest.mark.slow
 async def test_missing_runtime_is_reported_at_start(own_fork_server, monkeypatch, tmp_path):
     code = "import sys\nsys.modules.update(ai_edge_litert=None, tflite_runtime=None, onnxruntime=None)\n"
     on_every_start(monkeypatch, tmp_path, code)

@@ -131,6 +131,7 @@ def test_sizes_that_the_file_leaves_open_may_change():
     run(scenario, onnx_models.detector())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("inputs", "reason"),
     [

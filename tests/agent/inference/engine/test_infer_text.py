@@ -88,6 +88,7 @@ def test_unknown_text_behind_other_operators_is_refused():
     run(story, model)
 
 
+@pytest.mark.slow
 def test_unknown_number_is_refused_like_a_text():
     nodes = [
         helper.make_node("Gather", ["x", "second"], ["room"], axis=1),

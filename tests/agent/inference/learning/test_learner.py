@@ -77,6 +77,7 @@ async def test_label_is_recognised_from_the_next_reading_on_and_can_be_forgotten
         assert await shake(each, "saw", 0.1) == "drill"
 
 
+@pytest.mark.slow
 async def test_examples_outlive_restarts_and_new_versions(tmp_path):
     first = packed(tmp_path / "models")
     second = packed(tmp_path / "models", "2", seed=2)
@@ -133,6 +134,7 @@ def test_chance_alone_rolls_nothing_back(now, before, worse):
     assert bool(local_lessons.fewer_recognised(now, before)) == worse
 
 
+@pytest.mark.slow
 async def test_newcomer_knows_what_others_were_taught(tmp_path):
     draft = packed(tmp_path / "models")
 
@@ -158,6 +160,7 @@ async def test_newcomer_knows_what_others_were_taught(tmp_path):
             await until(lambda: ("a", "motion") not in b.world.snapshot().lessons, "the end")
 
 
+@pytest.mark.slow
 async def test_label_that_is_not_shared_stays_on_its_device(tmp_path):
     draft = packed(tmp_path / "models")
 
@@ -184,6 +187,7 @@ async def test_label_that_is_not_shared_stays_on_its_device(tmp_path):
         assert b"Ann" not in everything
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("days", [-1, 1])
 async def test_lessons_count_after_the_clock_has_jumped(tmp_path, days):
     draft = packed(tmp_path / "models")
@@ -212,6 +216,7 @@ def set_clock(mesh, days):
     mesh.set_wall_clock(now_ms, time.monotonic_ns(), synchronised=False)
 
 
+@pytest.mark.slow
 async def test_lessons_that_do_not_fit_change_nothing(tmp_path):
     draft = packed(tmp_path / "models")
     mean = np.zeros(6, "<f2").tobytes()
@@ -241,6 +246,7 @@ async def test_lessons_that_do_not_fit_change_nothing(tmp_path):
         await until(lambda: [*each._learner.report()["ignored"]] == ["c"], "that it is gone")
 
 
+@pytest.mark.slow
 async def test_full_disk_and_too_many_labels_are_refused(tmp_path, monkeypatch):
     draft = packed(tmp_path / "models")
 
@@ -268,6 +274,7 @@ async def test_full_disk_and_too_many_labels_are_refused(tmp_path, monkeypatch):
         assert len([*(tmp_path / "a" / "lessons").iterdir()]) == 1
 
 
+@pytest.mark.slow
 async def test_old_examples_make_room_for_new_ones(tmp_path, monkeypatch):
     monkeypatch.setattr(learner, "EXAMPLES_MAX", 12)
     draft = packed(tmp_path / "models")
@@ -281,6 +288,7 @@ async def test_old_examples_make_room_for_new_ones(tmp_path, monkeypatch):
         assert len([*(tmp_path / "a" / "lessons").iterdir()]) == 2
 
 
+@pytest.mark.slow
 async def test_damaged_examples_are_kept_and_the_others_count(tmp_path):
     draft = packed(tmp_path / "models")
 
@@ -297,6 +305,7 @@ async def test_damaged_examples_are_kept_and_the_others_count(tmp_path):
     assert (tmp_path / "a" / "lessons" / "000001.damaged").exists()
 
 
+@pytest.mark.slow
 async def test_page_teaches_and_forgets(tmp_path):
     draft = packed(tmp_path / "models")
 
@@ -326,6 +335,7 @@ async def test_page_teaches_and_forgets(tmp_path):
             assert json.loads((await ask("labels"))[1])["labels"] == []
 
 
+@pytest.mark.slow
 async def test_commands_and_buttons_teach(tmp_path):
     draft = packed(tmp_path / "models")
 

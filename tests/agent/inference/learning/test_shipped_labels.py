@@ -16,6 +16,7 @@ from tests.agent.inference.learning import fleets
 from tests.support.waiting import until
 
 
+@pytest.mark.slow
 def test_device_recognises_the_labels_beside_its_model(tmp_path, call):
     (tmp_path / "motion.onnx").write_bytes(fleets.model())
     random = np.random.default_rng(1)

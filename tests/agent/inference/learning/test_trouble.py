@@ -72,6 +72,7 @@ async def test_lesson_that_is_stored_while_the_version_changes_is_seen_by_the_ne
         assert await shake(each, "drill", 0.1) == "drill"
 
 
+@pytest.mark.slow
 async def test_lesson_files_that_cannot_be_read_end_nothing(tmp_path):
     first = packed(tmp_path / "models")
     second = packed(tmp_path / "models", "2", seed=2)
@@ -89,6 +90,7 @@ async def test_lesson_files_that_cannot_be_read_end_nothing(tmp_path):
         assert await shake(each, "drill") == "saw"
 
 
+@pytest.mark.slow
 async def test_features_beside_other_outputs_are_those_of_the_first_row(tmp_path):
     draft = packed(tmp_path / "models", beside=True)
     learn = LearnConfig(output="features")
@@ -105,6 +107,7 @@ async def test_features_beside_other_outputs_are_those_of_the_first_row(tmp_path
         assert await shake(each, "saw") == "drill"
 
 
+@pytest.mark.slow
 async def test_examples_that_do_not_fit_another_model_are_named(tmp_path):
     first = packed(tmp_path / "models")
     second = packed(tmp_path / "models", "2", window=3)
@@ -119,6 +122,7 @@ async def test_examples_that_do_not_fit_another_model_are_named(tmp_path):
         await until(lambda: each._learner.report()["unfit"] == ["drill"], "its lesson")
 
 
+@pytest.mark.slow
 async def test_lessons_are_withdrawn_if_the_device_does_not_share_any_more(tmp_path, monkeypatch):
     monkeypatch.setattr(periodic, "SLOW_S", 0.1)
     draft = packed(tmp_path / "models")
@@ -133,6 +137,7 @@ async def test_lessons_are_withdrawn_if_the_device_does_not_share_any_more(tmp_p
             await until(lambda: not other.world.snapshot().lessons, "the end of the lesson")
 
 
+@pytest.mark.slow
 async def test_control_characters_in_labels_of_other_devices_do_not_count(tmp_path):
     draft = packed(tmp_path / "models")
 

@@ -83,6 +83,7 @@ def test_version_may_replace_another_in_its_folder(here, call):
         assert (code, warning in out) == (0, warns)
 
 
+@pytest.mark.slow
 def test_version_is_packed_and_verified_in_stages(here, call):
     shutil.copy(DATA / "detector.tflite", here)
     code, out, _ = call("model", "cuts", "detector.tflite")

@@ -11,6 +11,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import msgspec
+import pytest
 
 from flockmq_agent.core.interfaces.backend import ModelRejected
 from flockmq_agent.inference.engine.failover_client import FailoverClient
@@ -116,6 +117,7 @@ async def test_manifest_refused_before_it_is_retained_is_counted_and_reported(
         assert "without a valid operator signature" in it.follower.last_refused
 
 
+@pytest.mark.slow
 async def test_failed_fetch_is_reported_with_the_reason_and_retried(tmp_path, models, monkeypatch):
     monkeypatch.setattr(version_fetcher, "FETCH_RETRY_S", 0.05)
     first = good(models)
@@ -303,6 +305,7 @@ async def test_last_good_version_that_does_not_load_is_tried_once(tmp_path, mode
         assert it.status.refused["does not load"] == 1
 
 
+@pytest.mark.slow
 async def test_last_good_version_is_retried_if_no_worker_starts(tmp_path, models, monkeypatch):
     monkeypatch.setattr(trial_runner, "WORKER_RETRY_S", 0.05)
     monkeypatch.setattr(FailoverClient, "prepare", prepare := Refusing(FailoverClient.prepare))

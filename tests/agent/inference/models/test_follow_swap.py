@@ -33,6 +33,7 @@ from tests.agent.inference.models.follow import (
 from tests.support.waiting import DEADLINE_S, until
 
 
+@pytest.mark.slow
 async def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
     first = good(models)
     drafts = [good(models, str(n), (OTHER, DENSE)[n % 2]) for n in range(2, 8)]

@@ -38,6 +38,7 @@ async def watch(it, first, second):
     await it.wait_for_status("2", "watched", "2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "reason"),
     [
@@ -92,6 +93,7 @@ async def test_loss_of_an_idle_worker_causes_a_rollback(tmp_path, models):
         assert it.lost() == (0, 0)
 
 
+@pytest.mark.slow
 async def test_version_that_is_late_in_its_health_window_is_tried_again_with_more_time(
     tmp_path, models
 ):
@@ -146,6 +148,7 @@ async def test_slow_machine_does_not_cause_a_rollback(tmp_path, models, faults, 
         assert it.status.state == "watched"
 
 
+@pytest.mark.slow
 async def test_version_is_proven_only_after_its_health_window(tmp_path, models):
     first, second = good(models), good(models, "2", OTHER, rollout=WATCHED)
     third = good(models, "3", OTHER, rollout=SHORT)
@@ -272,6 +275,7 @@ async def test_rollback_skips_a_version_replaced_within_its_health_window(tmp_pa
         assert it.lost() == (0, 0)
 
 
+@pytest.mark.slow
 async def test_operator_can_roll_back_after_an_automatic_rollback(tmp_path, models, faults):
     """The old files under a higher counter are used at once without loading. A better version follows."""
     first = good(models)
@@ -295,6 +299,7 @@ async def test_operator_can_roll_back_after_an_automatic_rollback(tmp_path, mode
         assert it.lost() == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "careful", [RolloutPolicy(health_window_s=0.1), RolloutPolicy(canary_share=0.1)]
 )

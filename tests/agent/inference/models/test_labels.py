@@ -67,6 +67,7 @@ def test_package_has_the_file_of_labels(tmp_path):
     assert "labels" not in json.loads((tmp_path / "occupancy-2" / PACKAGE_FILE).read_bytes())
 
 
+@pytest.mark.slow
 async def test_devices_fetch_labels_before_they_use_a_version(tmp_path):
     models = tmp_path / "models"
     first, second = labels(1), labels(2)

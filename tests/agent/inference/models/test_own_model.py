@@ -32,6 +32,7 @@ def shown(each):
     return out.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", [InferenceLoop, ModelFollower])
 async def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_begin_anew(
     tmp_path, monkeypatch, caplog, part

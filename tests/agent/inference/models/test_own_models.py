@@ -86,6 +86,7 @@ async def run_version(each, draft, counter=1):
     await until(lambda: each.report()["models"].get("own", {}).get("version") == version, version)
 
 
+@pytest.mark.slow
 async def test_settings_alone_run_a_classifier_on_readings(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.classifier())
     inputs = {"float_input": ["sensor/a/flower/sepal", "sensor/a/flower/petal"]}
@@ -110,6 +111,7 @@ async def test_settings_alone_run_a_classifier_on_readings(tmp_path):
             await until(lambda reason=reason: reason in failure(each), reason)
 
 
+@pytest.mark.slow
 async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.echo(1, 2, 2))
     wider = packed(tmp_path / "models", onnx_models.echo(1, 3, 2), "2")
@@ -140,6 +142,7 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
         )
 
 
+@pytest.mark.slow
 async def test_first_version_that_misfits_the_floor_inputs_runs_once_they_are_corrected(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.echo(1, 8, 5))
     floor = FloorConfig("hall", "pose")
@@ -156,6 +159,7 @@ async def test_first_version_that_misfits_the_floor_inputs_runs_once_they_are_co
         assert "no current pose" in failure(each)
 
 
+@pytest.mark.slow
 def test_texts_and_windows_come_from_readings(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.door())
     inputs = {
@@ -204,6 +208,7 @@ async def test_features_with_fill_refuse_text(tmp_path):
         await until(lambda: "the features need inputs()" in failure(each), "the reason")
 
 
+@pytest.mark.slow
 async def test_only_a_version_that_breaks_working_settings_is_rejected(tmp_path):
     classifier = packed(tmp_path / "models", onnx_models.classifier())
     outliers = packed(tmp_path / "models", onnx_models.outlier_detector(), "2")

@@ -88,6 +88,7 @@ async def test_failed_sync_of_a_partial_file_ends_the_transfer(tmp_path, monkeyp
             await fleet["b"].transfers.fetch(CONTENT)
 
 
+@pytest.mark.slow
 async def test_neighbour_announces_chunks_that_arrive_after_a_query(tmp_path):
     async with members(tmp_path, list(pairwise("abc"))) as fleet:
         last = asyncio.create_task(fleet["c"].transfers.fetch(CONTENT))
@@ -106,6 +107,7 @@ async def test_fetch_ends_when_the_file_is_copied_from_a_folder_meanwhile(tmp_pa
         assert fleet["b"].store.read(CONTENT.sha256) == DATA
 
 
+@pytest.mark.slow
 async def test_files_that_nobody_has_do_not_hold_up_others(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet, asyncio.timeout(DEADLINE_S):
         missing = [content_of(bytes([number])) for number in range(PULLS_MAX)]
@@ -229,6 +231,7 @@ def lie(member, kind):
     member.calls.serve(SERVICE, answer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["wrong", "garbage", "silent"])
 async def test_dishonest_neighbour_does_not_prevent_a_fetch(tmp_path, kind):
     async with members(tmp_path, ["ab", "bc"]) as fleet:
@@ -267,6 +270,7 @@ async def test_malformed_query_is_answered_with_an_error(tmp_path):
         assert msgspec.json.decode(reply, type=ChunkReply).coming == ()
 
 
+@pytest.mark.slow
 async def test_neighbour_without_models_does_not_prevent_a_fetch(tmp_path):
     async with graph(tmp_path, ["ab", "bc"]) as nodes:
         fleet = {name: Member(nodes[name], tmp_path) for name in "ab"}
@@ -275,6 +279,7 @@ async def test_neighbour_without_models_does_not_prevent_a_fetch(tmp_path):
         await fetch_all(fleet)
 
 
+@pytest.mark.slow
 async def test_file_is_fetched_from_a_distant_device_across_a_relay(tmp_path, monkeypatch):
     monkeypatch.setattr(transfers_module, "FAR_NS", 100_000_000)
 
@@ -316,6 +321,7 @@ async def test_every_distant_device_is_asked_in_a_large_fleet(tmp_path):
         await asyncio.gather(fetching, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_full_disk_ends_the_fetch_and_keeps_the_written_chunks(tmp_path, monkeypatch):
     async with members(tmp_path, ["ab"]) as fleet:
         fleet["a"].store.add(DATA)
@@ -346,6 +352,7 @@ async def test_file_that_is_too_large_is_not_requested(tmp_path):
         assert "unicast_sent" not in fleet["b"].node.statistics().mesh.counters
 
 
+@pytest.mark.slow
 async def test_damaged_chunks_are_not_sent(tmp_path):
     async with members(tmp_path, ["ab", "bc"]) as fleet:
         for name in "ac":
@@ -382,6 +389,7 @@ async def test_fetch_cancelled_while_opening_leaves_no_file_open(tmp_path, monke
             opened[0].write(0, bytes(CONTENT.span(0)[1]))
 
 
+@pytest.mark.slow
 async def test_device_goes_on_while_the_write_of_a_chunk_stalls(tmp_path, monkeypatch):
     resumed, write = threading.Event(), PartialFile.write
 

@@ -213,6 +213,7 @@ async def test_wrong_bytes_are_rejected_from_any_sender(tmp_path):
         await b.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("follows", [None, "another"])
 async def test_upload_reaches_a_following_device_through_others(tmp_path, follows):
     """The operator is connected to a device with another model or none, two links away."""
@@ -245,6 +246,7 @@ NEXT = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("why", NEXT)
 async def test_next_device_is_used_if_the_first_refuses(tmp_path, monkeypatch, why):
     found = on_the_desk(tmp_path / "desk")

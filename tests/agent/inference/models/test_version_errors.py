@@ -122,6 +122,7 @@ async def harness(tmp_path, make, first, error=0.0):
         await device.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [make_filled, make_named])
 async def test_version_with_worse_forecasts_is_rolled_back(tmp_path, make):
     models = tmp_path / "models"

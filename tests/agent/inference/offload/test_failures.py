@@ -91,6 +91,7 @@ def test_hundred_requests_at_once_are_answered_or_refused_as_busy(fleet):
     fleet(story, "shares", share=ShareConfig(waiting_max=2))
 
 
+@pytest.mark.slow
 def test_device_answers_itself_if_the_other_one_is_gone(fleet):
     async def story(members, draft, wanted):
         asks = members["asks"]
@@ -111,6 +112,7 @@ def test_device_answers_itself_if_the_other_one_is_gone(fleet):
     fleet(story, "shares")
 
 
+@pytest.mark.slow
 def test_majority_wins_over_a_device_that_lies(fleet):
     async def story(members, draft, wanted):
         asks = members["asks"]

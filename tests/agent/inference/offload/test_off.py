@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 CREATE = """
 import asyncio, sys
 from flockmq_agent.core.config.device_config import Config, ModelConfig
@@ -15,6 +17,7 @@ print(*(name for name in sys.modules if name.startswith(optional)))
 """
 
 
+@pytest.mark.slow
 def test_device_with_a_model_of_its_own_loads_no_shared_inference(tmp_path):
     ended = subprocess.run(
         [sys.executable, "-c", CREATE, tmp_path], capture_output=True, text=True, check=True

@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 import numpy as np
+import pytest
 
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -55,6 +56,7 @@ async def run(tmp_path, ask, others, story):
         await story(small, inputs(drafts["occupancy"], 20))
 
 
+@pytest.mark.slow
 async def test_larger_model_answers_where_the_small_one_is_least_sure(tmp_path):
     async def story(small, values):
         kinds = [(await answers(small, each)).provenance[:3] for each in values]
@@ -66,6 +68,7 @@ async def test_larger_model_answers_where_the_small_one_is_least_sure(tmp_path):
     await run(tmp_path, ask, {"teacher": OTHER}, story)
 
 
+@pytest.mark.slow
 async def test_gate_weighs_experts_and_leaves_out_one_that_is_late(tmp_path):
     async def story(small, values):
         await until(lambda: runner(small).served("gate").id, "the gate")

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import msgspec
 import numpy as np
+import pytest
 
 from flockmq_agent.contract.messages import Offer
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
@@ -33,6 +34,7 @@ DRAFT = PackageFolder().package("forecaster", "2").draft
 CAMERA = msgspec.structs.replace(MODEL, name="forecaster")
 
 
+@pytest.mark.slow
 async def test_three_devices_give_the_answer_of_the_whole_model_where_it_is_needed(tmp_path):
     see, encode, forecast = (stage.id for stage in DRAFT.stages)
 

@@ -20,6 +20,7 @@ from tests.agent.inference.offload.fleet import (
 from tests.support.waiting import until
 
 
+@pytest.mark.slow
 async def test_other_device_gives_the_same_answer(tmp_path):
     models = tmp_path / "models"
     draft = good(models)
@@ -50,6 +51,7 @@ async def test_other_device_gives_the_same_answer(tmp_path):
             await runner(b).run_remotely(job(draft, values, ["0" * 64]))
 
 
+@pytest.mark.slow
 async def test_status_says_that_privacy_noise_needs_another_model(tmp_path):
     models = tmp_path / "models"
     draft = good(models)

@@ -47,6 +47,7 @@ async def text_of(node):
     return out.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_every_device_is_asked_or_explained(tmp_path):
     async with site(tmp_path, "town", (), "abc", port=0) as devices:

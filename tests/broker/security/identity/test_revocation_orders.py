@@ -12,6 +12,7 @@ from flockmq_broker.security.identity.revoked import RevokedSerials
 from tests.broker.security.identity.revocation_orders import simulate
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("REVOCATION_ORDERS", "3"))))
 def test_revoked_members_stay_out_of_all_sites(seed, monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))

@@ -39,6 +39,7 @@ async def subscriber(node: FakeNode, *arguments: str):
         await process.wait()
 
 
+@pytest.mark.slow
 async def test_mosquitto_clients_at_every_qos() -> None:
     async with running() as node:
         for qos in "012":

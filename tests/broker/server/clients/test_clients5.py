@@ -200,6 +200,7 @@ def test_paho_learns_why_its_login_is_refused(tmp_path, quick_hashes):
             client.close()
 
 
+@pytest.mark.slow
 def test_paho_will_has_properties_and_a_delay(places):
     here, there = (place.port for place in places)
     with paho_client(there, protocol=paho.MQTTv5) as watcher:

@@ -82,6 +82,7 @@ async def test_deadline_ends_after_waiting_data_was_read() -> None:
     assert seen == [b"in time", "over"]
 
 
+@pytest.mark.slow
 async def test_devices_suspended_together_keep_their_links(tmp_path) -> None:
     async with chain(tmp_path, "ab") as nodes:
         time.sleep(2.6)  # noqa: ASYNC251 - longer than a neighbour may be silent

@@ -47,6 +47,7 @@ async def test_value_is_restored_at_once_if_the_system_of_a_silent_client_answer
         assert node.published == [(TOPIC, b"online", 1, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_half_open_connection_restores_nothing(probes) -> None:
     async with running() as node:

@@ -269,6 +269,7 @@ def test_changes_of_members_are_announced_before_they_count():
     assert steps[0][0] == 11 * LEAD
 
 
+@pytest.mark.slow
 async def test_messages_handed_over_by_another_device_must_match_the_filter():
     async with running() as node, client5(node, "a") as a:
         await a.subscribe((JOBS, 1))

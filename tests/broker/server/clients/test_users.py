@@ -306,6 +306,7 @@ async def test_websocket_clients_need_a_password_too(path) -> None:
         assert node.broker.statistics().counters.forbidden == 1
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("mosquitto_pub") is None, reason="mosquitto-clients is missing")
 async def test_mosquitto_clients_log_in(path) -> None:
     async def done(*arguments: str) -> tuple[int, str]:

@@ -169,6 +169,7 @@ async def test_will_is_retried_while_the_node_is_full() -> None:
         assert node.published == [PUBLISHED]
 
 
+@pytest.mark.slow
 async def test_will_of_a_client_that_moves_is_published_when_its_last_connection_ends(
     tmp_path,
 ) -> None:

@@ -198,6 +198,7 @@ def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, s
     fleet.until_connected(20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_remaining_devices_connect_after_many_have_died(kind, seed):
@@ -250,6 +251,7 @@ def test_parts_join_when_no_device_knows_all_others(kind, seed):
         assert fleet.connected(), "the graph stays connected once it was"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_two_fleets_join_through_one_known_device(kind, seed):

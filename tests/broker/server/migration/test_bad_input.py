@@ -88,6 +88,7 @@ async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(
             await asker("a", request, object)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
     await site.boot("ab")
@@ -100,6 +101,7 @@ async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
     assert (site["a"].clients.sessions["c"].pauses, site["a"].clients.filters.count) == (0, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "answer",
     [

@@ -41,6 +41,7 @@ async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
     assert sum(copied) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
@@ -63,6 +64,7 @@ async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypa
     assert sorted(client.got) == sorted(numbers(0, 40))
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, monkeypatch):
     """An abandoned connection keeps the absorbed session, which is the only one to get these messages."""
@@ -82,6 +84,7 @@ async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, mo
     assert sorted(client.got) == sorted(numbers(0, 40))
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monkeypatch):
     """The owner has a gap, and its first attempt to read the replica fails."""
@@ -107,6 +110,7 @@ async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monk
     assert (sorted(client.got), site.lost("a")) == (sorted(numbers(0, 40)), [])
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     "meanwhile", ["nothing", "subscribes", "comes and goes", "holder is cut off"]
@@ -138,6 +142,7 @@ async def test_replica_is_not_overwritten_before_it_has_filled_the_owners_gap(
     assert (site.lost("a"), len(set(client.got))) == ([], 40)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(site, monkeypatch):
     """A later merge may still bring these messages, so the history must not count them as collected."""
@@ -160,6 +165,7 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
     assert [stream[0] for span in history.collected for stream, *_ in span.gaps] == ["c"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("sequence", "comes_late"), [(4, True), (2, False)])
 async def test_large_message_with_a_missed_piece_outlasts_a_merge(

@@ -65,6 +65,7 @@ async def test_backlog_of_queue_and_log_comes_before_live_messages_and_outlasts_
     assert site.holders() == ["b"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_what_was_in_flight_keeps_its_packet_id_and_its_state(site):
     await site.boot("abc")
@@ -137,6 +138,7 @@ async def test_device_that_is_behind_the_session_repeats_nothing(site):
     assert client.got == numbers(1, 7)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_older_value_that_only_the_new_device_delivers_does_not_follow_the_newer(site):
@@ -183,6 +185,7 @@ async def test_programs_that_connect_to_their_machines_name_keep_their_sessions(
     assert program.got == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_two_machines_with_one_id_each_keep_their_session_and_are_named(site):
     await site.boot("ab")
@@ -202,6 +205,7 @@ async def test_two_machines_with_one_id_each_keep_their_session_and_are_named(si
     )
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_client_that_leaves_its_old_connection_open_goes_on_and_that_session_ends_with_it(
     site,
@@ -219,6 +223,7 @@ async def test_client_that_leaves_its_old_connection_open_goes_on_and_that_sessi
     assert site.holders() == ["b"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_two_programs_of_one_machine_with_one_id_both_stay_connected(site):
     await site.boot("ab")
@@ -367,6 +372,7 @@ async def test_device_with_a_full_disk_takes_no_session_away(site):
     assert client.got == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("step_s", [-86_400, 86_400])
 @pytest.mark.virtual_time
@@ -444,6 +450,7 @@ async def test_migration_does_not_wait_for_a_stream_that_a_device_has_forgotten(
     assert time.monotonic() - began_s < 1
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_catches_up_after_its_start_waits_for_the_directory(site):
@@ -475,6 +482,7 @@ async def test_device_that_is_stopping_takes_no_session(site):
     assert site.holders() == ["a"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_restarted_device_waits_for_the_lists_of_devices_two_hops_away(site):

@@ -41,6 +41,7 @@ async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qo
     assert site.lost(device) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("where", "qos"), [("keeper", 2), ("other", 1)])
 @pytest.mark.virtual_time
 async def test_stop_repeats_nothing(site, where, qos):
@@ -130,6 +131,7 @@ async def test_kill_in_the_middle_of_a_long_backlog_repeats_a_small_part(site):
     assert len(client.got) < 1500 + 500  # a second of this client
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_another_neighbour_gets_the_backlog_if_the_keeper_is_lost(site):
     await site.boot("abc")
@@ -158,6 +160,7 @@ async def test_device_that_stops_right_after_its_keeper_hands_over_to_another(si
     assert client.got == numbers(0, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_new_device_takes_a_session_at_once_although_nobody_has_the_history(site):
     await site.boot("ax")
@@ -173,6 +176,7 @@ async def test_new_device_takes_a_session_at_once_although_nobody_has_the_histor
     assert site.lost("b") == []
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_stale_device_that_returns_drops_its_session_and_can_get_it_back(site):
     await site.boot("ab")
@@ -189,6 +193,7 @@ async def test_stale_device_that_returns_drops_its_session_and_can_get_it_back(s
     assert (client.got, site.holders()) == (numbers(0, 4), ["a"])
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_clean_start_while_the_device_is_dead_holds_when_it_returns(site):
     await site.boot("ab")
@@ -249,6 +254,7 @@ async def test_split_network_serves_the_client_on_both_sides_and_one_session_is_
     assert client.got == [b"before", b"b", b"a"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
     await site.boot("ab")
@@ -264,6 +270,7 @@ async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
     assert site.replicas().keys() == {"a", "b"}
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch):
@@ -294,6 +301,7 @@ async def test_clients_do_not_queue_for_a_keeper_that_is_lost_after_a_gap(site):
     assert await clients[-1].connect("a")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site):
     await site.boot("abc")
@@ -327,6 +335,7 @@ async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_b
     assert (site.lost("b"), site.sessions("b").unmerged) == ([(0, LossCause.NOT_IN_COPY)], ())
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_client_whose_session_nobody_can_give_is_told_so_and_gets_its_messages_late(site):
     await site.boot("abc")
@@ -359,6 +368,7 @@ async def test_devices_that_know_nothing_of_moving_pass_it_on_and_keep_no_copy(s
     assert await client.connect("o") is False
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_that_is_killed_before_it_claims_a_session_drops_it_when_it_returns(site):
     await site.boot("abc")

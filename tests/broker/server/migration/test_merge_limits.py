@@ -66,6 +66,7 @@ async def test_unsubscribe_on_the_other_side_holds_unless_the_client_subscribes_
     assert (client.got, site.holders()) == ([b"u"] * subscribes_again + [b"t"], ["b"])
 
 
+@pytest.mark.slow
 async def test_stale_unsubscribe_does_not_end_a_later_subscription(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -110,6 +111,7 @@ async def test_session_from_before_a_change_of_role_is_merged(site, first, secon
     assert (site.lost("a"), site.lost("b")) == ([], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("device", "other"), ["ab", "ba"])
 async def test_expiry_across_a_split_is_no_loss_if_the_session_has_continued(
@@ -131,6 +133,7 @@ async def test_expiry_across_a_split_is_no_loss_if_the_session_has_continued(
     assert (client.got, site.lost("a"), site.lost("b")) == ([b"0"], [], [])
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 async def test_backlog_from_before_an_upgrade_is_merged(site, monkeypatch, release):
@@ -158,6 +161,7 @@ async def test_backlog_from_before_an_upgrade_is_merged(site, monkeypatch, relea
     )
 
 
+@pytest.mark.slow
 async def test_messages_that_may_not_leave_their_device_are_named_after_a_merge(site):
     await site.boot("abc")
     client = await site.subscribed("a", topic_filter="#")
@@ -213,6 +217,7 @@ async def test_merge_takes_what_the_continuing_session_has_lost(site):
     assert client.got == numbers(0, 5)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_session_is_not_released_if_the_log_drops_its_messages_during_the_merge(
     site, monkeypatch
@@ -235,6 +240,7 @@ async def test_session_is_not_released_if_the_log_drops_its_messages_during_the_
     assert client.got == numbers(0, 5)
 
 
+@pytest.mark.slow
 async def test_client_that_once_had_a_twin_gets_its_old_backlog(site):
     await site.boot("abc")
     one, twin = await site.subscribed("a"), site.client()
@@ -273,6 +279,7 @@ async def test_short_subscriptions_do_not_erase_the_history_of_a_long_one(site):
     assert client.got == numbers(0, 5)
 
 
+@pytest.mark.slow
 async def test_acknowledged_retained_events_from_before_an_upgrade_are_merged(site):
     await site.boot("abc")
     client = site.client()
@@ -292,6 +299,7 @@ async def test_acknowledged_retained_events_from_before_an_upgrade_are_merged(si
     assert set(client.got) == set(numbers(0, 3))
 
 
+@pytest.mark.slow
 async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
     await site.boot("abc")
     for number in range(5):
@@ -308,6 +316,7 @@ async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
         assert not site[name]._moving._merger._running
 
 
+@pytest.mark.slow
 async def test_session_on_the_other_side_is_not_ended_by_a_local_filter(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -332,6 +341,7 @@ async def test_session_that_subscribes_below_local_leaves_no_replica(site):
     assert site.replicas() == {}
 
 
+@pytest.mark.slow
 async def test_expiry_stays_a_loss_if_the_continued_session_lacks_the_filter(site):
     await site.boot("ab")
     client = await site.subscribed("a", expiry_s=10)
@@ -347,6 +357,7 @@ async def test_expiry_stays_a_loss_if_the_continued_session_lacks_the_filter(sit
     assert (client.got, site.lost("a")) == ([], [(1, LossCause.EXPIRED)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moves", ["by a kill", "by a migration"])
 async def test_renewed_subscription_outlasts_a_move_and_a_stale_unsubscribe(site, moves):
     await site.boot("abc")
@@ -372,6 +383,7 @@ async def test_renewed_subscription_outlasts_a_move_and_a_stale_unsubscribe(site
     assert client.got == [b"u"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_old_list_that_comes_by_repair_names_no_loss(site):
     """The awaited owner sent the list before it had the session, and its later notices follow."""

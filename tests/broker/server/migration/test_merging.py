@@ -14,6 +14,7 @@ from tests.broker.server.migration.stories import second_session, upgraded
 pytestmark = pytest.mark.virtual_time
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [1, 2])
 @pytest.mark.parametrize("departure", ["leaves", "vanishes", "its device restarts"])
 async def test_after_no_session_each_message_comes_once(site, qos, departure):
@@ -42,6 +43,7 @@ async def test_after_no_session_each_message_comes_once(site, qos, departure):
     assert [site.lost(each) for each in "abc"] == [[], [], []]
 
 
+@pytest.mark.slow
 async def test_sessions_merge_while_their_client_is_away_and_one_replica_is_left(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -58,6 +60,7 @@ async def test_sessions_merge_while_their_client_is_away_and_one_replica_is_left
     assert client.got == numbers(0, 6)
 
 
+@pytest.mark.slow
 async def test_session_merges_with_the_replica_of_a_dead_device_and_later_with_that_device(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -71,6 +74,7 @@ async def test_session_merges_with_the_replica_of_a_dead_device_and_later_with_t
     assert (client.got, site.holders()) == (numbers(0, 3), [device])
 
 
+@pytest.mark.slow
 async def test_old_session_is_found_although_a_power_cut_has_erased_the_directory(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -87,6 +91,7 @@ async def test_old_session_is_found_although_a_power_cut_has_erased_the_director
     assert (client.got, site.holders()) == (numbers(0, 10), [device])
 
 
+@pytest.mark.slow
 async def test_new_device_takes_the_messages_that_are_history_to_it(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -121,6 +126,7 @@ async def test_what_was_acknowledged_across_a_split_is_not_repaired_to_the_clien
     assert client.got == [*numbers(0, 20), b"missed"]
 
 
+@pytest.mark.slow
 async def test_late_messages_do_not_leave_the_client_with_an_old_retained_value(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -134,6 +140,7 @@ async def test_late_messages_do_not_leave_the_client_with_an_old_retained_value(
     assert client.got == [b"new", b"newest", b"old", b"new", b"newest"]
 
 
+@pytest.mark.slow
 async def test_filters_of_the_old_session_bring_their_backlog(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -146,6 +153,7 @@ async def test_filters_of_the_old_session_bring_their_backlog(site):
     assert sorted(client.got) == numbers(0, 3)
 
 
+@pytest.mark.slow
 async def test_clean_start_discards_a_session_that_turns_up_later(site):
     await site.boot("abc")
     client = await site.subscribed("a", expiry_s=1000)
@@ -161,6 +169,7 @@ async def test_clean_start_discards_a_session_that_turns_up_later(site):
     assert site[device].clients.sessions["c"].subscriptions == {}
 
 
+@pytest.mark.slow
 async def test_two_live_clients_that_meet_after_a_split_each_get_everything(site):
     await site.boot("abc")
     one, other = await site.subscribed("a"), site.client()
@@ -172,6 +181,7 @@ async def test_two_live_clients_that_meet_after_a_split_each_get_everything(site
     assert site.sessions("a").duplicates == (f"c on {device}",)
 
 
+@pytest.mark.slow
 async def test_connection_that_a_load_balancer_keeps_open_is_no_second_client(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -190,6 +200,7 @@ async def test_connection_that_a_load_balancer_keeps_open_is_no_second_client(si
     assert (client.got, site.holders(), site.sessions("b").duplicates) == (numbers(0, 2), ["b"], ())
 
 
+@pytest.mark.slow
 async def test_half_open_connection_does_not_touch_the_replicas_of_other_sessions(site):
     await site.boot("ab")
     logger, board = await site.subscribed("b", name="logger"), await site.subscribed("a")
@@ -204,6 +215,7 @@ async def test_half_open_connection_does_not_touch_the_replicas_of_other_session
     assert logger.got == numbers(0, 10)
 
 
+@pytest.mark.slow
 async def test_what_a_replica_lacks_is_awaited_and_comes_when_the_owner_returns(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -233,6 +245,7 @@ async def test_resent_qos2_message_is_not_published_again_but_a_new_one_with_its
     assert watcher.got == [b"first", b"first", b"another client's"]
 
 
+@pytest.mark.slow
 async def test_late_connect_of_an_abandoned_connection_is_no_second_client(site):
     await site.boot("ab")
     client, abandoned = await site.subscribed("a"), site.client()
@@ -260,6 +273,7 @@ async def test_packet_ids_of_the_other_side_of_a_split_swallow_no_message(site):
     assert (client.got, client.unreleased) == (numbers(0, 6), set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop", "kill"])
 async def test_queued_messages_keep_their_stamps_over_a_restart(site, end):
     await site.boot("abc")
@@ -274,6 +288,7 @@ async def test_queued_messages_keep_their_stamps_over_a_restart(site, end):
     assert (client.got, site.holders()) == ([b"0"], [device])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns", ["owner", "replica holder"])
 async def test_deletion_that_fell_between_two_sessions_reaches_the_client(site, returns):
     await site.boot("abc")
@@ -292,6 +307,7 @@ async def test_deletion_that_fell_between_two_sessions_reaches_the_client(site, 
     assert (client.got[0], client.got[-1]) == (b"on", b"")
 
 
+@pytest.mark.slow
 async def test_two_clients_are_told_apart_although_replicas_follow_their_epochs(site):
     await site.boot("abcd")
     await site.subscribed("a")
@@ -317,6 +333,7 @@ async def test_client_that_got_an_older_value_across_a_split_ends_with_the_newer
     assert client.got[-1] == newer
 
 
+@pytest.mark.slow
 async def test_owner_that_absorbs_its_incomplete_replica_awaits_nothing(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -331,6 +348,7 @@ async def test_owner_that_absorbs_its_incomplete_replica_awaits_nothing(site):
     assert (site.holders(), site.sessions("a").unmerged, site.lost("a")) == (["a"], (), [])
 
 
+@pytest.mark.slow
 async def test_messages_that_arrive_during_a_slow_migration_are_not_taken_again(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -362,6 +380,7 @@ async def test_acknowledgement_is_stored_by_the_time_that_a_stamp_would_be(site)
     assert client.got == [b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("expiry_s", [None, 1000], ids=["MQTT 3.1.1", "MQTT 5"])
 async def test_merge_drops_from_the_queue_what_the_client_has_had_on_the_other_side(site, expiry_s):
@@ -384,6 +403,7 @@ async def test_merge_drops_from_the_queue_what_the_client_has_had_on_the_other_s
     assert len(client.got) < 100  # the windows before the merge
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first_filter", ["t", "earlier"])
 async def test_message_between_two_quick_subscriptions_is_not_taken_again(site, first_filter):
     await site.boot("abc")
@@ -426,6 +446,7 @@ async def test_message_that_the_source_had_and_that_arrives_during_the_transfer_
     assert client.got == [b"late"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_attempt_that_finds_no_session_does_not_end_the_wait_for_the_merge(site, monkeypatch):
     await site.boot("ab")
@@ -451,6 +472,7 @@ async def test_attempt_that_finds_no_session_does_not_end_the_wait_for_the_merge
     assert (client.got, site.holders()) == (numbers(0, 5), ["b"])
 
 
+@pytest.mark.slow
 async def test_client_that_claims_its_session_after_an_upgrade_waits_for_the_merge(site):
     await site.boot("ab")
     client = site.client()
@@ -469,6 +491,7 @@ async def test_client_that_claims_its_session_after_an_upgrade_waits_for_the_mer
     assert sorted(client.got) == [*numbers(0, 3), b"new"]
 
 
+@pytest.mark.slow
 async def test_resent_qos2_message_is_published_again_if_its_first_device_could_not_store_it(site):
     await site.boot("ab")
     watcher = await site.subscribed("a", 2, name="w", address="127.0.0.1")

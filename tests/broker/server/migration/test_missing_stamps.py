@@ -48,6 +48,7 @@ async def test_message_without_a_stamp_does_not_hide_what_was_acknowledged(
     assert (client.got, site.holders()) == ([payload] * (1 + (payload == b"4")), ["b"])
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_merge_that_is_repeated_takes_messages_without_a_stamp_once(
@@ -87,6 +88,7 @@ async def leave_with_two_retained_messages(site, client):
     client.ignores, client.got = set(), []
 
 
+@pytest.mark.slow
 async def test_own_copy_of_a_superseded_retained_message_is_not_dropped(site):
     await site.boot("ab")
     client = await site.subscribed("a", 1 | RETAIN_AS_PUBLISHED, expiry_s=1000)
@@ -103,6 +105,7 @@ async def test_own_copy_of_a_superseded_retained_message_is_not_dropped(site):
     assert (client.got[0], client.got[-1]) == (b"old", b"new")
 
 
+@pytest.mark.slow
 async def test_current_value_without_a_stamp_does_not_hide_what_was_acknowledged(site):
     await site.boot("ab")
     client = await site.subscribed("a", 1 | RETAIN_AS_PUBLISHED, expiry_s=1000)
@@ -127,6 +130,7 @@ async def test_current_value_without_a_stamp_does_not_hide_what_was_acknowledged
     assert set(client.got) == {b"value", b"missed"}
 
 
+@pytest.mark.slow
 async def test_superseded_retained_message_is_taken_if_the_session_began_later(site):
     await site.boot("abc")
     client = await site.subscribed("a", 1 | RETAIN_AS_PUBLISHED, expiry_s=1000)
@@ -137,6 +141,7 @@ async def test_superseded_retained_message_is_taken_if_the_session_began_later(s
     assert client.got == [b"new", b"old", b"new"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("read_s", [0.3, 1.0])
 async def test_kill_just_after_the_backlog_was_rewritten_loses_nothing(site, monkeypatch, read_s):

@@ -19,6 +19,7 @@ def compare(site, device, payload, topic="t"):
     site[device].request_flush()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payload", [b"new", b""])
 @pytest.mark.parametrize("wait_s", [0, 20])
 @pytest.mark.virtual_time
@@ -35,6 +36,7 @@ async def test_value_comes_once_whether_or_not_the_old_device_has_it_yet(site, p
     assert client.got == [b"old", payload]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replaced", [False, True])
 @pytest.mark.virtual_time
 async def test_copy_keeps_a_value_that_no_report_can_cover(site, is_replaced):

@@ -52,6 +52,7 @@ async def test_suback_waits_only_so_long_for_a_silent_keeper_and_not_for_a_lost_
     assert await acknowledged(client, "v") < 0.01
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_filters_one_by_one_wait_only_once_for_a_keeper_that_is_behind(site):
     await site.boot("ab")
@@ -91,6 +92,7 @@ async def test_device_that_restarts_during_a_split_still_offers_its_filters(site
     assert (client.got, site.holders()) == ([b"0"], [last])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["ab", "ba"])
 @pytest.mark.virtual_time
 async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
@@ -112,6 +114,7 @@ async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
     assert site.lost(first) == site.lost(last) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_taken", [True, False])
 @pytest.mark.virtual_time
 async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(site, is_taken):
@@ -132,6 +135,7 @@ async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(sit
     assert site.lost("b") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("is_taken", [True, False])
 @pytest.mark.virtual_time

@@ -28,6 +28,7 @@ async def test_jobs_of_an_absent_worker_outlast_its_device(site, where):
     assert (sorted(worker.got), site.lost(device)) == ([*numbers(0, 5), b"done"], [])
 
 
+@pytest.mark.slow
 async def test_new_replica_holder_gets_the_jobs_that_wait(site):
     await site.boot("abc")
     worker = await site.subscribed("a", topic_filter="$share/g/t")
@@ -42,6 +43,7 @@ async def test_new_replica_holder_gets_the_jobs_that_wait(site):
     assert sorted(worker.got) == numbers(0, 5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["runs", "is killed", "has it half open"])
 @pytest.mark.parametrize("returns", [True, False])
 async def test_return_to_another_device_ends_the_will_delay(site, fate, returns):
@@ -65,6 +67,7 @@ async def test_return_to_another_device_ends_the_will_delay(site, fate, returns)
     assert watcher.got == [b"will"] * (not returns)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replica_holder_restarts", [False, True])
 async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site, replica_holder_restarts):
     await site.boot("ab")
@@ -113,6 +116,7 @@ async def test_programs_from_before_the_upgrade_keep_their_own_sessions_under_on
     assert site.replicas() == {}
 
 
+@pytest.mark.slow
 async def test_jobs_of_an_abandoned_connection_go_to_the_worker_where_it_is_now(site):
     await site.boot("ab")
     worker = await site.subscribed("a", topic_filter="$share/g/t")
@@ -124,6 +128,7 @@ async def test_jobs_of_an_abandoned_connection_go_to_the_worker_where_it_is_now(
     assert sorted(worker.got) == numbers(0, 3)
 
 
+@pytest.mark.slow
 async def test_session_from_before_the_upgrade_merges_into_one_that_began_meanwhile(site):
     await site.boot("ab")
     client = site.client()
@@ -199,6 +204,7 @@ async def moved_without_client(site, will_delay_s, *, is_half_open=False):
     return watcher
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("delay_s", "is_half_open"), [(20, False), (20, True), (0, True)])
 async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
@@ -210,6 +216,7 @@ async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
     assert watcher.got == [b"will"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("device", "restarts"), [("a", False), ("b", False), ("c", False), ("b", True)]
@@ -224,6 +231,7 @@ async def test_refused_client_that_returns_to_any_device_cancels_its_will(site, 
     assert watcher.got == []
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_will_stays_due_if_its_device_first_hears_of_the_moved_sessions_replica(site):
     site.edges = [("a", "c"), ("b", "c")]
@@ -245,6 +253,7 @@ async def test_will_stays_due_if_its_device_first_hears_of_the_moved_sessions_re
     assert watcher.got == [b"will"]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 async def test_unclaimed_session_that_has_moved_without_its_client_is_absorbed(site):
     await site.boot("abc")

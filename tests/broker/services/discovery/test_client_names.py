@@ -73,6 +73,7 @@ async def test_one_name_leads_to_any_living_device(tmp_path, name):
         await until(lambda: resolve(client, host) == {"127.0.0.2"}, "the living one alone")
 
 
+@pytest.mark.slow
 @needs_multicast
 @pytest.mark.parametrize("address", ["127.0.0.9", "127.0.0.2"], ids=["stranger", "own machine"])
 async def test_name_of_a_machine_is_left_to_it(tmp_path, name, address):

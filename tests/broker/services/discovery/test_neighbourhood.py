@@ -172,6 +172,7 @@ async def test_named_devices_form_a_ring(tmp_path):
             assert not device.report()["known"]["c"]["dialled"]
 
 
+@pytest.mark.slow
 async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypatch):
     monkeypatch.setattr(neighbourhood, "AWAY_S", 50)  # a busy machine makes no other device away
     monkeypatch.setattr(neighbourhood, "ON_MESH_S", 600)  # or d and e are dialled as a split part

@@ -89,6 +89,7 @@ async def test_device_calls_itself(tmp_path):
     await node.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stopped", "silent"])
 async def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
     async with graph(tmp_path, RING) as nodes:

@@ -70,6 +70,7 @@ async def test_call_is_repeated_through_the_mesh_if_the_link_breaks(tmp_path):
         await serving.close()
 
 
+@pytest.mark.slow
 async def test_call_fails_as_soon_as_the_link_breaks_if_another_device_can_be_asked(tmp_path):
     async with neighbours(tmp_path) as (a, b):
         asking, serving, served = Calls(a, SITE), Calls(b, SITE), []

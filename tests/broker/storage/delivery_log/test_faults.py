@@ -94,6 +94,7 @@ async def test_power_cut_while_a_segment_is_written_loses_nothing(tmp_path, monk
             assert losses(stored) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["bit", "deleted", "emptied", "index"])
 @pytest.mark.parametrize("when", ["running", "stopped"])
 async def test_log_says_how_much_it_lacks_and_gives_the_rest(tmp_path, how, when):
@@ -187,6 +188,7 @@ async def test_full_disk_keeps_what_memory_holds_and_names_the_gap(tmp_path, mon
         assert await drain(stored.reader()) == [*range(100), 300]
 
 
+@pytest.mark.slow
 async def test_full_disk_gets_room_but_keeps_what_was_read_last(tmp_path, monkeypatch):
     """A session may only have queued these messages, and its queue cannot be stored."""
     disk = FullDisk(monkeypatch, tmp_path)
@@ -394,6 +396,7 @@ async def test_checkpoint_writes_only_what_a_reader_has_not_passed(tmp_path):
         assert losses(stored) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("move", ["not stored", "refused", "not synced", "synced"])
 async def test_power_cut_at_any_step_of_a_checkpoint_skips_nothing(tmp_path, monkeypatch, move):
     """What a reader has passed is left out only if no power cut can put it back."""
