@@ -257,8 +257,8 @@ async def test_id_ends_when_its_source_says_so_or_goes_on_without_it():
     seen = await keep_giving(sensor, BERT, 3)
     assert (ids(seen), round(seen.floor.held_ms, -2)) == (["anna", "bert"], 3000)
     assert ids(await keep_giving(sensor, BERT, 1)) == ["bert"]
-    assert ids(give(sensor, {"id": "bert", "gone": True})) == []
-    assert round((await keep_giving(sensor, [], 2)).floor.held_ms, -2) == 2000
+    assert ids(give(sensor, {"id": "bert", "gone": True, "age_ms": 500})) == []
+    assert round((await keep_giving(sensor, [], 2)).floor.held_ms, -2) == 2500
 
 
 async def test_dying_source_never_shows_an_empty_view():

@@ -19,7 +19,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
 from flockmq_agent.sensors.floor.doubts import ANY_KIND
-from flockmq_agent.sensors.floor.position_keys import PlacementError, read_stamp, read_text
+from flockmq_agent.sensors.floor.position_keys import (
+    SIGHTING_AGE_KEYS,
+    PlacementError,
+    read_stamp,
+    read_text,
+)
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
 from flockmq_agent.sensors.floor.sightings import kind_of
@@ -160,7 +165,10 @@ class HeldById(HoldingMapper):
             return False
         if not isinstance(gone := entry.get("gone"), bool | None):
             problems.append(f"gone is {gone!r:.40}; give true or false")
-        scan, problem = self._reader.scan([] if gone is True else [entry], at_ns)
+        given = {"objects": [entry]}
+        if gone is True:  # the news of a departure has an age, too
+            given = {key: entry[key] for key in entry.keys() & SIGHTING_AGE_KEYS} | {"objects": []}
+        scan, problem = self._reader.scan(given, at_ns)
         if scan.sightings and name not in self._entries and len(self._entries) >= TRACKS_MAX:
             problem = f"over {TRACKS_MAX} ids are held; select fewer, or end them"
             scan = scan._replace(floor=FloorScan(unplaced=(kind_of(entry),)))
