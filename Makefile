@@ -9,10 +9,8 @@ DEVELOPED := $(VENV)/.developed
 EXTRAS ?= dev
 SWEEP_SECONDS ?= 0
 FUZZ_SECONDS ?= 300
-# More than two workers for each CPU, since tests mostly wait for processes and sockets.
+# More than two workers for each CPU, since tests often wait for processes and sockets. Each loads all tests first.
 PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist worksteal
-# The quick tests wait more.
-QUICK := -n $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
@@ -21,13 +19,14 @@ BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle mem
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices check lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices check lock compiled wheels clean
 
 help:
-	@echo "make demo      three robots and two cameras on this machine; Ctrl-C ends them"
+	@echo "make demo      three robots and two cameras on this machine; at a terminal, Ctrl-C ends them"
 	@echo "make bench     all benchmarks, beside Mosquitto, zenoh and NATS; half an hour"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
-	@echo "make test      lint, types and the tests that are quick; about six minutes on two cores"
+	@echo "make test      lint, types and the tests that are quick; about four minutes on two cores"
+	@echo "make test-quick only those tests"
 	@echo "make test-slow the slow tests"
 	@echo "make test-all  both"
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
@@ -47,20 +46,27 @@ install: $(INSTALLED)
 
 develop: $(DEVELOPED)
 
-$(INSTALLED): pyproject.toml constraints.txt
+define PREPARE_ENVIRONMENT
 	@$(PYTHON) $(SUITS) 2>/dev/null \
 	  || { echo "flockmq needs Python 3.11 to 3.14 with venv (Debian: python3-venv); call make PYTHON=python3.13, say"; exit 1; }
-	@echo "Installing into $(VENV); the first time this takes a minute or two."
+	@echo "Installing into $(VENV); the first time this takes about a minute."
 	@# An environment keeps its Python, unless another one is named. Two in one folder would break it.
-	{ [ "$(origin PYTHON)" = file ] && $(BIN)/pip --version; } >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
+	@{ $(BIN)/pip --version && { [ "$(origin PYTHON)" = file ] || [ "$$($(BIN)/python -VV)" = "$$($(PYTHON) -VV)" ]; }; } \
+	  >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt --upgrade pip  # Python's takes twice as long
+endef
+
+$(INSTALLED): pyproject.toml constraints.txt
+	$(PREPARE_ENVIRONMENT)
 	$(BIN)/pip install --disable-pip-version-check -c constraints.txt -e .
 	@touch $@
 
-$(DEVELOPED): $(INSTALLED)
-	$(BIN)/pip install --disable-pip-version-check -c constraints.txt \
+# Without bytecode, since tests import a small part of these packages, and compile that themselves.
+$(DEVELOPED): pyproject.toml constraints.txt
+	$(PREPARE_ENVIRONMENT)
+	$(BIN)/pip install --disable-pip-version-check -c constraints.txt --no-compile \
 	  --only-binary opencv-python-headless -e '.[$(EXTRAS)]'
-	@touch $@
+	@touch $(INSTALLED) $@
 
 demo: $(INSTALLED)
 	$(BIN)/flockmq demo hall $(OPTIONS)
@@ -99,14 +105,17 @@ lock:
 	  $(addprefix --extra ,dev camera cut grpc bench fuzz browser) --group packaging \
 	  --custom-compile-command "make lock" --output-file constraints.txt pyproject.toml $(OPTIONS)
 
-# Lint and types run beside the tests, and are printed after them. The first time, one process compiles the tests, or each
-# worker would.
+# Lint and types run beside the tests, and are printed after them.
 test: develop
 	@log=$$(mktemp); $(MAKE) check >$$log 2>&1 & \
-	[ -e tests/__pycache__ ] || $(BIN)/pytest --quiet --collect-only >/dev/null; \
-	$(BIN)/pytest $(QUICK) --hypothesis-profile quick -m "not slow and not long and $(HERE)"; tests=$$?; \
+	$(MAKE) --no-print-directory test-quick; tests=$$?; \
 	wait $$!; checked=$$?; cat $$log; rm $$log; \
 	[ $$tests = 0 ] || echo "make test: tests have failed, see above"; [ $$tests$$checked = 00 ]
+
+# The first time, one process compiles the tests and what they import, or each worker would.
+test-quick: develop
+	@[ -e $(VENV)/.collected ] || { $(BIN)/pytest --quiet --collect-only >/dev/null; touch $(VENV)/.collected; }
+	$(BIN)/pytest $(PARALLEL) --hypothesis-profile quick -m "not slow and not long and $(HERE)"
 
 # Hypothesis's tests are among them, since `make test` draws only a fifth of their examples.
 test-slow: develop
