@@ -1,6 +1,7 @@
 """The options of `flockmq demo hall`. tests/project/docs/test_demo_doc.py runs the whole demo."""
 
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -77,6 +78,19 @@ async def test_violation_fails_the_check_although_every_step_has_happened(monkey
     referee.violations += [Violation("watched-ground", "robot-1", 3.0, 1.5, 0.25)] * violations
     steps = [Step("robots-crawl", True, 1.0)]
     assert await _Demo(HallOptions(headless=True), 0, steps, {}, [referee]).run() == violations
+
+
+def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
+    port = free_ports(6, beside=TLS_PORT_OFFSET)
+    ended = subprocess.run(
+        [*PROGRAM, "demo", "hall", "--calm", "--seconds", "1", "--port", str(port)],
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=400,
+        env=os.environ | {"TMPDIR": str(tmp_path)},
+    )  # fmt: skip
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "Close calls without sharing: " in ended.stdout
+    assert ended.stdout.endswith("Every step has happened.\n")
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.long
