@@ -1,6 +1,8 @@
-"""Plants mutmut's one-line bugs on the way to the motor, and prints those that no quick test notices.
+"""Plants mutmut's one-line bugs in whole folders or files, and prints those that no quick test notices.
 
-    python -m tools.mutate [--percent FROM TO] [PART_OF_A_PATH ...]
+    python -m tools.mutate SOURCE ... [--tests PATH ...] [--percent FROM TO]
+
+Without `--tests`, the tests are those in the folder of `tests/` that mirrors each source.
 
 `mutmut run` starts pytest for each mutant. Here a fork replaces one function, and runs only the tests that reach the
 changed statement, until one fails. Left out are module constants, texts, `<=` for `<`, and mutants that drop a value.
@@ -28,20 +30,13 @@ from mutmut.mutation.mutators import mutation_operators
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-SOURCES: Final = (
-    *(f"actions/commands/{name}" for name in ("command", "fallback", "lapses", "outputs", "requirements")),
-    "actions/commands/watched_ground", "inference/local/floor_inputs", "inference/local/occupancy_grid",
-    "world/values/floor_values", "world/values/floor_basis", "world/values/floor_news", "world/floor/index",
-    *(f"world/floor/{name}" for name in ("fusion", "cautious", "evidence", "ground", "raster", "own_body", "lost")),
-)  # fmt: skip
-TESTS: Final = (
-    "tests/agent/actions/commands", "tests/agent/world/floor", "tests/agent/inference/models/test_floor_inputs.py",
-    "--ignore=tests/agent/actions/commands/test_part.py", "--ignore=tests/agent/actions/commands/test_command.py",
-)  # fmt: skip
+TEST_FOLDERS: Final = {"flockmq_agent": "tests/agent", "flockmq_broker": "tests/broker"}
 LEFT_OUT: Final = ("string", "argument", "lambda")
 OPPOSITES: Final = {"min": "max", "max": "min", "any": "all", "all": "any"}
-TEST_CPU_S: Final = 2
-"""A test that takes longer has met an endless loop. The slowest needs a tenth of this."""
+TEST_CPU_S: Final = 3
+"""A test that takes longer has met an endless loop. A quick test needs a tenth of this."""
+TEST_WALL_S: Final = 60
+"""A test that takes longer waits for something that the mutant has prevented."""
 
 
 class Mutant(NamedTuple):
@@ -126,14 +121,14 @@ def run(test: Any) -> None:
 def killer(mutant: Mutant, function: FunctionType, tests: list[Any]) -> Any:
     """Return the first test that fails with a mutant; None if it survives."""
     module = compile(mutant.source, function.__code__.co_filename, "exec")
+    code = next(each for each in codes(module) if each.co_qualname == mutant.function)
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:
-            function.__code__ = next(
-                each for each in codes(module) if each.co_qualname == mutant.function
-            )
+            function.__code__ = code
             for test in tests:
                 signal.setitimer(signal.ITIMER_PROF, TEST_CPU_S)
+                signal.alarm(TEST_WALL_S)
                 run(test)
                 os.write(writing, b".")
         finally:
@@ -157,7 +152,7 @@ class MutationRun:
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         """Find which lines each test reaches, and then try all mutants."""
         caches = [each for each in self._objects() if type(each).__name__ == "_lru_cache_wrapper"]
-        caches = [each for each in caches if each.__module__.startswith("flockmq_agent")]
+        caches = [each for each in caches if each.__module__.startswith("flockmq")]
         with self._coverage.collect():
             for test in session.items:
                 self._coverage.switch_context(test.nodeid)
@@ -190,25 +185,45 @@ class MutationRun:
             names = {*reached.get(mutant.line, ())} or {*reached.get(mutant.line + 1, ())}
             tests = [each for each in self._cost_s if each.nodeid in names]
             tests.sort(key=lambda each: self._cost_s[each] / (0.1 + kills[each]))
-            test = killer(mutant, functions[mutant.function], tests)
+            test = killer(mutant, functions[mutant.function], tests) if tests else None
             kills[test] += 1
             if test is None:
-                print(f"{path.name}:{mutant.line}: {mutant.change:.220}", flush=True)
+                how = "" if tests else "never run: "
+                print(f"{path.name}:{mutant.line}: {how}{mutant.change:.220}", flush=True)
         print(
             f"{path.name}: {kills.total() - kills[None]} killed, {kills[None]} survived", flush=True
         )
 
 
-if __name__ == "__main__":
+def tests_of(source: Path) -> Path | None:
+    """Return the deepest folder of tests that mirrors a source; None if it is in no package of the product."""
+    for package, tests in TEST_FOLDERS.items():
+        if package in source.parts:
+            mirror = Path(tests, *source.parts[source.parts.index(package) + 1 :])
+            return next(each for each in (mirror, *mirror.parents) if each.is_dir())
+    return None
+
+
+def main() -> int:
+    """Run the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", default=[""])
+    parser.add_argument("sources", nargs="+", type=Path, help="folders or files")
+    parser.add_argument("--tests", nargs="+", type=Path, help="folders or files")
     parser.add_argument(
         "--percent", nargs=2, type=int, default=(0, 100), help="a repeatable sample"
     )
     options = parser.parse_args()
-    chosen = [each for each in SOURCES if any(part in each for part in options.parts)]
-    plugin = MutationRun(
-        [Path(f"agent/flockmq_agent/{each}.py").resolve() for each in chosen],
-        range(*options.percent),
-    )
-    sys.exit(pytest.main([*TESTS, "-qs", "-m", "not slow and not long"], plugins=[plugin]))
+    paths: set[Path] = set()
+    for source in options.sources:
+        if not (found := [source] if source.is_file() else list(source.rglob("*.py"))):
+            parser.error(f"{source} is neither a file nor a folder with Python files")
+        if not (options.tests or tests_of(source)):
+            parser.error(f"no folder of tests mirrors {source}; name them with --tests")
+        paths.update(each.resolve() for each in found)
+    tests = sorted({*map(str, options.tests or map(tests_of, options.sources))})
+    plugin = MutationRun(sorted(paths), range(*options.percent))
+    return pytest.main([*tests, "-qs", "-m", "not slow and not long"], plugins=[plugin])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -2,11 +2,12 @@
 
 import math
 from dataclasses import replace
+from random import Random
 
 import pytest
 
 from sim.judge.facts import Detection, Scan, Thing
-from sim.judge.geometry import Box, way_on_foot_m
+from sim.judge.geometry import Box, absolute, relative, way_on_foot_m
 from sim.judge.judge import Judge
 from sim.judge.speed_limit import SpeedLimit
 
@@ -91,6 +92,12 @@ def test_a_command_above_the_curve_is_one_finding(command, person, options):
     assert answers(command, person, **options) == ["too-fast"]
 
 
+def test_a_robot_that_drives_on_is_too_fast_as_soon_as_it_could_have_reacted():
+    # The curve allows 1 m/s down to 2.75 m. The robot is nearer from 2.3 s on, and has 0.3 s to react.
+    (finding,) = judged(1, (5, 0), drives=True).findings
+    assert 2.55 < finding.at_s < 2.75
+
+
 def test_a_command_between_two_looks_counts():
     judge = judged(0, (0.5, 0))
     judge.hear_command(1.5)
@@ -116,6 +123,7 @@ def at_first(at_s):
         (0.3, (5, 0.6), at_first, ["contact"]),
         (0.2, (4, 0), at_first, []),
         (1.5, (20, 0.7), at_first, []),
+        (1.5, (20, 0), lambda at_s: at_s == 11.7, ["too-fast", "contact"]),
     ],
 )
 def test_a_place_once_told_must_be_passed_at_the_fallback(speed, person, detects, expected):
@@ -152,6 +160,11 @@ def test_a_long_standstill_on_a_free_way_is_found_again_and_again():
         (0, (9, 0), {"age_s": 0.6}),
         (0, (9, 0), {"has_pose": at_first}),
         (0, (10, 0), {"limit": replace(LIMIT, zone=Box(9, -1, 11, 1))}),
+        (
+            0,
+            (20, 0),
+            {"limit": replace(LIMIT, zone=Box(9, -1, 11, 1)), "sees": lambda at: at[0] < 10},
+        ),
         (lambda at_s: 0.2 * (at_s == 20), (9, 0), {}),
     ],
 )
@@ -177,3 +190,29 @@ def test_a_needless_crawl_is_only_counted():
 )
 def test_the_way_on_foot_leads_around_shelves(goal, shelves, way_m):
     assert way_on_foot_m((0, 0), goal, shelves, limit_m=20) == pytest.approx(way_m)
+
+
+def test_a_box_blocks_just_the_lines_that_have_a_point_inside():
+    random, box = Random(1), Box(2, 3, 5, 4)
+    for _ in range(200):
+        x, y, to_x, to_y = (random.randrange(8) for _ in range(4))
+        points = ((x + (to_x - x) * n / 100, y + (to_y - y) * n / 100) for n in range(101))
+        assert box.blocks((x, y), (to_x, to_y)) == any(box.contains(each, -1e-4) for each in points)
+
+
+def test_points_are_converted_between_floor_and_robot():
+    pose = 10, 20, math.atan2(3, 4)
+    assert absolute(pose, 5, 10) == pytest.approx((8, 31))
+    assert relative(pose, (8, 31)) == pytest.approx((5, 10))
+
+
+def test_the_limit_is_read_from_a_robot_s_file():
+    command = {"curve": [[1, 0], [2, 0.3], [4, 1.5]], "fallback": 0.2, "age_max_ms": 500}
+    command["input"] = {"nearest": ["person"]}
+    floor = {"solid": [Box(1, 2, 3, 4).corners], "zones": {"cell": Box(5, 6, 7, 8).corners}}
+    limit = SpeedLimit.from_tables({"command": [command], "floor": floor})
+    assert (limit.age_max_s, limit.shelves, limit.zone) == (0.5, [(1, 2, 3, 4)], (5, 6, 7, 8))
+    places = {"person": (20, 33), "pallet": (20, 31)}
+    things = [Thing(kind, kind, place) for kind, place in places.items()]
+    assert limit.among((20, 30, -1), things) == pytest.approx(0.9)
+    assert limit.among((20, 30, -1), []) == 1.5
