@@ -146,6 +146,9 @@ class Limits:
     # keep-alive. The window begins at, and never falls below, Mosquitto's size (`clients/queues/in_flight.py`).
     inflight_s: float = 1.0
     inflight_messages_min: int = 20
+    # A client that leaves its first full window unacknowledged for this long acknowledges in batches, and gets the
+    # widest window. One that really needs this long for a message misses its pings behind the narrowest, too.
+    first_acknowledgement_s: float = 5.0
     inflight_bytes_max: int = MIB
     # QoS 1 and 2 messages that wait for that window in the session's own queue; later ones wait in the delivery log.
     # This is twice the lag threshold below, so that a burst from a local publisher stays off the disk.

@@ -9,6 +9,8 @@ import pytest
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
+from flockmq.testing import LocalFleet
+from flockmq_agent.cli.commands.messages import live_robots
 from flockmq_agent.cli.commands.messages.message_line import MessageProperties, encoded
 from flockmq_agent.cli.commands.messages.record import record
 from flockmq_agent.cli.commands.messages.recording import HEADER, open_recording
@@ -117,7 +119,14 @@ def test_refused_messages_are_reported_and_left_out(target, tmp_path):
     )
 
 
-def test_live_data_is_published_only_below_a_prefix(target, tmp_path):
+def test_pose_is_replayed_where_no_robot_would_act_on_it(target, tmp_path, monkeypatch):
+    monkeypatch.setattr(live_robots, "LISTEN_S", 0.05)
+    pose = {"topic": "cart/pose", "payload": '{"x_m": 1, "y_m": 2, "heading_deg": 0}'}
+    path = written(tmp_path / "cart", json.dumps(json.loads(LINE) | pose).encode() + b"\n")
+    assert output_of("replay", path, "-p", target.port) == "published 1 message\n"
+
+
+async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
     def line(topic, payload="1", **more):
         return (
             json.dumps(json.loads(LINE) | {"topic": topic, "payload": payload} | more).encode()
@@ -139,7 +148,23 @@ def test_live_data_is_published_only_below_a_prefix(target, tmp_path):
         line("local/flockmq/release"),
         line("flat", properties={"user": [["lease", "a year"]]}),
     )
-    shown = run_cli("replay", path, "-p", target.port).out.splitlines()
+    command = {
+        "topic": "speed",
+        "input": {"nearest": []},
+        "curve": [[1, 0], [4, 1]],
+        "fallback": 0,
+        "safe": "low",
+    }
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(
+            {"device": "r3", "floor": {"pose": [0, 0, 0]}, "command": [command]}
+        )
+        replay = "replay", path, "-p", robot.port
+        shown = (await asyncio.to_thread(run_cli, *replay)).out.splitlines()
+        assert (
+            await asyncio.to_thread(output_of, *replay, "--prefix", "lab")
+            == "published 9 messages\n"
+        )
     assert shown[:4] == [
         "published 1 message",
         "skipped 3 commands, first r1/speed",
@@ -147,9 +172,6 @@ def test_live_data_is_published_only_below_a_prefix(target, tmp_path):
         "skipped 1 floor report, first flock/v1/home/tracks/r1/lidar",
     ]
     assert shown[-1].startswith("3 messages refused")
-    assert (
-        output_of("replay", path, "-p", target.port, "--prefix", "lab") == "published 9 messages\n"
-    )
 
 
 def test_messages_keep_their_distance_in_time(tmp_path):

@@ -119,6 +119,7 @@ class Connection(ByteStream):
         self._refusals = 0  # how often the node has refused the current publish
         # The timer or task that resumes a packet which waits for the node or a plugin. Reading is paused meanwhile.
         self._retry: asyncio.Handle | asyncio.Task[None] | None = None
+        self._first_acknowledgement: asyncio.TimerHandle | None = None
         self._handlers: dict[int, Callable[[Session, bytes], None]] = {
             packets.PUBACK: self._on_puback,
             packets.PUBREC: self._on_pubrec,
@@ -163,6 +164,8 @@ class Connection(ByteStream):
         pipe, self._pipe = self._pipe, None
         if self._retry is not None:
             self._retry.cancel()
+        if self._first_acknowledgement is not None:
+            self._first_acknowledgement.cancel()
         if pipe is not None:
             self._links.link_detached(pipe.peer, pipe)
         session, self._session = self._session, None
@@ -335,6 +338,9 @@ class Connection(ByteStream):
             client.access.on_decided = partial(self._write_allowed, session)
             client.access.on_failure = partial(self.drop, "a plugin failed")
         self._take_will(session, client_id, connect)
+        session.window.on_first_full = partial(self._await_acknowledgement, session)
+        if not session.window.has_room:  # of messages from an earlier connection
+            self._await_acknowledgement(session)
         self.on_admitted()
         self._is_connected = True
         if options is None:
@@ -349,6 +355,22 @@ class Connection(ByteStream):
             )
             self.write(self._encode_connack(client_id, connect, options, session_present=present))
         return session
+
+    def _await_acknowledgement(self, session: Session) -> None:
+        session.window.on_first_full = None
+        if self._session is session:
+            self._first_acknowledgement = self._loop.call_later(
+                self._limits.first_acknowledgement_s,
+                self._detect_batches,
+                session,
+                session.window.oldest_id,
+            )
+
+    def _detect_batches(self, session: Session, oldest_id: int) -> None:
+        """Widen the window of a client that has acknowledged nothing, since it may be waiting for a whole batch."""
+        if self._session is session and session.window.oldest_id == oldest_id:
+            session.stop_pacing()
+            self._router.flush_session(session)
 
     def _encode_connack(
         self,

@@ -398,3 +398,25 @@ async def test_bridge_does_not_get_its_own_messages_and_gets_retain_unchanged(qo
         node.request_flush()
         assert (await bridge.publish())[:3] == (qos << 1 | packets.FLAG_RETAIN, "t/y", b"")
         await bridge.quiet()
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+async def test_client_that_acknowledges_in_batches_gets_whole_batches(reconnects) -> None:
+    async with (
+        running(limits=Limits(first_acknowledgement_s=0.02)) as node,
+        AsyncExitStack() as stack,
+    ):
+        reader = await stack.enter_async_context(client(node, "reader", clean=False))
+        writer = await stack.enter_async_context(client(node))
+        await reader.subscribe("t", 1)
+        writer.send(
+            *(publish("t", b"%d" % number, qos=1, packet_id=number + 1) for number in range(300))
+        )
+        if reconnects:
+            for _ in range(100):
+                await reader.publish()
+            reader = await stack.enter_async_context(client(node, "reader", clean=False))
+        for first in range(0, 300, 100):
+            batch = [await reader.publish() for _ in range(100)]
+            assert [int(each[2]) for each in batch] == list(range(first, first + 100))
+            reader.send(*(packets.encode_ack(packets.PUBACK, each[3]) for each in batch))

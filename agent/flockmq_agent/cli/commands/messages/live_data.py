@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -13,7 +12,7 @@ from flockmq_broker.api.topics import classify
 if TYPE_CHECKING:
     from flockmq_agent.cli.commands.messages.message_line import MessageLine
 
-__all__ = ["LiveData"]
+__all__ = ["LiveData", "command_topics"]
 
 _LEASE: Final = re.compile(r"[0-9]{7} [0-9]{15} ")
 _FLOOR_CLASSES: Final = frozenset({"tracks", "landmark", "floor"})
@@ -30,25 +29,32 @@ class _CommandList(msgspec.Struct):
     exclusive: dict[str, str] = {}
 
 
+def command_topics(payload: bytes | str) -> set[str]:
+    """Return the topics of the commands that a message on `resources/` or `commands/` names."""
+    try:
+        named = msgspec.json.decode(payload, type=_CommandList)
+    except (ValueError, RecursionError):
+        return set()
+    return {*named.exclusive, *(each.topic for each in named.commands)}
+
+
 class LiveData:
     """Finds the commands, poses and floor reports of one recording."""
 
     def __init__(self) -> None:
         self._command_topics: set[str] = set()
 
-    def learn(self, message: MessageLine) -> None:
+    def _learn(self, message: MessageLine) -> None:
         """Note the topics of commands that a message reveals. A fallback or a will can be told only by its topic."""
         user = message.properties.user if message.properties else ()
         if any(name == "lease" and _LEASE.match(value) for name, value in user):
             self._command_topics.add(message.topic)
         elif classify(message.topic).name in {"resources", "commands"}:
-            with suppress(ValueError, RecursionError):
-                named = msgspec.json.decode(message.payload, type=_CommandList)
-                self._command_topics.update(named.exclusive, (c.topic for c in named.commands))
+            self._command_topics |= command_topics(message.payload)
 
     def kind_of(self, message: MessageLine) -> str:
         """Return what kind of live data a message is; empty if it is none."""
-        self.learn(message)
+        self._learn(message)
         if message.topic in self._command_topics:
             return "command"
         if classify(message.topic).name in _FLOOR_CLASSES:

@@ -2,8 +2,8 @@
 
 Messages that the device refuses are counted and skipped. Without a prefix, this includes all messages on topics that
 only devices may write. The recorded device's messages on `local/flockmq/` are skipped too, or the target would appear
-to be that device, and take old scans for new ones. Commands, poses and floor reports (`live_data.py`) are published
-only below a prefix.
+to be that device, and take old scans for new ones. In a fleet with robots (`live_robots.py`), commands, poses and floor
+reports (`live_data.py`) are published only below a prefix.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.messages.live_data import LiveData
+from flockmq_agent.cli.commands.messages.live_robots import LiveRobots
 from flockmq_agent.cli.commands.messages.message_line import encoded
 from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.commands.pub.pub import check_payload, check_topic
@@ -40,8 +41,10 @@ UNACKNOWLEDGED_MAX: Final = 20
 class Replay:
     """Publishes messages in their order, and counts those that are refused or skipped."""
 
-    def __init__(self, client: DeviceClient, live_data: LiveData | None) -> None:
-        self._live_data = live_data
+    def __init__(
+        self, client: DeviceClient, live_data: LiveData | None, robots: LiveRobots
+    ) -> None:
+        self._live_data, self._robots = live_data, robots
         self._skipped: Counter[str] = Counter()
         self._first_skipped: dict[str, str] = {}
         """The first topic of each kind of live data."""
@@ -54,7 +57,8 @@ class Replay:
 
     async def publish(self, topic: str, message: MessageLine) -> None:
         """Publish a message; wait only if the window of unacknowledged messages is full."""
-        if self._live_data is not None and (kind := self._live_data.kind_of(message)):
+        kind = self._live_data.kind_of(message) if self._live_data else ""
+        if kind and await self._robots.are_there():
             self._skipped[kind] += 1
             self._first_skipped.setdefault(kind, printable(topic))
             return
@@ -126,11 +130,14 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
     """
     if prefix is not None:
         check_topic(prefix)
-    live_data = _live_data_of(path) if prefix is None else None
+    live_data = LiveData() if prefix is None else None
+    has_live_data = live_data is not None and _read_ahead(path, live_data)
     loop = asyncio.get_running_loop()
     with open_recording(path) as recording:
-        async with connect(target) as client:
-            replayed = Replay(client, live_data)
+        async with connect(target) as client, LiveRobots(client) as robots:
+            if has_live_data:
+                await robots.are_there()  # later, the wait would disturb the timing
+            replayed = Replay(client, live_data, robots)
             try:
                 with progress(lambda: (count_of(replayed.published, "message"), recording.share)):
                     start_s = loop.time()
@@ -148,14 +155,16 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
     return not replayed.refused
 
 
-def _live_data_of(path: Path) -> LiveData:
-    """Read a recording ahead for the topics of its commands, unless it is a pipe. The replay reports any damage."""
-    live_data = LiveData()
+def _read_ahead(path: Path, live_data: LiveData) -> bool:
+    """Learn the topics of a recording's commands, and return whether it has live data.
+
+    A pipe cannot be read ahead. The replay reports any damage.
+    """
+    kinds: set[str] = set()
     if path.is_file():
         with suppress(RecordingError), open_recording(path) as recording:
-            for message in recording:
-                live_data.learn(message)
-    return live_data
+            kinds.update(map(live_data.kind_of, recording))
+    return any(kinds)
 
 
 def due_times(messages: Iterable[MessageLine], speed: float) -> Iterator[tuple[float, MessageLine]]:

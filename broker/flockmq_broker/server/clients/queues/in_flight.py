@@ -3,6 +3,7 @@
 The answer to a client's PINGREQ arrives behind all messages in flight, and a client that waits too long for it
 reconnects. So unless the client names a Receive Maximum, the window is sized by its pace: it begins narrow, and each
 time it fills, the time until that last message is acknowledged sets it to what the client handles in `inflight_s`.
+A client that acknowledges in batches would wait for ever at the narrow window, so its connection ends the pacing.
 
 Assumes: `limits` keeps the window far below 65,535 messages, so that a free packet id is found quickly. On failure: an
 acknowledgement that matches no message is ignored.
@@ -53,6 +54,7 @@ class InFlightWindow:
         "last_id",
         "messages_max",
         "mqtt5",
+        "on_first_full",
         "serials",
         "shared",
         "size_bytes",
@@ -71,6 +73,9 @@ class InFlightWindow:
             0  # the packet id of the message that filled the window; 0: none is being timed
         )
         self._timed_s = 0.0  # the monotonic time at which it was sent
+        self.on_first_full: Callable[[], None] | None = (
+            None  # called once, when the paced window fills
+        )
         self.mqtt5 = False  # the MQTT version in which the frames are encoded
         # By packet id: the acknowledgement callbacks of messages from shared subscriptions.
         self.shared: dict[int, Callable[[], None]] = {}
@@ -105,6 +110,10 @@ class InFlightWindow:
         self._is_paced = receive_maximum is None
         self._paced_max = limits.inflight_messages_min if self._is_paced else self.messages_max
         self._timed_id = 0
+
+    def stop_pacing(self) -> None:
+        """Open the window fully until the next connection."""
+        self._is_paced, self._paced_max, self._timed_id = False, self.messages_max, 0
 
     def _follow_pace(self) -> None:
         """Resize the window, whose timed message has been acknowledged."""
@@ -173,6 +182,9 @@ class InFlightWindow:
         is_full = len(self._frames) - len(self.shared) >= self._paced_max
         if is_full and recorded and self._is_paced and not self._timed_id:
             self._timed_id, self._timed_s = packet_id, time.monotonic()
+            if (on_full := self.on_first_full) is not None:
+                self.on_first_full = None
+                on_full()
         if (journal := self._journal) is not None and recorded:
             sent = journal.next_serial()
             if serial:

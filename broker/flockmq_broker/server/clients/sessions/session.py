@@ -364,6 +364,11 @@ class Session:
             return True
         return bool(self._waiting or self._replay or self._ready)
 
+    def stop_pacing(self) -> None:
+        """Give the client the widest window, from the next write on."""
+        self.window.stop_pacing()
+        self._ready += self.window.resend()
+
     # Writing.
 
     def flush(self, result: TurnResult, *, acknowledge: bool, messages: bool = True) -> None:
