@@ -10,23 +10,8 @@ from flockmq.testing import LocalFleet, until
 from flockmq_agent.actions.release.payloads import asks_for_release
 from flockmq_agent.http.part import HttpPart
 from flockmq_broker.security.acl.topic_rules import Access, Acl
-from tests.support.program import assert_one_line, run_cli
-
-COMMAND = {
-    "topic": "robots/{device}/speed", "input": {"nearest": ["person"]}, "curve": [[1, 0.0], [4, 1.5]],
-    "watched": {"range_m": 3}, "fallback": 0.2, "safe": "low",
-}  # fmt: skip
-
-
-async def add_robot(fleet, name, **tables):
-    """Add a robot without observers, which is held at 0 until it is released."""
-    return await fleet.add_device(
-        {"device": name, "floor": {"pose": [0, 0, 0]}, "command": [COMMAND], **tables}
-    )
-
-
-def speed_of(robot):
-    return robot.report()["commands"][0]["value"]
+from tests.agent.actions.release.robots import add_robot, speed_of
+from tests.support.program import assert_one_line, output_of, run_cli
 
 
 async def answer_to(device, robot):
@@ -116,3 +101,21 @@ def test_acl_that_denies_the_release_also_denies_it_by_name():
     rules = Acl("topic #\ntopic deny local/flockmq/release", "acl").rules_for(None, "x")
     assert not rules.allow(Access.WRITE, "local/flockmq/release/r1")
     assert rules.allow(Access.WRITE, "local/flockmq/explain")
+
+
+async def test_only_an_operator_releases_by_name_and_the_log_names_the_user(
+    tmp_path, quick_hashes, caplog
+):
+    caplog.set_level(logging.INFO, "flockmq")
+    users, password = tmp_path / "users", tmp_path / "password"
+    password.touch(0o600)
+    password.write_text("long-secret")
+    for user, role in ("board", "device"), ("admin", "operator"):
+        output_of("user", "add", user, "--role", role, "--file", users, given="long-secret\n")
+    async with LocalFleet() as fleet:
+        robot = await add_robot(fleet, "r1", users={"file": str(users), "anonymous": "device"})
+        release = "release", "r1", "-p", robot.port, "--password-file", password, "--user"
+        assert_one_line(await asyncio.to_thread(run_cli, *release, "board"), "only an operator")
+        assert "released by" not in caplog.text
+        await asyncio.to_thread(output_of, *release, "admin")
+        assert "r1: released by user admin (operator) at r1" in caplog.text
