@@ -56,12 +56,15 @@ class InputAge(NamedTuple):
     """The age of the data in a model input.
 
     `captured_ns` is the capture time of the reading, on the loop's clock. `state_age_ns` is the age of the state of
-    other devices, and `oldest` names the oldest value in that state.
+    other devices, and `oldest` names the oldest value in that state. `lacks` says why an input is incomplete. An
+    incomplete or old input gives no decision; with `runs_anyway`, the model's output goes to `on_incomplete` instead.
     """
 
     captured_ns: int
     state_age_ns: int
     oldest: str = ""
+    lacks: str = ""
+    runs_anyway: bool = False
 
 
 class Decision(NamedTuple, Generic[R]):
@@ -136,7 +139,8 @@ class InferenceLoop(Generic[R]):
 
     `fill(reading, into)` overwrites all of `into` and returns the age of the data, or raises InputRefused.
     `on_decision` is called with every decision, in order, and `on_failure` with the reason whenever a reading gives
-    none. `clock` returns monotonic nanoseconds.
+    none. `on_incomplete` replaces both if the model has run on an incomplete input. `clock` returns monotonic
+    nanoseconds.
     """
 
     def __init__(
@@ -146,6 +150,7 @@ class InferenceLoop(Generic[R]):
         on_decision: Callable[[Decision[R]], None],
         *,
         on_failure: Callable[[str], None] = lambda _: None,
+        on_incomplete: Callable[[Decision[R], str], None] = lambda *_: None,
         limits: LoopLimits | None = None,
         clock: Callable[[], int] | None = None,
     ) -> None:
@@ -153,6 +158,7 @@ class InferenceLoop(Generic[R]):
         self._fill = fill
         self._on_decision = on_decision
         self._on_failure = on_failure
+        self._on_incomplete = on_incomplete
         self._clock = clock or time.monotonic_ns
         limits = limits or LoopLimits()
         self._deadline_ns = limits.deadline_ms * 1_000_000
@@ -222,30 +228,33 @@ class InferenceLoop(Generic[R]):
             (reading, filled), inference = await self._client.infer_filled(self._fill_newest)
         except InferenceError as problem:
             # If the reading was not consumed, it stays queued until the next reading replaces it.
+            self._on_failure(_describe(problem))
             self._note(problem)
+            return
+        decision = Decision(
+            reading=reading,
+            output=inference.output,
+            model=inference.model,
+            captured_ns=filled.captured_ns,
+            latency_ns=self._clock() - filled.captured_ns,
+            state_age_ns=filled.state_age_ns,
+            invoke_ns=inference.invoke_ns,
+            provenance=inference.provenance,
+            outputs=inference.outputs,
+        )
+        if (refusal := self._refusal_of(filled)) is not None:
+            self._on_incomplete(decision, refusal.reason)
+            self._note(refusal)
             return
         self._decided += 1
         self._failures = 0
         if self._was_incomplete:
             self._last_failure = ""
-        self._on_decision(
-            Decision(
-                reading=reading,
-                output=inference.output,
-                model=inference.model,
-                captured_ns=filled.captured_ns,
-                latency_ns=self._clock() - filled.captured_ns,
-                state_age_ns=filled.state_age_ns,
-                invoke_ns=inference.invoke_ns,
-                provenance=inference.provenance,
-                outputs=inference.outputs,
-            )
-        )
+        self._on_decision(decision)
 
     def _note(self, problem: InferenceError) -> None:
         """Count a failed attempt, and log it if the reason is new."""
         failure = _describe(problem)
-        self._on_failure(failure)
         self._late += isinstance(problem, TooLate)
         self._stale += isinstance(problem, StateTooOld)
         self._failed += not isinstance(problem, TooLate | StateTooOld | InputIncomplete)
@@ -270,12 +279,20 @@ class InferenceLoop(Generic[R]):
         filled = self._fill(reading, into)
         if self._clock() - filled.captured_ns > self._deadline_ns:
             raise TooLate(f"the reading is older than {self._deadline_ns // 1_000_000} ms")
+        if not filled.runs_anyway and (refusal := self._refusal_of(filled)) is not None:
+            raise refusal
+        return reading, filled
+
+    def _refusal_of(self, filled: InputAge) -> InputRefused | None:
+        """Return why an input gives no decision; None if it gives one."""
+        if filled.lacks:
+            return InputRefused(filled.lacks)
         if filled.state_age_ns > self._state_age_max_ns:
-            raise StateTooOld(
+            return StateTooOld(
                 f"{filled.oldest or 'the state of other devices'} is older than "
                 f"{self._state_age_max_ns // 1_000_000} ms; to accept older values, raise state_age_max_ms in [model]"
             )
-        return reading, filled
+        return None
 
 
 def _describe(problem: InferenceError) -> str:

@@ -104,6 +104,7 @@ class InferencePart(Part, RunsModel, MakesLearner):
         """Let a version of the device's own model fail its trial if `describe_misfit` objects to its outputs."""
         assert self._own_model is not None, "device.toml was checked"
         self._own_model.describe_output_misfit = describe_misfit
+        self._own_model.inputs.drives_commands = True
 
     def listens(self) -> Listeners:
         own = self._own_model

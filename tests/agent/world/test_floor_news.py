@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Coverage
+from flockmq_agent.world.decision.basis import FloorBasis
 from flockmq_agent.world.floor.ground import Need, Required, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
-from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_trigger import RENEW_AHEAD_NS, FloorTrigger
 from flockmq_agent.world.values.floor_values import FloorMoment
@@ -98,8 +98,7 @@ async def test_steady_decisions_follow_near_scans_and_no_distant_ones():
 
     def decide():
         decided_ms.append(at_ms)
-        moments = {PEOPLE: FloorMoment(world.floors(), FRAME, "reader", NOW_NS)}
-        trigger.decided(FloorBasis(world.floors(), None, moments, tells_blindness=False))
+        trigger.decided(FloorBasis(world.floors(), "reader", None, NOW_NS, [PEOPLE]))
 
     trigger = FloorTrigger(world, decide)
     for at_ms in range(30, 600, 30):

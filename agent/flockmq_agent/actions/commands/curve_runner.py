@@ -5,8 +5,10 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from flockmq_agent.actions.commands.curve import Curve, NoInputError
+from flockmq_agent.actions.commands.settings import curve_of
 from flockmq_agent.core.parts.events import Origin
+from flockmq_agent.world.decision.basis import FloorBasis
+from flockmq_agent.world.decision.curve import interpolate
 from flockmq_agent.world.values.floor_trigger import FloorTrigger
 
 if TYPE_CHECKING:
@@ -21,18 +23,19 @@ class CurveRunner:
 
     def __init__(self, command: Command, world: World) -> None:
         self._command, self._world = command, world
-        self.curve = Curve(command.config)
-        self.trigger = FloorTrigger(world, self._decide)
-        world.floor_state.needs.add(self.curve.need)
+        self._curve = curve_of(command.config)
+        self.trigger = FloorTrigger(world, self.run_once)
+        world.floor_state.needs.add(self._curve.need)
 
-    def _decide(self) -> None:
-        now_ns = time.monotonic_ns()
-        basis = self.curve.look(self._world, now_ns)
-        try:
-            value = self.curve.result(basis)
-        except NoInputError as error:
-            self._command.fall_back(f"the curve has no input: {error}")
+    def run_once(self) -> None:
+        """Give the command the curve's value on the present floor."""
+        world, curve, now_ns = self._world, self._curve, time.monotonic_ns()
+        world.expire_until(now_ns)
+        basis = FloorBasis(world.floors(), world.device, world.own_pose, now_ns, [curve.need])
+        if (known := curve.read(basis)) is None:
+            why = basis.moments[curve.need].explain(curve.field)
+            self._command.on_failure(f"the curve has no input: {why}")
         else:
-            inputs = {self.curve.input_name: [self.curve.input_value]}
-            self._command.on_value(value, Origin(now_ns, now_ns, basis, inputs=inputs))
+            origin = Origin(now_ns, now_ns, basis, inputs={curve.input_name: [float(known)]})
+            self._command.on_value(interpolate(curve.points, known), origin)
         self.trigger.decided(basis)

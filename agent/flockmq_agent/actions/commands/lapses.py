@@ -9,16 +9,11 @@ from statistics import median_high, mode
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from flockmq_agent.actions.commands.requirements import Deadline
+    from flockmq_agent.world.decision.deadlines import Deadline
 
 __all__ = ["Chatter", "Lapses"]
 
 _S: Final = 1_000_000_000
-BURST: Final = 3
-BURST_NS: Final = 5 * _S
-"""This many lapses within this time jerk a drive. A robot that roams between access points has fewer."""
-STEADY_NS: Final = 1_500_000_000
-"""How long the evidence must be unbroken after such a burst: longer than the period of the slowest usual source."""
 FREQUENT: Final = 5
 MINUTE_NS: Final = 60 * _S
 """This many lapses within a minute are a problem."""
@@ -52,22 +47,15 @@ class Lapses:
 
     def __init__(self) -> None:
         self._lapses: deque[_Lapse] = deque(maxlen=LAPSES_MAX)
-        self._steady_ns = 0
+        self._is_proven = False
 
-    def begin(self, deadline: Deadline, now_ns: int) -> None:
-        """Note that a usable result has ended without a successor."""
-        self._lapses.append(_Lapse(now_ns, deadline))
-
-    def end(self, now_ns: int) -> None:
-        """Note the first usable result after a lapse, or after the start."""
-        if self._lapses:
+    def note(self, deadline: Deadline, now_ns: int, *, is_proven: bool) -> None:
+        """Note a decision's deadline, and whether it is still ahead."""
+        if self._is_proven and not is_proven:
+            self._lapses.append(_Lapse(now_ns, deadline))
+        elif is_proven and not self._is_proven and self._lapses:
             self._lapses[-1].ended_ns = now_ns
-        if len(self._lapses) >= BURST and now_ns - self._lapses[-BURST].began_ns <= BURST_NS:
-            self._steady_ns = now_ns + STEADY_NS
-
-    def is_steady(self, now_ns: int) -> bool:
-        """Return whether the evidence has lasted long enough since a burst of lapses."""
-        return now_ns >= self._steady_ns
+        self._is_proven = is_proven
 
     def chatter(self, now_ns: int) -> Chatter | None:
         """Describe the lapses if they are frequent."""

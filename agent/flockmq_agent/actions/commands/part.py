@@ -10,7 +10,6 @@ Each command that leaves the device also has a will, which reaches the subscribe
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from functools import partial
 from pathlib import Path
@@ -19,13 +18,16 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.actions.commands.command import Command
+from flockmq_agent.actions.commands.curve_runner import CurveRunner
 from flockmq_agent.actions.commands.outputs import OutputMismatchError, find_output
-from flockmq_agent.actions.commands.requirements import Requirements
+from flockmq_agent.actions.commands.problems import CommandProblems
+from flockmq_agent.core.config.tables.commands import curve_doubt
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,
     CommandPublishedEvent,
     NoResultEvent,
+    Origin,
     ReleasedEvent,
     ResourcesChangedEvent,
     ResultEvent,
@@ -34,11 +36,12 @@ from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.mqtt import client_packets
 from flockmq_broker.api.node import with_expiry
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from flockmq_agent.actions.commands.curve_runner import CurveRunner
+    from flockmq_agent.actions.commands.outputs import OutputPlace
     from flockmq_agent.actions.commands.pauser import Pauser
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.backend import TensorInfo
@@ -48,12 +51,8 @@ if TYPE_CHECKING:
 
 __all__ = ["CommandsPart"]
 
-LASTS_S: Final = 3.0
-"""A fallback is a problem once it has lasted this long. A shorter one, as when a radio stalls, is only counted."""
-START_S: Final = 10.0
-"""The time that replaces LASTS_S after the start, while the model loads and the observers are found."""
-AGE_MARGIN: Final = 1.25
-"""A suggested `age_max_ms` exceeds the usual age by this factor, for jitter."""
+logger = get_logger(__name__)
+
 ANNOUNCE_S: Final = 0.25
 """Minimum time between two `Resources` messages that a switch to or from a fallback causes."""
 STOP_SHARE: Final = 0.01
@@ -70,25 +69,27 @@ class CommandsPart(Part):
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
         tables = [each.for_device(context.here.device) for each in config.command]
-        self._commands = [
-            Command(
-                each,
-                Requirements(each, config.floor, context.world),
-                self._node,
-                self._switched.set,
-            )
-            for each in tables
-        ]
+        self._commands = [Command(each, config.floor, context.world, self._node) for each in tables]
+        self._problems = [CommandProblems(each, context.here.device) for each in self._commands]
+        for command, problems in zip(self._commands, self._problems, strict=True):
+            command.on_switch = self._switched.set
+            command.on_publish.append(partial(_note_problems, problems))
         for each in tables:
             self._node.own_topic(each.topic, is_exclusive=each.safe is not None)
+            if doubt := curve_doubt(each):
+                logger.warning("[[command]] %s: %s", each.topic, doubt)
         self._wills: list[HeldWill] = []
-        self._curves = [_runner_for(each, context) for each in self._commands if each.config.curve]
+        self._curves = [
+            CurveRunner(each, context.world) for each in self._commands if each.config.curve
+        ]
         self._pausers = [_pauser_for(each, context) for each in self._commands if each.config.pause]
         pausers = iter(self._pausers)
         for command in self._commands:
             pauser = next(pausers) if command.config.pause else None
             command.on_publish.append(partial(self._tell_history, command, pauser))
         self._of_model = [each for each in self._commands if not each.config.curve]
+        self._places: dict[str, tuple[Sequence[TensorInfo], OutputPlace]] = {}
+        """By `output`: the outputs of the model that gave the last result, and where the number is in them."""
         if self._of_model:
             context.parts.require(RunsModel).require_outputs(self._describe_misfit)
 
@@ -104,7 +105,8 @@ class CommandsPart(Part):
     async def start(self) -> None:
         for number, command in enumerate(self._commands):
             command.start()
-            self._hold_will(f"@command-{number}", command.config.topic, command.will_payload)
+            will = command.payload(command.settings.safest)
+            self._hold_will(f"@command-{number}", command.config.topic, will)
         for number, pauser in enumerate(self._pausers):
             self._hold_will(f"@pause-{number}", pauser.topic, pauser.will_payload)
 
@@ -131,10 +133,9 @@ class CommandsPart(Part):
     def problems(self) -> Iterator[ProblemFinding]:
         for pauser in self._pausers:
             yield from pauser.problems()
-        for command in self._commands:
+        for command, problems in zip(self._commands, self._problems, strict=True):
             topic = command.config.topic
-            if finding := _chatter_of(command) or _fallback_of(command, self._node.device):
-                yield finding
+            yield from problems.problems(time.monotonic_ns())
             if writers := self._node.other_writers(topic):
                 do = "stop them, or give each command a topic of its own, as in robots/{device}/speed"
                 if not command.config.safe:
@@ -160,8 +161,8 @@ class CommandsPart(Part):
             runner.trigger.hear()
 
     def _tell_history(self, command: Command, pauser: Pauser | None, value: float) -> None:
-        config, why = command.config, command.status.why
-        stop_value = command.fallback.safest if config.safe else 0
+        config, why = command.config, command.decision.why
+        stop_value = command.settings.safest if config.safe else 0
         span = 0 if config.min is None or config.max is None else config.max - config.min
         is_stop = pauser.latch.is_wanted if pauser else abs(value - stop_value) <= span * STOP_SHARE
         self._emit(
@@ -175,12 +176,30 @@ class CommandsPart(Part):
             command.release()
 
     def _on_result(self, result: ResultEvent) -> None:
+        origin = Origin(
+            result.captured_ns,
+            result.filled_ns,
+            result.basis,
+            result.model,
+            result.inputs,
+            result.lacks,
+        )
         for command in self._of_model:
-            command.on_result(result)
+            try:
+                value = self._place_of(command.config.output, result.tensors).read(result)
+            except OutputMismatchError as error:
+                command.on_failure(str(error))
+            else:
+                command.on_value(value, origin)
+
+    def _place_of(self, output: str, tensors: Sequence[TensorInfo]) -> OutputPlace:
+        if output not in self._places or self._places[output][0] is not tensors:
+            self._places[output] = tensors, find_output(output, tensors)
+        return self._places[output][1]
 
     def _on_failure(self, failure: NoResultEvent) -> None:
         for command in self._of_model:
-            command.fall_back(f"the model gives no result: {failure.reason}")
+            command.on_failure(f"the model gives no result: {failure.reason}")
 
     def _on_observation(self, *_: object) -> None:
         for command in self._commands:
@@ -211,10 +230,8 @@ class CommandsPart(Part):
             command.stop()
 
 
-def _runner_for(command: Command, context: PartContext) -> CurveRunner:
-    from flockmq_agent.actions.commands.curve_runner import CurveRunner  # noqa: PLC0415 - only curves need it
-
-    return CurveRunner(command, context.world)
+def _note_problems(problems: CommandProblems, _: float) -> None:
+    problems.note(time.monotonic_ns())
 
 
 def _pauser_for(command: Command, context: PartContext) -> Pauser:
@@ -223,35 +240,3 @@ def _pauser_for(command: Command, context: PartContext) -> Pauser:
     pauser = Pauser(command.config, context.node, Path(context.config.state))
     command.on_publish.append(pauser.on_value)
     return pauser
-
-
-def _fallback_of(command: Command, device: str) -> ProblemFinding | None:
-    status = command.status
-    if not status.why:
-        return None
-    do = "see the model's state in `flockmq status`, and output and age_max_ms in [[command]]"
-    if command.config.curve:
-        do = "check the observers and the pose, and input in [[command]]"
-    if command.lacking:
-        do = (
-            "check the observers, the pose and the network, and requires and watched in [[command]]"
-        )
-    if status.value != command.config.fallback:
-        do += f"; if the way is free, `flockmq release {device}` allows {command.config.fallback:g}"
-    return ProblemFinding(
-        "command", f"{status.topic} has its fallback, {status.value:g}", status.why, do,
-        about=status.topic, for_s=(time.monotonic_ns() - command.fallback_since_ns) / 1e9,
-        after_s=LASTS_S if status.fallbacks else START_S,
-    )  # fmt: skip
-
-
-def _chatter_of(command: Command) -> ProblemFinding | None:
-    chatter, config = command.lapses.chatter(time.monotonic_ns()), command.config
-    if chatter is None:
-        return None
-    do = "check that source, and look at the coverage on the map"
-    if math.isfinite(chatter.overdue_ms):
-        fitting_ms = math.ceil((config.age_max_ms + chatter.overdue_ms) * AGE_MARGIN / 100) * 100
-        do = f"make that source quicker; or set age_max_ms = {fitting_ms}, if the machine may react that late"
-    what = f"{config.topic} has lost its result {chatter.lapses} times in a minute, for {chatter.share:.0%} of the time"
-    return ProblemFinding("command", what, chatter.why, do, about=config.topic)

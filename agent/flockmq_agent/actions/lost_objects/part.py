@@ -20,8 +20,8 @@ import msgspec
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.floor.cautious import OWN_PLACE_M
-from flockmq_agent.world.floor.lost import LostTrack
+from flockmq_agent.world.decision.lost import LostTrack
+from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import StateFile, get_logger
 
@@ -39,10 +39,12 @@ FILE: Final = "lost-objects.json"
 SAVE_S: Final = 1.0
 """Time between two looks for a change. An object is stored once two looks have found it, which spares the SD card those
 that are found again at once."""
+MOVED_M: Final = 0.25
+"""An object that has moved by less, half the width of a person, is not stored again."""
 STANDING_S: Final = 5.0
-"""Least time between two writes for a change of the standing objects: at most 17,000 small writes a day."""
+"""Least time between two writes for a change of the objects that stand nearby: at most 17,000 small writes a day."""
 LASTS_S: Final = 10.0
-"""A lost object is a problem once it has lasted this long. A robot that merely drives past has left it by then."""
+"""The object of a failed observer is a problem once it has lasted this long, unlike a dead spot of the radio."""
 
 
 class LostObjectsPart(Part):
@@ -53,7 +55,9 @@ class LostObjectsPart(Part):
         self._file = StateFile(Path(context.config.state) / FILE, "lost objects are forgotten")
         self._saved = self._read()
         self._write_error = ""
-        self._lost = self._floor.remember_lost(self._saved, time.monotonic_ns())
+        self._lost = self._floor.remember_lost(
+            self._saved, time.monotonic_ns(), doubts_misses=context.config.doubts_misses
+        )
 
     def listens(self) -> Listeners:
         return {ReleasedEvent: self._on_release}
@@ -62,16 +66,19 @@ class LostObjectsPart(Part):
         return {"lost objects": self._keep_saving}
 
     async def stop(self) -> None:
-        await self._save(self._lost.tracks + self._lost.followed())
+        await self._save(self._lost.failed() + self._lost.nearby())
 
     def problems(self) -> Iterator[ProblemFinding]:
-        for each in self._lost.objects():
-            last, place = each.members[0], f"({each.object.x_m:z.1f}, {each.object.y_m:z.1f})"
+        lost = {
+            (each.track.object, detected_place(each.track)): each for each in self._lost.failed()
+        }
+        for (_, (x, y)), each in lost.items():
+            place = f"({x:z.1f}, {y:z.1f})"
             yield ProblemFinding(
-                "lost_object", f"a {last.track.kind} is assumed at {place}",
-                f"{last.observer} saw it there last, and no longer sees that place",
-                f"restore {last.observer}; or check the place and run `flockmq release {self._device}`",
-                about=f"{last.track.object} at {place}", after_s=LASTS_S,
+                "lost_object", f"a {each.track.kind} is assumed at {place}",
+                f"{each.observer} saw it there last, and no longer sees that place",
+                f"restore {each.observer}; or check the place and run `flockmq release {self._device}`",
+                about=f"{each.track.object} at {place}", after_s=LASTS_S,
             )  # fmt: skip
 
     def _on_release(self, _: ReleasedEvent) -> None:
@@ -90,13 +97,13 @@ class LostObjectsPart(Part):
         standing: list[LostTrack] = []
         due_s = 0.0
         while True:
-            before = set(self._lost.tracks)
+            before = set(self._lost.failed())
             await asyncio.sleep(SAVE_S)
             if time.monotonic() >= due_s:
-                found = [each for each in self._lost.followed() if each.is_standing]
+                found = [each for each in self._lost.nearby() if each.has_stood]
                 if not _are_alike(standing, found):
                     standing, due_s = found, time.monotonic() + STANDING_S
-            await self._save([each for each in self._lost.tracks if each in before] + standing)
+            await self._save([each for each in self._lost.failed() if each in before] + standing)
 
     async def _save(self, tracks: list[LostTrack]) -> None:
         if tracks == self._saved:
@@ -118,6 +125,6 @@ def _are_alike(old: list[LostTrack], new: list[LostTrack]) -> bool:
         math.dist(
             places.get((each.observer, each.track.object), (math.inf, 0)), each.track.position
         )
-        < OWN_PLACE_M
+        < MOVED_M
         for each in new
     )

@@ -307,6 +307,11 @@ class Config(ConfigTable, frozen=True):
         )
 
     @property
+    def doubts_misses(self) -> bool:
+        """Whether the place at which somebody has vanished counts as unwatched: for a command with `reach`."""
+        return any(each.watched and each.watched.reach for each in self.command)
+
+    @property
     def links_port(self) -> int:
         """The default port of a neighbour."""
         return 1883 if self.tls is None else 8883

@@ -11,8 +11,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.outcomes import Outcome
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_broker.api.topics import Delivered
 
 __all__ = [
@@ -100,6 +100,8 @@ class ResultEvent(PartEvent, frozen=True):
     """The model's name and version."""
     inputs: Mapping[str, Iterable[float]] = {}
     """A copy of the first numbers of each input."""
+    lacks: str = ""
+    """Why an input was only what is known of it. Such a result is not published, and can only make a command safer."""
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -110,6 +112,7 @@ class Origin(msgspec.Struct, frozen=True):
     basis: FloorBasis | None
     model: str = ""
     inputs: Mapping[str, Iterable[float]] = {}
+    lacks: str = ""
 
 
 class CommandPublishedEvent(PartEvent, frozen=True):

@@ -86,8 +86,16 @@ class BuiltInInputs(InputAdapter):
         if self._floor_trigger is not None and basis is not None:
             self._floor_trigger.decided(basis)
         fields.fit(into.tensors)
-        into.update(fields.inputs())
-        age = InputAge(trigger.observation.captured_ns, fields.state_age_ns(), fields.oldest)
+        inputs, lacks = fields.known_inputs()
+        into.update(inputs)
+        runs_anyway = self.drives_commands and basis is not None
+        age = InputAge(
+            trigger.observation.captured_ns,
+            fields.state_age_ns(),
+            fields.oldest,
+            lacks,
+            runs_anyway,
+        )
         return FilledInput(age, now_ns, basis)
 
     def latency_from_ns(self, filled: FilledInput) -> int:

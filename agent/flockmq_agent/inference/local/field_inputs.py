@@ -16,8 +16,9 @@ and `floor/` paths come from the floor (`floor_inputs.py`). The model runs whene
 
 The inputs need no running device: call `fit` with the model's inputs, `look` with a world and a time, then `inputs`.
 
-Values are never imputed: the model does not run while a value is missing, null, of the wrong type, or older than
-`state_age_max_ms` in `[model]`. `flockmq status` names the value.
+Values are never imputed: the model gives no result while a value is missing, null, of the wrong type, or older than
+`state_age_max_ms` in `[model]`. `flockmq status` names the value. Only to make a command safer does a model with floor
+inputs run on the last known values (`known_inputs`).
 """
 
 from __future__ import annotations
@@ -115,6 +116,9 @@ class ValueFields:
         self._tensors: dict[str, TensorInfo] = {}
         self._texts: set[str] = set()
         """Names of the text inputs."""
+        self._known: dict[tuple[str, InputSource], Any] = {}
+        """By input and source: the last values, if the model has floor inputs."""
+        self._lacks = ""
 
     def note(self, observation: object, world: Snapshot) -> None:
         """Store the snapshot of the world. Called just before the model runs."""
@@ -141,7 +145,7 @@ class ValueFields:
         """
         if tensors is self._fitted:
             return
-        self._fitted = None
+        self._fitted, self._known = None, {}
         self._inputs = match_keras_name(self._inputs, tensors)
         wrong = describe_name_mismatch(self._inputs, tensors)
         if wrong:
@@ -164,7 +168,18 @@ class ValueFields:
         Raises:
             InputRefused: A value is missing, or its type is not the one that the model expects.
         """
-        self._oldest_ns = 0
+        found, lacks = self.known_inputs()
+        if lacks:
+            raise InputRefused(lacks)
+        return found
+
+    def known_inputs(self) -> tuple[dict[str, Any], str]:
+        """Return what is known of each input, and why `inputs` would refuse that.
+
+        Raises:
+            InputRefused: Nothing is known of a value.
+        """
+        self._oldest_ns, self._lacks = 0, ""
         now_ns = time.monotonic_ns() if self._now_ns is None else self._now_ns
         found: dict[str, Any] = {}
         for name, parts in self._inputs.items():
@@ -179,7 +194,7 @@ class ValueFields:
         if self.floor is not None:
             age_ns, oldest = self.floor.oldest()
             self._note_age(oldest, age_ns)
-        return found
+        return found, self._lacks
 
     def missing(self, world: Snapshot) -> str:
         """Describe the first path that has no value, and suggest similar paths; empty if all paths have values."""
@@ -201,6 +216,8 @@ class ValueFields:
         try:
             for name, source in sources:
                 floor.values(f"inputs.{name}", source)
+                if lacks := floor.lacks(source):
+                    return f"inputs.{name}: {lacks}"
         except InputRefused as problem:
             return problem.reason
         return ""
@@ -210,7 +227,19 @@ class ValueFields:
         return self._oldest_ns
 
     def _values(self, name: str, part: InputSource, now_ns: int, *, alone: bool = False) -> Any:
-        """Return the values of one input source. Raises InputRefused."""
+        """Return the values of one input source, or else its last ones. Raises InputRefused."""
+        try:
+            values = self._read(name, part, now_ns, alone=alone)
+        except InputRefused as refused:
+            if (name, part) not in self._known:
+                raise
+            self._lacks = self._lacks or refused.reason
+            return self._known[name, part]
+        if self.floor is not None:
+            self._known[name, part] = values
+        return values
+
+    def _read(self, name: str, part: InputSource, now_ns: int, *, alone: bool) -> Any:
         if isinstance(part, Window):
             values = part.values(self._tensors.get(name), alone=alone)
             self._note_age(f"a reading in the window of {part.paths[0]}", part.age_ns(now_ns))
@@ -219,6 +248,8 @@ class ValueFields:
             return [part]
         if not isinstance(part, LatestValue):
             assert self.floor is not None
+            if not self._lacks and (lacks := self.floor.lacks(part)):
+                self._lacks = f"inputs.{name}: {lacks}"
             return self.floor.values(f"inputs.{name}", part)
         path = part.path
         found = None if self._world is None else next(path.find(self._world, now_ns), None)

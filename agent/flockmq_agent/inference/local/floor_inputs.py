@@ -5,8 +5,9 @@
     inputs.state = ["floor/hall/zones.press.person", "floor/hall/zones.press.watched"]
 
 Positions are predicted to the moment of the decision, and are relative to the device's newest pose. A model must not
-mistake "nobody looks" for "nobody is there". It therefore waits while a zone is unwatched or the floor has no observer,
-unless one of its inputs tells it so. This module does no I/O and reads no clock.
+mistake "nobody looks" for "nobody is there". Its result is therefore not published while a zone is unwatched or the
+floor has no observer, unless one of its inputs tells it so. Commands still get the result on what is known.
+This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ import numpy as np
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
+from flockmq_agent.world.decision.basis import FloorBasis
+from flockmq_agent.world.decision.deadlines import oldest_scan
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
 from flockmq_agent.world.floor.state import kind_name
-from flockmq_agent.world.values.floor_basis import FloorBasis, undetected_kinds
 from flockmq_agent.world.values.floor_values import FloorField, FloorMoment
 
 if TYPE_CHECKING:
@@ -107,88 +109,97 @@ class FloorReader:
 
     def __init__(self, device: str, sources: Sequence[FloorSource]) -> None:
         self._device = device
-        self.needs = tuple(dict.fromkeys(map(_need_of, sources)))
-        self._frames = {need.frame for need in self.needs}
-        self._flags = [
-            each
-            for each in sources
-            if isinstance(each, FloorValue) and each.field.measure == "watched"
-        ]
-        self._sees_blindness = bool(self._flags) or any(
-            isinstance(each, OccupancyGrid) for each in sources
-        )
+        self._needs = {source: _need_of(source, sources) for source in sources}
+        self.needs = tuple(dict.fromkeys(self._needs.values()))
+        self._has_flag = any(each.coverage == "told" for each in self.needs)
         """Whether an input tells the model that nobody observes."""
-        self._moments: dict[str, FloorMoment] = {}
+        kinds = [each.kinds for each in sources if isinstance(each, NearestObjects)]
+        self._nearest_kinds = frozenset[str]().union(*kinds) if all(kinds) else frozenset()
         self.look({}, 0)
 
     def look(self, floors: Mapping[str, Floor], now_ns: int, own: OwnPose | None = None) -> None:
         """Choose the floors and the moment that the other methods describe."""
-        self._moments = {
-            frame: FloorMoment(floors, frame, self._device, now_ns, own, counts_itself=False)
-            for frame in self._frames
-        }
-        moments = {need: self._moments[need.frame] for need in self.needs}
-        self._basis = FloorBasis(floors, own, moments, tells_blindness=self._sees_blindness)
+        self._basis = FloorBasis(floors, self._device, own, now_ns, self.needs)
 
     def basis(self) -> FloorBasis:
         """Return the evidence behind the inputs. It stays as it is when the world changes."""
         return self._basis
 
     def values(self, setting: str, source: FloorSource) -> FloatArray | list[float]:
-        """Return the values of one source, flat.
+        """Return what is known of one source, flat. `lacks` says whether that is all.
 
         Raises:
-            InputRefused: The floor does not have them.
+            InputRefused: The device has never had a pose.
         """
-        moment = self._moments[_frame_of(source)]
-        if isinstance(source, FloorValue):
-            value = moment.value(source.field)
-            if value is None and (value := self._lower_bound(source, moment)) is None:
-                raise InputRefused(f"{setting}: {moment.explain(source.field)}")
-            return [float(value)]
-        if moment.pose is None or not (self._sees_blindness or moment.floor.is_observed):
+        moment = self._basis.moments[self._needs[source]]
+        if moment.pose is None and isinstance(self._needs[source].where, Sector):
             raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
-        if (
-            isinstance(source, NearestObjects)
-            and not self._sees_blindness
-            and (why := undetected_kinds(source.kinds, moment.floor))
-        ):
-            raise InputRefused(f"{setting}: {why}")
+        if isinstance(source, FloorValue):
+            return [
+                float(moment.known(source.field) or 0)
+            ]  # nothing is known to be in an unknown zone
         return source.values(moment).ravel()
 
-    def _lower_bound(self, source: FloorValue, moment: FloorMoment) -> float | None:
-        """Return what is known of a missing value if another input tells the model that it is incomplete."""
-        field = source.field
-        if not field.zone:
-            return moment.nearest_value(field) if self._sees_blindness else None
-        for frame, flag in self._flags:
-            is_about = (frame, flag.zone) == (source.frame, field.zone)
-            if is_about and flag.kind in {"", field.kind} and moment.value(flag) is False:
-                return moment.value(field._replace(measure="at_least"))
-        return None
+    def lacks(self, source: FloorSource) -> str:
+        """Return why the values of a source may be incomplete although no input says so; empty if they are not."""
+        need = self._needs[source]
+        moment = self._basis.moments[need]
+        field = source.field if isinstance(source, FloorValue) else _ANY_OBJECT
+        if isinstance(source, FloorValue) and field.zone:
+            # A flag for any kind may be true while the zone is not watched for this one.
+            flags = (moment.known(each.field) for each in _flags_of(source) if each in self._needs)
+            has_value = moment.value(field) is not None or False in flags
+        else:
+            has_value = moment.has_current_pose and (self._has_flag or moment.floor.is_observed)
+        if not has_value:
+            return moment.explain(field)
+        if isinstance(source, NearestObjects) and not self._has_flag:
+            return _undetected_kinds(self._nearest_kinds, moment.floor)
+        return ""
 
     def oldest(self) -> tuple[int, str]:
         """Return the age and the name of the oldest scan or pose on which the inputs rest."""
         oldest = 0, ""
-        for need, scan in self._basis.scans.items():
-            moment = self._moments[need.frame]
+        for need, moment in self._basis.moments.items():
             if isinstance(need.where, Sector):
                 oldest = max(oldest, (moment.pose_age_ns, "the pose of this device"))
-            if not scan.is_missing:
-                oldest = max(oldest, (moment.now_ns - int(scan.at_ns), scan.text))
+            if scan := oldest_scan(need, moment):
+                oldest = max(oldest, (moment.now_ns - scan[0], f"the scan of {scan[1]}"))
         return oldest
 
 
-def _frame_of(source: FloorSource) -> str:
-    return source.frame if isinstance(source, FloorValue) else ""
-
-
-def _need_of(source: FloorSource) -> Need:
+def _need_of(source: FloorSource, sources: Sequence[FloorSource]) -> Need:
+    """Return what a source needs. A zone's flag tells the model about that zone, and a grid about its surroundings."""
     if isinstance(source, FloorValue):
-        return source.field.need(source.frame)
-    if isinstance(source, NearestObjects) and source.sector.range_m == math.inf:
-        return Need("", source.sector, source.kinds, source.rows)
-    return Need("", source.sector, source.kinds)
+        need = source.field.need(source.frame)
+    elif isinstance(source, NearestObjects) and source.sector.range_m == math.inf:
+        need = Need("", source.sector, source.kinds, source.rows)
+    else:
+        need = Need("", source.sector, source.kinds)
+    if isinstance(source, FloorValue) and source.field.zone:
+        is_told = any(each in sources for each in _flags_of(source))
+    else:
+        is_told = any(isinstance(each, OccupancyGrid) for each in sources)
+    return need._replace(coverage="told") if is_told else need
+
+
+def _flags_of(source: FloorValue) -> list[FloorValue]:
+    """Return the sources that tell whether the zone of a value is watched."""
+    zone, kind, _ = source.field
+    return [FloorValue(source.frame, FloorField(zone, each, "watched")) for each in ("", kind)]
+
+
+def _undetected_kinds(kinds: frozenset[str], floor: Floor) -> str:
+    """Return a complaint if every observer lists the kinds that it detects, and no wanted kind is detected or known."""
+    detected: set[str] = set()
+    for each in floor.observers:
+        if not (kinds and each.report.covers and each.kinds and kinds.isdisjoint(each.kinds)):
+            return ""
+        detected.update(each.kinds)
+    if not detected or floor.nearest(0, 0, 1, kinds):
+        return ""
+    wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
+    return f"no observer detects {wanted}; they detect {known:.200}"
 
 
 def shape_for(

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.loop import InputAge
+    from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.reducer import World
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 
@@ -91,6 +91,8 @@ class InputAdapter(ABC):
     """Whether `fill` takes a dictionary of named inputs, rather than one array."""
     follows_world = True
     """Whether changes of the world trigger the model, rather than this device's sensor."""
+    drives_commands = False
+    """Whether commands take the model's results."""
 
     def __init__(
         self, context: AdapterContext, features: object, paths: Sequence[ValuePath]

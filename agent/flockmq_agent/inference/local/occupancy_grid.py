@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
+from flockmq_agent.world.decision.coverage import watched_cells
+from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.raster import filled
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.payloads.floor import Coverage, Polygon, Pose
+    from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.world.values.floor_values import FloorMoment
 
@@ -40,30 +42,35 @@ class OccupancyGrid(NamedTuple):
         """Return the grid. The device must have a pose."""
         assert moment.pose is not None
         rows, columns = self.shape
-        cells, watched = rows * columns, 0
+        cells, floor = rows * columns, moment.floor
         circle = Circle(moment.pose[:2], self.sector.range_m + self.cell_m)
-        for coverage in moment.floor.coverages_near(circle):
-            if watched.bit_count() < cells and self._detects_kinds(coverage):
-                seen = self._filled(coverage.outline, moment.pose) & ~watched
-                for spot in coverage.blind if seen else ():
-                    seen &= ~self._filled(spot, moment.pose)
-                watched |= seen
+        raster = _Raster(self.shape, self.cell_m, moment.pose)
+        watched = watched_cells(raster, floor.views_of(circle), self.kinds or [None])
         packed = np.frombuffer(watched.to_bytes(cells // 8 + 1, "little"), np.uint8)
         bits = np.unpackbits(packed, count=cells, bitorder="little")
         grid: FloatArray = np.subtract(bits, 1, dtype=np.float32).reshape(self.shape)
-        for each in moment.places(self.kinds, circle.radius_m):
-            row = rows / 2 - each.ahead_m / self.cell_m
-            column = columns / 2 - each.left_m / self.cell_m
-            if 0 <= row < rows and 0 <= column < columns:
-                grid[int(row), int(column)] = 1
+        for each in floor.without_body(floor.cautious_in(circle, self.kinds)):
+            for place in each.places(moment.now_ns):
+                ahead_m, left_m = to_pose(moment.pose, *place)
+                row, column = rows / 2 - ahead_m / self.cell_m, columns / 2 - left_m / self.cell_m
+                if 0 <= row < rows and 0 <= column < columns:
+                    grid[int(row), int(column)] = 1
         return grid
 
-    def _detects_kinds(self, coverage: Coverage) -> bool:
-        return not coverage.kinds or self.kinds.issubset(coverage.kinds)
 
-    def _filled(self, polygon: Polygon, pose: Pose) -> int:
-        """Return the cells whose centres are in a polygon, as bits in row-major order."""
-        (rows, columns), (own_x, own_y, heading) = self.shape, pose
+class _Raster(NamedTuple):
+    """The cells of a grid at one pose, as bits in row-major order."""
+
+    shape: tuple[int, int]
+    cell_m: float
+    pose: Pose
+
+    @property
+    def everything(self) -> int:
+        return (1 << math.prod(self.shape)) - 1
+
+    def mask(self, polygon: Polygon) -> int:
+        (rows, columns), (own_x, own_y, heading) = self.shape, self.pose
         cos, sin = math.cos(heading) / self.cell_m, math.sin(heading) / self.cell_m
         # In these coordinates, the centres of cells are at whole numbers.
         points = [

@@ -174,6 +174,7 @@ class OwnModel:
             self._fill,
             self._on_decision,
             on_failure=lambda reason: self._emit(NoResultEvent(reason)),
+            on_incomplete=self._emit_result,
             limits=self._limits,
         )
 
@@ -291,7 +292,7 @@ class OwnModel:
             self._filled = self.inputs.fill(trigger, into, self._client.in_use)
             if self._scorer is not None:
                 self._scorer.versions.save_input(into)
-            if self.learner is not None:
+            if self.learner is not None and not self._filled.age.lacks:
                 self.learner.save_input(into)
         except InputRefused:
             raise
@@ -309,11 +310,11 @@ class OwnModel:
         horizon_s = self._features.horizon_s
         return InputOrigin(age.captured_ns, age.state_age_ns, trigger.tick_s, horizon_s)
 
-    def _on_decision(self, decision: Decision[Trigger]) -> None:
+    def _emit_result(self, decision: Decision[Trigger], lacks: str = "") -> None:
         filled = self._filled
         assert filled is not None, "a decision follows its input"
         version = self.follower.version_of(decision.model.sha256)
-        if version is not None:  # first, since commands wait for it
+        if version is not None:
             self._emit(
                 ResultEvent(
                     _outputs_of(decision.model),
@@ -324,8 +325,14 @@ class OwnModel:
                     filled.basis,
                     f"{self._name} version {version}",
                     self._first_inputs,
+                    lacks,
                 )
             )
+
+    def _on_decision(self, decision: Decision[Trigger]) -> None:
+        self._emit_result(decision)  # first, since commands wait for it
+        filled, version = self._filled, self.follower.version_of(decision.model.sha256)
+        assert filled is not None, "a decision follows its input"
         if self._scorer is not None:
             self._scorer.add_forecast(decision, version)
         latency_ns = (

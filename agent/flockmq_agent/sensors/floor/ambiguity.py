@@ -26,7 +26,8 @@ def resolved(
 ) -> list[FloorDetection]:
     """Return the detections, each at that of its places where more observers follow an object.
 
-    So somebody who walks behind a shelf stays on their course. The other place stays in the cautious view.
+    So somebody who walks behind a shelf stays on their course. The other place stays in the cautious view, until
+    two observers agree on the first.
     """
     chosen = list(detections)
     for index, each in enumerate(detections):
@@ -37,6 +38,9 @@ def resolved(
                 chosen[index] = each._replace(
                     x_m=other.x_m, y_m=other.y_m, covariance=other.covariance, other=first
                 )
+                first = other
+            if _support(first, [known for known in alike if len(known.in_sight_of) >= 2]):
+                chosen[index] = chosen[index]._replace(other=None)
     return chosen
 
 

@@ -17,8 +17,8 @@ __all__ = ["PoseReporter"]
 
 MOVING_MS: Final = 40
 """Minimum time between two reports, in which a robot moves a few centimetres."""
-STANDING_MS: Final = 300
-"""Minimum time between two reports that say the same."""
+STANDING_MS: Final = 280
+"""Minimum time between two reports that say the same: every third of ten poses a second, with jitter."""
 FIRST_PERIOD_MS: Final = 1_000
 """The period that is assumed until it has been measured: the longest that the manual recommends."""
 PERIODS: Final = 8
@@ -86,4 +86,9 @@ class PoseReporter:
         )
         position = round(own.pose[0], 2), round(own.pose[1], 2)
         errors = variance, 0.0, variance, VELOCITY_VARIANCE
-        return (Track(self._id, kind_name(self._body.kind), position, (vx, vy), errors),)
+        before = own.jump and (round(own.jump.before[0], 2), round(own.jump.before[1], 2))
+        return (
+            Track(
+                self._id, kind_name(self._body.kind), position, (vx, vy), errors, expected_at=before
+            ),
+        )

@@ -23,7 +23,7 @@ from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
@@ -75,15 +75,17 @@ class PoseHistory:
 
     Args:
         config: The device's `[floor]`.
-        commands: The device's commands. A pose lasts as long as the most patient of them accepts it.
+        commands: The device's commands. A pose lasts as long as the most patient of them accepts it. With a safe
+            direction, a jump of the pose is doubted.
     """
 
-    def __init__(self, config: FloorConfig, commands: Iterable[ModelCommandConfig] = ()) -> None:
+    def __init__(self, config: FloorConfig, commands: Sequence[ModelCommandConfig] = ()) -> None:
         self._config = config
         self._reader = PoseReader(config.extent_m)
         self._lifetime_ns = max(
             [POSE_LIFETIME_NS, *(each.age_max_ms * 1_000_000 for each in commands)]
         )
+        self._doubts_jumps = any(each.safe for each in commands)
         self._repetitions = Repetitions()
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
@@ -113,12 +115,14 @@ class PoseHistory:
             return
         if self._repetitions.is_repeated(pose, meaning.stamp, at_ns):
             return
-        self._was_known = True
         at_ns -= int(meaning.age_ms * 1e6)
+        before, self._was_known = self.own if self._was_known else None, True
         if self.own is None or self.problem:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
         elif at_ns >= self.own.at_ns:
             self.own = self.own.followed_by(at_ns, pose)
+        if self._doubts_jumps and before is not None and at_ns >= before.at_ns:
+            self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
 
     def refuse(self, error: PlacementError | PayloadInvalid, at_ns: int) -> None:
         """End the current pose, because the newest reading is none."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -23,9 +24,10 @@ if TYPE_CHECKING:
 __all__ = ["ReportPacer"]
 
 REPORT_S: Final = 0.2
-"""A report that would say nothing new is left out, but never for longer than this."""
-JITTER: Final = 0.1
-"""The share of `REPORT_S` by which a scan may be early, so that five scans a second give five reports."""
+"""A report that would say nothing new is left out only if the next scan is due within this time of the last report.
+So more frequent scans never make the evidence older."""
+JITTER: Final = 0.05
+"""The share of `REPORT_S` by which a scan may be early or late, so that ten scans a second give five reports."""
 NEWS_M: Final = 0.05
 """A track is news if it is this far from where its last report predicts it."""
 NEWS_M2: Final = 1.0
@@ -61,15 +63,19 @@ class ReportPacer:
         self._blind_ns: int | None = None
         """When the observer last said that it is blind; None if it has seen since."""
         self._periods_ms: deque[float] = deque(maxlen=PERIODS)
+        self._scans_ns: deque[int] = deque(maxlen=PERIODS)
+        """The times of the last scans. The longest time between two is when the next is due."""
 
     def report(
         self, scan: PlacedScan, tracks: tuple[Track, ...], now_ns: int
     ) -> TrackReport | None:
         """Return the report of a scan; None if readers can predict it from a recent one."""
+        self._scans_ns.append(scan.at_ns)
         if self._last is not None:
+            next_s = max(b - a for a, b in pairwise(self._scans_ns)) / 1e9
             passed_s = max(scan.at_ns - self._last_ns, 0) / 1e9
             if not (
-                passed_s >= REPORT_S * (1 - JITTER)
+                passed_s + next_s > REPORT_S * (1 + JITTER)
                 or self._blind_ns is not None
                 or _is_other_coverage(self._last.covers, scan.covers)
                 or self._last.is_partial != scan.is_partial

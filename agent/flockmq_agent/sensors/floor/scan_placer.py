@@ -142,7 +142,8 @@ class ScanPlacer:
             doubts.doubt(problem, "scan")
         self._view.note(None if problem else covers, viewpoint.pose)
         scan = doubts.added_to(scan)
-        is_whole = scan.is_whole and is_view_known
+        own = self._poses.own
+        is_whole = scan.is_whole and is_view_known and not (own and own.is_doubted(at_ns))
         return PlacedScan(
             self._frame,
             at_ns,

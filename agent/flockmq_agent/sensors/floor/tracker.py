@@ -346,7 +346,7 @@ class FloorTracker:
         index, own = floor.track_index, floor.patch_of(self._device, self._sensor)
         crowds: dict[tuple[str, float], set[str]] = {}
         for patch in index.near(ground):
-            for object_id, (place, _, _, _) in patch.spots.items() if patch is not own else ():
+            for object_id, (place, _, _) in patch.spots.items() if patch is not own else ():
                 if (cell := cell_of(*place)) in near:
                     crowd = crowds.setdefault((patch.members[object_id].device, cell), set())
                     if len(crowd) < CROWD_MAX:

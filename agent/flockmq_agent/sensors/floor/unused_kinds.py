@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.floor.evidence import may_see
+from flockmq_agent.world.decision.coverage import may_see
 from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.values.floor_values import FloorMoment
 

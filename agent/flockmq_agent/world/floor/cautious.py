@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.floor.fusion import AGREEMENT_MAX, clusters
+from flockmq_agent.world.floor.fusion import clusters
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.objects import PREDICTION_S_MAX, FloorObject, object_of
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 __all__ = [
     "MISSED_MS",
-    "OWN_PLACE_M",
     "SAME_PLACE_M",
     "CautiousObject",
     "cautious_objects",
@@ -42,14 +41,10 @@ misses them for longer less than 0.1 % of the time."""
 MISSED_PERIODS: Final = 2.5
 """The same limit for a slow observer, in its periods: a track outlasts two misses."""
 ONE_MISS_PERIODS: Final = 1.5
-OWN_PLACE_M: Final = 0.25
-"""A detection that is further than this from the fused position is a place of its own: half the width of a person."""
 SAME_PLACE_M: Final = 0.5
 """Two detections that are nearer than this cannot be two people."""
 SAME_OBJECT_M: Final = 1.5
 """A track that is further than this from the map's object with its id counts as a second object."""
-TRUSTED_NS: Final = 500_000_000
-"""How long a prediction replaces its detection. A walker can stop in that time."""
 
 
 class CautiousObject(msgspec.Struct, frozen=True, gc=False):
@@ -58,37 +53,31 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     object: FloorObject
     members: Sequence[Member] = ()
     is_lost: bool = False
-    """Whether its observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
-    is_in_view: bool = False
-    """Whether another observer that is believed still looks at a lost object's place, and will soon settle it."""
+    """Whether its observer has stopped looking, and nobody has seen it leave (`decision/lost.py`)."""
 
     def places(self, at_ns: int) -> list[Point]:
-        """Return where the object may be at a time. The best estimate comes first.
+        """Return where the object may be at a time: wherever a track has detected it, or predicts it.
 
-        That estimate is left out if it is beyond the reach of all its tracks, as after seconds of extrapolation.
+        No place depends on another track, so a prediction or a further observer can only add places.
         """
-        places = [best := self.object.position_at(at_ns)]
-        is_backed = not (self.members and self.object.observers)
+        places: list[Point] = []
         for member in self.members:
-            if member.track.age_ms or at_ns > min(member.due_ns, member.at_ns + TRUSTED_NS):
-                places.append(detected_place(member.track))
-            if math.dist(predicted := _predicted(member, at_ns), best) > OWN_PLACE_M:
-                places.append(predicted)
-                is_backed |= math.dist(best, member.track.position) <= reach_m(member.track)[1]
-            else:
-                is_backed = True
-            if (
-                member.track.expected_at is not None
-            ):  # the track's identity or its velocity is wrong
-                places += member.track.expected_at, detected_place(member.track)
-        return places if is_backed else places[1:]
+            track = member.track
+            places += detected_place(track), _predicted(member, at_ns)
+            if track.detected_at is not None:  # the filter is elsewhere
+                places.append(_moved(track.position, track.velocity, at_ns - member.at_ns))
+            if track.expected_at is not None:  # the track's identity or its velocity is wrong
+                places.append(track.expected_at)
+        return [*dict.fromkeys(places)] or [(self.object.x_m, self.object.y_m)]
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
-        """Return the velocity that goes with one of the `places`. To be still where it was detected, it has stopped."""
-        is_predicted = place == self.object.position_at(at_ns) or any(
-            place == _predicted(each, at_ns) for each in self.members
+        """Return the velocity that goes with one of the `places`. To be still where it was missed, it has stopped."""
+        stands = any(
+            place == each.track.expected_at
+            or (place == detected_place(each.track) and (each.track.age_ms or at_ns > each.due_ns))
+            for each in self.members
         )
-        return (self.object.vx_mps, self.object.vy_mps) if is_predicted else (0.0, 0.0)
+        return (0.0, 0.0) if stands else (self.object.vx_mps, self.object.vy_mps)
 
     def may_be_in(self, outline: Polygon) -> bool:
         """Return whether any place of the object, at the time of its newest scan, is in a polygon."""
@@ -111,15 +100,14 @@ def detected_place(track: Track) -> Point:
     return track.detected_at or (x - vx * seconds, y - vy * seconds)
 
 
-def reach_m(track: Track) -> tuple[float, float]:
-    """Return two bounding radii around a track: for its own places, and for any estimate that is fused from it."""
-    position, (xx, xy, yy, _) = track.position, track.variance
-    own_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
+def reach_m(track: Track) -> float:
+    """Return the radius of a circle around a track's position that contains all its places."""
+    radius_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
     if track.age_ms or track.detected_at:
-        own_m += math.dist(position, detected_place(track))
+        radius_m += math.dist(track.position, detected_place(track))
     if track.expected_at:
-        own_m += math.dist(position, track.expected_at)
-    return own_m, own_m + OWN_PLACE_M + math.sqrt(AGREEMENT_MAX * (max(xx, yy) + abs(xy)))
+        radius_m += math.dist(track.position, track.expected_at)
+    return radius_m
 
 
 def gap_m(earlier: Member, later: Member) -> float:
@@ -166,9 +154,12 @@ def from_tracks(
 
 def _predicted(member: Member, at_ns: int) -> Point:
     """Return a track's last detection, moved along its velocity to a time."""
-    (x, y), (vx, vy) = detected_place(member.track), member.track.velocity
-    seconds = min(max((at_ns - detected_ns(member)) / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
-    return x + vx * seconds, y + vy * seconds
+    return _moved(detected_place(member.track), member.track.velocity, at_ns - detected_ns(member))
+
+
+def _moved(place: Point, velocity: Point, passed_ns: int) -> Point:
+    seconds = min(max(passed_ns / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
+    return place[0] + velocity[0] * seconds, place[1] + velocity[1] * seconds
 
 
 def _counts(member: Member, group: Sequence[Member], period_ms: float) -> bool:

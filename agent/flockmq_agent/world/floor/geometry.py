@@ -6,19 +6,17 @@ Polygons may be concave, and their points may go either way round.
 from __future__ import annotations
 
 import math
-from functools import lru_cache
 from itertools import combinations, pairwise
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
 
 __all__ = [
     "contains",
     "covers_point",
-    "covers_zone",
     "cross_product",
     "depth_in",
     "flaw_of",
@@ -28,12 +26,6 @@ __all__ = [
     "sides_of",
     "to_pose",
 ]
-
-GAP_M: Final = 0.1
-"""A gap in the coverage that is narrower than this hides nobody. It also absorbs the rounding of coordinates."""
-LINES_MAX: Final = 256
-"""Maximum scan lines through a zone. They are `GAP_M` apart in zones of up to 25 m."""
-_Interval = tuple[float, float]
 
 
 def from_pose(pose: Pose, ahead_m: float, left_m: float) -> Point:
@@ -80,66 +72,6 @@ def covers_point(coverage: Coverage, x: float, y: float, kind: str = "") -> bool
         and contains(coverage.outline, x, y)
         and not any(contains(spot, x, y) for spot in coverage.blind)
     )
-
-
-@lru_cache(maxsize=256)  # fixed observers ask the same question after every scan
-def covers_zone(coverages: tuple[Coverage, ...], zone: Polygon) -> bool:
-    """Return whether observers together cover all of a zone.
-
-    The zone is cut by horizontal scan lines. On each, the observers' intervals must cover the zone's.
-    """
-    low, high = min(y for _, y in zone), max(y for _, y in zone)
-    lines = min(max(math.ceil((high - low) / GAP_M), 1), LINES_MAX)
-    for line in range(lines):
-        y = low + (line + 0.5) * (high - low) / lines
-        gaps = _intervals(zone, y)
-        for coverage in coverages:
-            blind = (each for spot in coverage.blind for each in _intervals(spot, y))
-            gaps = _without(gaps, _without(_intervals(coverage.outline, y), blind))
-            if not gaps:
-                break
-        if any(end - start > GAP_M for start, end in gaps):
-            return False
-    x, y = _inner_point(zone)
-    return any(
-        depth_in(each.outline, x, y) > -GAP_M
-        and all(depth_in(spot, x, y) <= 0 for spot in each.blind)
-        for each in coverages
-    )
-
-
-def _inner_point(polygon: Polygon) -> Point:
-    """Return a point inside a polygon, so that even a zone narrower than `GAP_M` needs an observer."""
-    y = (min(y for _, y in polygon) + max(y for _, y in polygon)) / 2
-    start, end = next(iter(_intervals(polygon, y)), (polygon[0][0], polygon[0][0]))
-    return (start + end) / 2, y
-
-
-def _intervals(polygon: Polygon, y: float) -> list[_Interval]:
-    """Return the intervals of x in which a horizontal line is inside a polygon."""
-    crossings = []
-    x1, y1 = polygon[-1]
-    for x2, y2 in polygon:
-        if (y1 > y) != (y2 > y):
-            crossings.append(x1 + (y - y1) / (y2 - y1) * (x2 - x1))
-        x1, y1 = x2, y2
-    crossings.sort()
-    return list(zip(crossings[::2], crossings[1::2], strict=True))
-
-
-def _without(intervals: list[_Interval], removed: Iterable[_Interval]) -> list[_Interval]:
-    """Return what is left of sorted, disjoint intervals, in one sweep from left to right."""
-    cuts, rests = sorted(removed, reverse=True), []
-    cut_until = -math.inf
-    for start, end in intervals:
-        while cuts and cuts[-1][0] < end:
-            cut_start, cut_end = cuts.pop()
-            if max(start, cut_until) < cut_start:
-                rests.append((max(start, cut_until), cut_start))
-            cut_until = max(cut_until, cut_end)
-        if max(start, cut_until) < end:
-            rests.append((max(start, cut_until), end))
-    return rests
 
 
 def flaw_of(points: Sequence[Point], points_max: int, *, is_line: bool = False) -> str:

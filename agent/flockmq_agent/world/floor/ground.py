@@ -5,20 +5,20 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from flockmq_agent.world.floor.index import Circle
-from flockmq_agent.world.floor.raster import Window, bounds_of
+from flockmq_agent.world.floor.raster import BORDER_CELLS, Window, bounds_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
+    from flockmq_agent.world.floor.hall import Hall
 
 __all__ = [
     "EVERYWHERE",
     "REACH_M",
-    "Building",
     "Ground",
     "Need",
     "Required",
@@ -39,13 +39,10 @@ class Ground(NamedTuple):
 
     window: Window
     cells: int
-
-    @property
-    def circle(self) -> Circle:
-        """A circle that contains the window."""
-        column, row, side, cell_m = self.window
-        centre = (column + side / 2) * cell_m, (row + side / 2) * cell_m
-        return Circle(centre, side * cell_m / math.sqrt(2))
+    open_cells: int
+    """The cells of the window on which somebody can stand."""
+    circle: Circle
+    """Contains the cells, and their neighbours."""
 
 
 class Sector(NamedTuple):
@@ -62,10 +59,14 @@ class Sector(NamedTuple):
         """Return the sector with a range, unless it has one."""
         return Sector(range_m, self.view_deg) if self.range_m == math.inf else self
 
-    def ground(self, pose: Pose) -> Ground:
-        """Return the ground of a sector with a range."""
+    def ground(self, pose: Pose, hall: Hall, body_m: float = 0.0) -> Ground:
+        """Return the ground of a sector with a range. Nobody else can stand within `body_m` of the pose."""
         window = Window.around(pose[0], pose[1], self.range_m)
-        return Ground(window, self.cells(pose, window))
+        open_cells = hall.open_cells(window) & ~(
+            Sector(body_m).cells(pose, window) if body_m else 0
+        )
+        circle = Circle(pose[:2], self.range_m + BORDER_CELLS * window.cell_m)
+        return Ground(window, self.cells(pose, window), open_cells, circle)
 
     def cells(self, pose: Pose, window: Window) -> int:
         """Return the sector's cells in a window that contains it, to a cell and a degree."""
@@ -102,6 +103,9 @@ class Need(NamedTuple):
     """Empty for objects of all kinds."""
     rows: int = 1
     """How many of the nearest objects are read, if the sector has no range."""
+    coverage: Literal["all", "some", "told"] = "some"
+    """How much of the ground must be watched: all of it; some of it, and whatever a failed observer had covered; or
+    none, since an input tells the reader what is watched."""
 
 
 @dataclass(slots=True)
@@ -115,39 +119,27 @@ class Required:
     range_m: float = -math.inf
     """The greatest range of `watched`."""
 
-
-class Building:
-    """The parts of a floor on which nobody can stand.
-
-    Args:
-        walls: The outline of the hall; None if it has none.
-        solid: Polygons such as shelves.
-    """
-
-    def __init__(self, walls: Polygon | None, solid: Sequence[Polygon]) -> None:
-        self._walls = walls
-        self._solid = [(bounds_of(each), each) for each in solid]
-        self._last: tuple[Window, int] | None = None
-
-    def open_cells(self, window: Window) -> int:
-        """Return the cells of a window on which somebody can stand."""
-        if self._last is None or self._last[0] != window:
-            cells = window.everything if self._walls is None else window.mask(self._walls)
-            for bounds, polygon in self._solid:
-                if window.touches(bounds):
-                    cells &= ~window.mask(polygon)
-            self._last = window, cells
-        return self._last[1]
+    def add(self, age_ns: int, names: Iterable[str], range_m: float) -> None:
+        """Add a command's `age_max_ms`, `requires` and the range of its `watched`."""
+        self.age_ns, self.range_m = min(self.age_ns, age_ns), max(self.range_m, range_m)
+        self.devices.update(name.partition("/")[0] for name in names)
 
 
 @lru_cache(maxsize=MASKS_MAX)
-def zone_ground(outline: Polygon) -> Ground:
-    """Return the ground of a zone. It includes the cells of the corners, so that even a thin zone has some."""
+def zone_ground(outline: Polygon, hall: Hall) -> Ground:
+    """Return the ground of a zone. It includes the cells of the corners, so that even a thin zone has some.
+
+    A zone in which nobody can stand contradicts the hall, and needs watching as if there were none.
+    """
     left, bottom, right, top = bounds_of(outline)
     window = Window.around(
         (left + right) / 2, (bottom + top) / 2, max(right - left, top - bottom) / 2
     )
-    return Ground(window, window.mask(outline) | sum({1 << window.bit(*at) for at in outline}))
+    cells = window.mask(outline) | sum({1 << window.bit(*at) for at in outline})
+    open_cells = hall.open_cells(window)
+    if not window.without_slivers(open_cells) & cells:
+        open_cells = window.everything
+    return Ground(window, cells, open_cells, Circle.around(outline, BORDER_CELLS * window.cell_m))
 
 
 @lru_cache(maxsize=MASKS_MAX)

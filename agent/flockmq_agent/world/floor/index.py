@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
 
     PatchKey = tuple[str | float, ...]
-    _Spot = tuple[Point, float, float, str]
-    """The position of a track or a landmark, its two bounding radii (see `reach_m`), and its kind."""
+    _Spot = tuple[Point, float, str]
+    """The position of a track or a landmark, its bounding radius (see `reach_m`), and its kind."""
 
 __all__ = ["Circle", "Patch", "SpatialIndex"]
 
@@ -74,7 +74,7 @@ class Patch:
 
     def __init__(self, spots: Mapping[str, _Spot], observer: Observing | None = None) -> None:
         self.spots, self.observer = spots, observer
-        centres, _, radii_m, kinds = zip(*spots.values(), strict=True) if spots else [()] * 4
+        centres, radii_m, kinds = zip(*spots.values(), strict=True) if spots else [()] * 3
         self.bounds, self.kinds = Circle.around(centres, max(radii_m, default=0)), set(kinds)
         self.view = _NOWHERE
 
@@ -98,12 +98,7 @@ class Patch:
     @classmethod
     def of_landmarks(cls, landmarks: Mapping[str, Landmark]) -> Patch:
         """Return the patch of some landmarks by object id."""
-        return cls(
-            {
-                key: (each.position, ROUNDING_M, ROUNDING_M, each.kind)
-                for key, each in landmarks.items()
-            }
-        )
+        return cls({key: (each.position, ROUNDING_M, each.kind) for key, each in landmarks.items()})
 
     @cached_property
     def members(self) -> Mapping[str, Member]:
@@ -122,7 +117,7 @@ class Patch:
         centre, radius_m = circle
         return [
             object_id
-            for object_id, (place, _, spot_m, kind) in self.spots.items()
+            for object_id, (place, spot_m, kind) in self.spots.items()
             if (not kinds or kind in kinds) and math.dist(centre, place) <= radius_m + spot_m
         ]
 
@@ -210,7 +205,7 @@ class SpatialIndex:
         """Return the landmarks of one landmark's kind at its place, itself included."""
         twins = self._twins.get(object_id)
         if twins is None:
-            place, _, _, kind = self.patches[self.holders[object_id][0]].spots[object_id]
+            place, _, kind = self.patches[self.holders[object_id][0]].spots[object_id]
             twins = self.touching(Circle(place, SAME_PLACE_M), (kind,))
             if len(twins) == 1:  # the usual case; a heap of landmarks would take quadratic memory
                 self._twins[object_id] = twins
@@ -233,9 +228,8 @@ class SpatialIndex:
             for gap_m, patch in sorted(ring, key=itemgetter(0)):
                 while spots and spots[0][0] <= gap_m:
                     yield heapq.heappop(spots)
-                for object_id, (place, alone_m, shared_m, kind) in patch.spots.items():
+                for object_id, (place, spot_m, kind) in patch.spots.items():
                     if not kinds or kind in kinds:
-                        spot_m = shared_m if len(self.holders[object_id]) > 1 else alone_m
                         heapq.heappush(spots, (math.dist(centre, place) - spot_m, object_id))
             while spots and spots[0][0] <= outer_m:
                 yield heapq.heappop(spots)
@@ -247,8 +241,4 @@ _NOWHERE: Final = Circle.around(())
 
 
 def _spots(tracks: Sequence[Track]) -> dict[str, _Spot]:
-    spots = {}
-    for each in tracks:
-        alone_m, shared_m = reach_m(each)
-        spots[each.object] = each.position, alone_m + ROUNDING_M, shared_m + ROUNDING_M, each.kind
-    return spots
+    return {each.object: (each.position, reach_m(each) + ROUNDING_M, each.kind) for each in tracks}

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from flockmq_agent.world.decision.walking import way_m
 from flockmq_agent.world.floor.index import Circle
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ class Nearby(msgspec.Struct, frozen=True, gc=False):
     """A place at which an object may be, relative to this device."""
 
     distance_m: float
+    """The way on foot."""
     ahead_m: float
     left_m: float
     place: Point
@@ -44,7 +46,7 @@ class NearbySearch:
     def __init__(
         self, floor: Floor, pose: Pose, kinds: Collection[str], range_m: float, now_ns: int
     ) -> None:
-        self.range_m, self._now_ns = range_m, now_ns
+        self.range_m, self._now_ns, self._hall = range_m, now_ns, floor.hall
         self._pose = pose[0], pose[1], math.cos(pose[2]), math.sin(pose[2])
         self._steps = floor.outward(Circle(pose[:2], range_m), kinds)
         self._found: list[Nearby] = []
@@ -70,5 +72,6 @@ class NearbySearch:
             for x, y in each.places(self._now_ns):
                 dx, dy = x - own_x, y - own_y
                 ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
-                near = Nearby(math.hypot(dx, dy), ahead_m, left_m, (x, y), each)
+                distance_m = way_m(self._hall, (own_x, own_y), (x, y), self.range_m)
+                near = Nearby(distance_m, ahead_m, left_m, (x, y), each)
                 insort(self._found, near, key=_nearest_first)

@@ -30,6 +30,15 @@ TURN_ACCELERATION_RADPS2_MAX: Final = 2.0
 """A sharper change of speed or turn rate is taken for a jump of the localisation (estimates for indoor robots)."""
 RATE_NOISE: Final = 0.3
 """By how many m/s or rad/s two measurements of a steady motion may differ (an estimate)."""
+JUMP_M: Final = 0.5
+JUMP_RAD: Final = 0.5
+"""By how much a localisation may correct itself, beyond what a robot moves at `SURPRISE_PER_S` (estimates)."""
+SURPRISE_PER_S: Final = 3.0
+"""The most by which a robot's speed and turn rate differ from their last measurement, in m/s and rad/s."""
+DOUBT_S: Final = (1.0, 5.0)
+"""The least and the longest time for which a jump is doubted. In between, it is the time needed to drive there."""
+BRAKING_NS: Final = 500_000_000
+"""A robot that brakes for a second gets as far as it would at full speed in this time."""
 _time: Final = itemgetter(0)
 
 
@@ -47,6 +56,14 @@ class _Motion(NamedTuple):
     seconds: float = 0.0
 
 
+class Jump(NamedTuple):
+    """A change of the pose that the robot cannot have driven. For a while, either pose may be the true one."""
+
+    before: Pose
+    """Where the robot comes to stand if the earlier pose was right."""
+    until_ns: int
+
+
 class OwnPose(NamedTuple):
     """The newest pose of this robot, and the poses before it."""
 
@@ -59,6 +76,7 @@ class OwnPose(NamedTuple):
     lifetime_ns: int = POSE_LIFETIME_NS
     problem: str = ""
     """Why the robot's newest reading was refused, which has ended this pose; empty if it was accepted."""
+    jump: Jump | None = None
 
     @property
     def expires_ns(self) -> int:
@@ -78,6 +96,20 @@ class OwnPose(NamedTuple):
         elif at_ns // SLOT_NS != self.at_ns // SLOT_NS:
             earlier += ((self.at_ns, self.pose),)
         return OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
+
+    def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
+        """Return the jump that is doubted once a newer pose has come; None if there is none."""
+        known = self.jump if self.is_doubted(at_ns) else None
+        expected, surprise = self.at(at_ns), SURPRISE_PER_S * (at_ns - self.at_ns) / 1e9
+        if _is_near(pose, expected, surprise) or _is_near(pose, self.pose, surprise):
+            return known
+        before = known.before if known else self.at(self.at_ns + BRAKING_NS)
+        seconds = min(max(math.dist(pose[:2], before[:2]) / SURPRISE_PER_S, DOUBT_S[0]), DOUBT_S[1])
+        return Jump(before, at_ns + round(seconds * 1e9))
+
+    def is_doubted(self, at_ns: int) -> bool:
+        """Return whether the pose has jumped so recently that it may be wrong."""
+        return self.jump is not None and at_ns < self.jump.until_ns
 
     def at(self, at_ns: int) -> Pose:
         """Return the pose at a time: interpolated, or extrapolated along an arc for at most `POSE_LIFETIME_NS`."""
@@ -111,6 +143,11 @@ class OwnPose(NamedTuple):
         if abs(turn - before.turn_radps) > RATE_NOISE + TURN_ACCELERATION_RADPS2_MAX * seconds:
             turn = min(turn, before.turn_radps, key=abs)
         return _Motion(velocity, turn, seconds)
+
+
+def _is_near(pose: Pose, other: Pose, surprise: float) -> bool:
+    turn = math.remainder(pose[2] - other[2], math.tau)
+    return math.dist(pose[:2], other[:2]) <= JUMP_M + surprise and abs(turn) <= JUMP_RAD + surprise
 
 
 def _motion_between(start: _Sample, end: _Sample) -> _Motion:

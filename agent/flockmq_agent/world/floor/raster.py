@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point
 
-__all__ = ["Bounds", "Window", "bounds_of", "filled"]
+__all__ = ["BORDER_CELLS", "Bounds", "Window", "bounds_of", "filled"]
 
 Bounds: TypeAlias = tuple[float, float, float, float]
 """The least x, least y, greatest x and greatest y."""
@@ -99,9 +99,16 @@ class Window(NamedTuple):
     def mask(self, polygon: Sequence[Point]) -> int:
         """Return the cells of a polygon."""
         column, row, side, cell_m = self
+        if not self.touches(bounds_of(polygon)):
+            return 0
         return filled([(y / cell_m - row, x / cell_m - column) for x, y in polygon], side, side)
 
     def without_slivers(self, mask: int) -> int:
         """Return the cells of a mask whose eight neighbours are in it too (erosion). Nobody fits into the rest."""
         mask &= mask << 1 & mask >> 1
         return mask & mask << self.side & mask >> self.side
+
+    def grown(self, mask: int) -> int:
+        """Return the cells of a mask and their eight neighbours (dilation)."""
+        mask |= mask << 1 | mask >> 1
+        return mask | mask << self.side | mask >> self.side

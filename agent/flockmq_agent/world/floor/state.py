@@ -1,7 +1,7 @@
 """The floor's share of the reducer: holds the newest reports, landmarks and layouts, and hands out views of them.
 
 The reducer has already chosen the newest value of each topic, so the map does not depend on the order of messages.
-Only the lost objects do (`lost.py`), and the memory of which observers have stated a coverage.
+Only the lost objects do (`decision/lost.py`), and the memory of which observers have stated a coverage.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from flockmq_agent.contract.limits import SENSORS_MAX, TRACK_REPORTS_MAX
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
-from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.decision.lost import MISS_NS, LostObjects
 from flockmq_agent.world.floor.frame import FrameState
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.geometry import contains
@@ -24,7 +24,6 @@ from flockmq_agent.world.floor.ground import REACH_M, Required
 from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.index import Circle, Patch
 from flockmq_agent.world.floor.layouts import Layouts
-from flockmq_agent.world.floor.lost import LostObjects
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_body import OwnBody
 from flockmq_agent.world.floor.view import Floor, FloorInputs, report_key
@@ -34,10 +33,10 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping
 
     from flockmq_agent.contract.messages import Obstacle
-    from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
+    from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, Point, TrackReport
+    from flockmq_agent.world.decision.lost import LostTrack
     from flockmq_agent.world.floor.ground import Need, Sector
     from flockmq_agent.world.floor.hall import Hall
-    from flockmq_agent.world.floor.lost import LostTrack
     from flockmq_agent.world.floor.own_pose import OwnPose
 
 __all__ = ["FloorState", "is_on_floor", "kind_name"]
@@ -49,8 +48,6 @@ UNTRACKED_DUE_NS: Final = 1_000_000_000
 """After this time, such an obstacle places its object only if nobody else sees it: it may have moved unannounced."""
 MARGIN_M: Final = 2.0
 """How far beyond an input's range an object still matters. Its prediction may reach that far."""
-APPROACH_M: Final = 4.0
-"""How far beyond that a report counts as near for lost objects. A robot needs two seconds for that way."""
 _NO_LAYOUTS: Final = Layouts({})
 
 
@@ -138,9 +135,11 @@ class FloorState:
         """Leave this robot out of its own decisions."""
         self._body, self._floors = OwnBody(self._device, kind_name(kind), radius_m), None
 
-    def remember_lost(self, earlier: Iterable[LostTrack], now_ns: int) -> LostObjects:
+    def remember_lost(
+        self, earlier: Iterable[LostTrack], now_ns: int, *, doubts_misses: bool = False
+    ) -> LostObjects:
         """Keep lost objects from now on, beginning with those from before the device's start."""
-        self._lost, self._floors = LostObjects(self._device, self), None
+        self._lost, self._floors = LostObjects(self._device, self, MISS_NS * doubts_misses), None
         self._lost.restore(earlier, now_ns)
         return self._lost
 
@@ -170,7 +169,7 @@ class FloorState:
             observing = self._note_coverage(key, Observing(device, name, report, published_ns))
             patch = self._patches[key] = Patch.of_report(observing, self._patches.get(key))
             if self._lost is not None:
-                self._lost.on_report(observing, is_far=self._is_far(observing, patch))
+                self._lost.on_report(observing, patch)
             self._reports[key] = observing
             expires_ns = observing.expires_ns
             self.next_expiry_ns = min(self.next_expiry_ns or expires_ns, expires_ns)
@@ -199,21 +198,6 @@ class FloorState:
         for watcher in self.watchers:
             watcher.on_change(patch)
 
-    def _is_far(self, observer: Observing, patch: Patch) -> bool:
-        """Return whether all that a report says is well outside of the ground on which objects can be lost."""
-        if observer.device == self._device:
-            return False
-        frame = observer.report.frame
-        layouts = self._layouts_of(frame)
-        for need in self.needs:
-            if isinstance(need.where, str):
-                area = None if need.where in layouts.disputed else layouts.circles.get(need.where)
-            else:
-                area = self._surroundings(frame, need.where)
-            if area is None or patch.concerns(Circle(area.centre, area.radius_m + APPROACH_M)):
-                return False
-        return True
-
     def _note_coverage(self, key: _Key, observing: Observing) -> Observing:
         """Remember what an observer covers, and return it marked as blind if it no longer says so."""
         if observing.report.covers is None:
@@ -232,23 +216,20 @@ class FloorState:
             return False
         return any(not need.kinds or member.track.kind in need.kinds for need in self.needs)
 
-    def reaches(self, frame: str, track: Track) -> bool:
-        """See `Decider.reaches`. The device may turn, so the angles of sectors play no part."""
-        place = detected_place(track)
-        for _, where, kinds, _ in self.needs:
-            if kinds and track.kind not in kinds:
-                continue
-            if isinstance(where, str):
-                outlines = self._layouts_of(frame).all_outlines(where)
+    def is_near(self, frame: str, place: Point) -> bool:
+        """See `Decider.is_near`. The device may turn, so the angles of sectors play no part."""
+        for need in self.needs:
+            if isinstance(need.where, str):
+                outlines = self._layouts_of(frame).all_outlines(need.where)
                 # After a start, the zone or the pose may not be known yet.
                 if not outlines or any(contains(outline, *place) for outline in outlines):
                     return True
-            elif (area := self._surroundings(frame, where)) is None or area.touches(place, 0):
+            elif (area := self._surroundings(frame, need.where)) is None or area.touches(place, 0):
                 return True
         return False
 
     def _surroundings(self, frame: str, sector: Sector) -> Circle | None:
-        """Return the ground on which a sector keeps lost objects; None while this device's pose is unknown."""
+        """Return the ground that a sector may soon have; None while this device's pose is unknown."""
         range_m = max(sector.range_m if sector.range_m < math.inf else 0, REACH_M) + MARGIN_M
         if (own := self.own_pose) is not None and not own.problem:
             return Circle(own.pose[:2], range_m if own.frame == frame else -math.inf)
@@ -383,9 +364,8 @@ class FloorState:
                 frames[name] = inputs
         for name, layouts in self._all_layouts().items():
             frames[name] = (frames.get(name) or FloorInputs())._replace(layouts=layouts)
-        for lost in self._lost.objects() if self._lost else ():
-            inputs = frames.get(lost.object.frame) or FloorInputs()
-            frames[lost.object.frame] = inputs._replace(lost=[*inputs.lost, lost])
+        for name, (held, doubts) in self._lost.by_frame().items() if self._lost else ():
+            frames[name] = (frames.get(name) or FloorInputs())._replace(lost=held, doubts=doubts)
         for each in self._dark.values():
             if (known := frames.get(each.report.frame)) is not None:
                 frames[each.report.frame] = known._replace(dark=[*known.dark, each])

@@ -18,8 +18,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.text.names import UNNAMED
-from flockmq_agent.world.floor.cautious import cautious_objects
-from flockmq_agent.world.floor.geometry import GAP_M, covers_point, covers_zone
+from flockmq_agent.world.decision.coverage import Views, hides, survey
+from flockmq_agent.world.floor.cautious import cautious_objects, reach_m
+from flockmq_agent.world.floor.geometry import covers_point
+from flockmq_agent.world.floor.ground import zone_ground
+from flockmq_agent.world.floor.hall import NO_HALL, Hall
 from flockmq_agent.world.floor.index import Circle, SpatialIndex
 from flockmq_agent.world.floor.layouts import Layouts
 from flockmq_agent.world.floor.objects import SAME_PLACE_M, FusionCache, fused_objects, objects_of
@@ -34,15 +37,17 @@ if TYPE_CHECKING:
         Polygon,
         Pose,
     )
+    from flockmq_agent.world.decision.lost import Doubt
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.ground import Ground
     from flockmq_agent.world.floor.index import Patch, PatchKey
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.own_body import OwnBody
     from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["Floor", "FloorInputs", "Zone", "report_key"]
+__all__ = ["Floor", "FloorInputs", "Survey", "Zone", "report_key"]
 
 HUDDLE_MAX: Final = 32
 """Maximum landmarks that hide each other and are compared in pairs. For more, the whole map is cheaper."""
@@ -64,11 +69,21 @@ class FloorInputs(NamedTuple):
     """The cache of fused objects, which the successive views of the frame share."""
     layouts: Layouts = Layouts({})
     lost: Sequence[CautiousObject] = ()
+    doubts: Sequence[Doubt] = ()
     dark: Sequence[Observing] = ()
     """The last usable reports of fixed observers that have failed, on a device that keeps lost objects."""
     own: OwnPose | None = None
     """The pose of the device whose view this is, if it is a robot in this frame."""
     body: OwnBody | None = None
+
+
+class Survey(NamedTuple):
+    """How well observers cover some ground."""
+
+    oldest: Observing | None
+    """The scan of the oldest point that is watched; None if no point is."""
+    gaps: int
+    """The cells on which somebody could stand unseen."""
 
 
 class Zone(msgspec.Struct, frozen=True):
@@ -80,8 +95,9 @@ class Zone(msgspec.Struct, frozen=True):
     """The objects that are known to be inside. There may be more unless the zone is watched."""
     coverages: tuple[Coverage, ...]
     """The areas that the floor's living observers cover."""
-    _near: tuple[Coverage, ...] | None = None
-    """Those of them that may touch the zone, if that is known."""
+    _near: Views | None = None
+    """The views that may touch the zone, if that is known."""
+    _hall: Hall = NO_HALL
 
     def is_watched(self, kind: str = "") -> bool:
         """Return whether living observers would detect a kind in all of the zone; without one, at least one kind."""
@@ -96,22 +112,19 @@ class Zone(msgspec.Struct, frozen=True):
             return None
         # Kinds that the same observers detect have the same answer, and a camera may list 80.
         by_observers: dict[tuple[bool, ...], list[str]] = {}
-        for kind in {kind for each in self._nearby for kind in each.kinds}:
-            detects = tuple([kind in each.kinds for each in self._nearby])
+        for kind in {kind for each in self._views.coverages for kind in each.kinds}:
+            detects = tuple([kind in each.kinds for each in self._views.coverages])
+            detects += tuple([kind in each.kinds for each in self._views.unplaced])
             by_observers.setdefault(detects, []).append(kind)
         watched = (kinds for kinds in by_observers.values() if self._is_watched_for(kinds[0]))
         return tuple(sorted(kind for kinds in watched for kind in kinds))
 
     @property
-    def _nearby(self) -> tuple[Coverage, ...]:
-        return self.coverages if self._near is None else self._near
+    def _views(self) -> Views:
+        return Views(self.coverages) if self._near is None else self._near
 
     def _is_watched_for(self, kind: str) -> bool:
-        """Return whether the observers that list a kind, and those that detect all kinds, cover the zone."""
-        able = tuple(each for each in self._nearby if not each.kinds or kind in each.kinds)
-        # The answer for one fixed observer stays cached while others move.
-        tries = (*[(each,) for each in able], able)
-        return any(covers_zone(each, self.outline) for each in tries)
+        return not survey(zone_ground(self.outline, self._hall), self._views, kind)[1]
 
     def count(self, kind: str = "") -> int | None:
         """Return the number of objects inside, of one kind or of all; None, never 0, if the zone is not watched."""
@@ -139,7 +152,7 @@ class Floor:
         self.frame = frame
         self._inputs = inputs = inputs or FloorInputs()
         self.own_pose, self.dark, self.layouts = inputs.own, inputs.dark, inputs.layouts
-        self.hall = inputs.layouts.hall
+        self.hall, self.doubts = inputs.layouts.hall, inputs.doubts
         self.track_index, self.landmark_index = inputs.tracks, inputs.remembered
         self._by_id: dict[str, list[CautiousObject]] = {}
         self._zones: dict[tuple[str, bool], Zone] = {}
@@ -168,7 +181,7 @@ class Floor:
         """Return a part of the cautious view with every object of these kinds, or of all, that may be in a circle."""
         ids = self.track_index.touching(circle, kinds) | self.landmark_index.touching(circle, kinds)
         found = [each for object_id in sorted(ids) for each in self._cautious_of(object_id)]
-        return _of_kinds([*found, *self._inputs.lost], kinds)
+        return _of_kinds([*found, *self._lost_in(circle)], kinds)
 
     def outward(
         self, circle: Circle, kinds: Collection[str]
@@ -180,7 +193,7 @@ class Floor:
         spots = self.track_index.outward(circle, kinds)
         if self.landmarks and not (kinds and self.landmark_index.kinds.isdisjoint(kinds)):
             spots = heapq.merge(spots, self.landmark_index.outward(circle, kinds))
-        found: Sequence[CautiousObject] = _of_kinds(self._inputs.lost, kinds)
+        found: Sequence[CautiousObject] = _of_kinds(self._lost_in(circle), kinds)
         done = set()
         for gap_m, object_id in spots:
             if object_id not in done:
@@ -188,6 +201,13 @@ class Floor:
                 done.add(object_id)
                 found = self.without_body(_of_kinds(self._cautious_of(object_id), kinds))
         yield found, math.inf
+
+    def _lost_in(self, circle: Circle) -> list[CautiousObject]:
+        return [
+            each
+            for each in self._inputs.lost
+            if any(circle.touches(m.track.position, reach_m(m.track)) for m in each.members)
+        ]
 
     def mapped(self, object_id: str) -> FloorObject | None:
         """Return what `objects` has under the id of a track or a landmark."""
@@ -314,14 +334,28 @@ class Floor:
             found = self.cautious_in(circle)
             candidates = found if counts_body else self.without_body(found)
             inside = tuple([each.object for each in candidates if each.may_be_in(outline)])
-            near = self.coverages_near(Circle(circle.centre, circle.radius_m + GAP_M))
-            coverages = ((), ()) if name in self.layouts.doubts else (self.coverages, near)
-            self._zones[name, counts_body] = Zone(name, outline, inside, *coverages)
+            near = self.views_of(zone_ground(outline, self.hall).circle)
+            views = ((), Views(())) if name in self.layouts.doubts else (self.coverages, near)
+            self._zones[name, counts_body] = Zone(name, outline, inside, *views, self.hall)
         return self._zones[name, counts_body]
 
-    def coverages_near(self, circle: Circle) -> tuple[Coverage, ...]:
-        """Return the `coverages` that may touch a circle."""
-        return tuple([o.report.covers for o in self.observers_near(circle) if o.report.covers])
+    def survey(self, ground: Ground, kind: str | None, since_ns: float = -math.inf) -> Survey:
+        """Return how well the scans from a time on cover some ground for a kind, as `decision/coverage.py` says."""
+        near = self.observers_near(ground.circle)
+        scans = [each for each in self._usable(near) if each.scanned_ns >= since_ns]
+        scans.sort(key=lambda each: -each.scanned_ns)
+        oldest, gaps = survey(ground, _views(scans, near), kind)
+        return Survey(None if oldest is None else scans[oldest], gaps)
+
+    def views_of(self, circle: Circle) -> Views:
+        """Return the views that may touch a circle."""
+        near = self.observers_near(circle)
+        return _views(self._usable(near), near)
+
+    def _usable(self, observers: Sequence[Observing]) -> list[Observing]:
+        """Return the observers whose scans show ground to be empty. None does in a hall that awaits confirmation."""
+        usable = [each for each in observers if each.report.covers and not each.is_blind]
+        return usable if self.hall.is_confirmed else []
 
     @cached_property
     def coverages(self) -> tuple[Coverage, ...]:
@@ -330,8 +364,10 @@ class Floor:
 
     def is_watched(self, x_m: float, y_m: float, kind: str = "") -> bool:
         """Return whether a living observer would detect an object at a point; with a kind, an object of that kind."""
-        near = self.coverages_near(Circle((x_m, y_m), 0))
-        return any(covers_point(each, x_m, y_m, kind.lower()) for each in near)
+        (coverages, unplaced), kind = self.views_of(Circle((x_m, y_m), 0)), kind.lower()
+        return any(covers_point(each, x_m, y_m, kind) for each in coverages) and not any(
+            hides(each, (x_m, y_m), kind) for each in unplaced
+        )
 
     def nearest(
         self, x_m: float, y_m: float, count: int = 1, kinds: Collection[str] = ()
@@ -367,3 +403,10 @@ class Floor:
 
 def _of_kinds(objects: Sequence[CautiousObject], kinds: Collection[str]) -> list[CautiousObject]:
     return [each for each in objects if not kinds or each.object.kind in kinds]
+
+
+def _views(scans: Sequence[Observing], near: Sequence[Observing]) -> Views:
+    return Views(
+        tuple([each.report.covers for each in scans if each.report.covers]),
+        tuple([each.report.unplaced for each in near if each.report.unplaced]),
+    )

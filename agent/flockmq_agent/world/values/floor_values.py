@@ -6,26 +6,31 @@
     zones.press.person              the count of one kind; also `zones.press.person.at_least` and `.watched`
     nearest.person.distance_m       also `bearing_rad` and `present`; `nearest.distance_m` is of any kind
 
-All values come from the cautious view (`floor/cautious.py`). This module does no I/O and reads no clock.
+All values come from the cautious view (`floor/cautious.py`), and a distance is the way on foot. This module does
+no I/O and reads no clock.
 """
 
 from __future__ import annotations
 
+import heapq
 import math
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.world.decision.walking import way_m
+from flockmq_agent.world.floor.geometry import contains, to_pose
 from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Ground, Need, Sector, zone_ground
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.nearby import Nearby, NearbySearch
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 from flockmq_agent.world.floor.state import kind_name
-from flockmq_agent.world.floor.view import Floor
+from flockmq_agent.world.floor.view import Floor, Zone
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from flockmq_agent.contract.payloads.floor import Pose
+    from flockmq_agent.contract.payloads.floor import Point, Pose
     from flockmq_agent.world.floor.cautious import CautiousObject
 
 __all__ = ["FAR_M", "FIELD_FORMS", "NO_POSE", "FloorField", "FloorMoment", "read_field"]
@@ -42,6 +47,7 @@ NO_POSE: Final = (
 )
 _OF_ZONES: Final = ("count", "at_least", "watched")
 _OF_NEAREST: Final = ("distance_m", "bearing_rad", "present")
+_COVERAGES: Final[dict[str, Literal["all", "some", "told"]]] = {"count": "all", "watched": "told"}
 
 
 class FloorField(NamedTuple):
@@ -55,7 +61,8 @@ class FloorField(NamedTuple):
 
     def need(self, frame: str, sector: Sector = EVERYWHERE) -> Need:
         """Return the knowledge that the field needs."""
-        return Need(frame, self.zone or sector, frozenset(filter(None, [self.kind])))
+        coverage = _COVERAGES.get(self.measure, "some")
+        return Need(frame, self.zone or sector, frozenset(filter(None, [self.kind])), 1, coverage)
 
 
 def read_field(field: str) -> FloorField | None:
@@ -83,10 +90,12 @@ class FloorMoment:
         device: The device's id.
         now_ns: The moment.
         own: The robot's newest pose, which may be newer than the one that it has reported.
-        counts_itself: Whether the device's own body counts in zones, as it does for all other devices.
+        decides: Whether the view is that of a curve or a model. The device's own body then counts in no zone, and a
+            pose that is no longer current stands in for a better one.
 
     Attributes:
-        pose: The device's x, y and heading; None if it has no current pose on this floor.
+        pose: The device's x, y and heading; None if it has no pose on this floor.
+        has_current_pose: Whether that pose is recent, and was not refused since.
         pose_age_ns: The age of a robot's pose; 0 for a fixed device.
     """
 
@@ -98,33 +107,43 @@ class FloorMoment:
         now_ns: int,
         own: OwnPose | None = None,
         *,
-        counts_itself: bool = True,
+        decides: bool = False,
     ) -> None:
-        self.floor = floor = _floor_of(floors, frame, device)
+        self.floor = floor = _floor_of(floors, frame, device, own)
         self.now_ns = now_ns
-        self._counts_itself = counts_itself
+        self._decides = decides
         own = own or floor.own_pose
         self._pose_problem = own.problem if own else ""
-        self.pose: Pose | None
+        pose, jump = floor.pose_of(device), None
         if own is not None and own.frame == floor.frame:
-            self.pose, at_ns = own.at(now_ns) if now_ns <= own.expires_ns else None, own.at_ns
+            pose, at_ns, self.has_current_pose = own.at(now_ns), own.at_ns, now_ns <= own.expires_ns
+            jump = own.jump if own.is_doubted(now_ns) else None
         else:
             at_ns = floor.reported_ns(device) or now_ns
-            self.pose = floor.pose_of(device) if now_ns - at_ns <= POSE_LIFETIME_NS else None
+            self.has_current_pose = pose is not None and now_ns - at_ns <= POSE_LIFETIME_NS
+        self.pose: Pose | None = pose if self.has_current_pose or decides else None
         self.pose_age_ns = max(now_ns - at_ns, 0)
-        self._searches: dict[frozenset[str], NearbySearch] = {}
+        self._poses = [each for each in (self.pose, jump and jump.before) if each and self.pose]
+        """All poses that the device may have."""
+        self._searches: dict[frozenset[str], list[NearbySearch]] = {}
+        self._grounds: dict[Sector, Ground] = {}
 
     def places(self, kinds: Collection[str], range_m: float) -> Iterator[Nearby]:
         """Yield every place within a range at which another object of these kinds, or of any, may be.
 
         The nearest comes first, and objects beyond the last one that is read are not fused. The device needs a pose.
         """
-        assert self.pose is not None
-        search = self._searches.get(key := frozenset(kinds))
-        if search is None or search.range_m < range_m:
-            search = NearbySearch(self.floor, self.pose, key, range_m, self.now_ns)
-            self._searches[key] = search
-        return search.within(range_m)
+        searches = self._searches.get(key := frozenset(kinds))
+        if searches is None or searches[0].range_m < range_m:
+            searches = [
+                NearbySearch(self.floor, each, key, range_m, self.now_ns) for each in self._poses
+            ]
+            self._searches[key] = searches
+        if len(searches) == 1:
+            return searches[0].within(range_m)
+        return heapq.merge(
+            *(each.within(range_m) for each in searches), key=lambda each: each.distance_m
+        )
 
     def nearby(self, kinds: Collection[str] = (), sector: Sector = EVERYWHERE) -> Iterator[Nearby]:
         """Yield each object of these kinds, or of all, at its nearest place in a sector; the nearest first."""
@@ -143,26 +162,58 @@ class FloorMoment:
         )
         return [each for each in wanted if each.may_be_in(self.floor.outlines[where])]
 
+    def way_to(self, place: Point, where: Sector | str) -> float | None:
+        """Return the way to a place in a sector, and 0 for a place in a zone; None for any other place."""
+        if isinstance(where, str):
+            return 0.0 if contains(self.floor.outlines[where], *place) else None
+        ways_m = [
+            way_m(self.floor.hall, pose[:2], place, where.range_m)
+            for pose in self._poses
+            if math.dist(pose[:2], place) <= where.range_m and where.faces(*to_pose(pose, *place))
+        ]
+        return min((each for each in ways_m if each <= where.range_m), default=None)
+
+    def circle(self, where: Sector | str) -> Circle | None:
+        """Return a circle around the ground of a sector or a zone; None without a pose, or without such a zone."""
+        if isinstance(where, str):
+            return self.floor.layouts.circles.get(where)
+        return self.pose and Circle(self.pose[:2], where.limited(REACH_M).range_m)
+
     def ground(self, where: Sector | str) -> Ground | None:
         """Return the ground of a sector or a zone; None without a pose, or without such a zone."""
-        if isinstance(where, Sector):
-            return self.pose and where.limited(REACH_M).ground(self.pose)
-        return zone_ground(self.floor.outlines[where]) if where in self.floor.outlines else None
+        floor = self.floor
+        if isinstance(where, str):
+            return (
+                zone_ground(floor.outlines[where], floor.hall) if where in floor.outlines else None
+            )
+        if self.pose is not None and where not in self._grounds:
+            self._grounds[where] = where.limited(REACH_M).ground(self.pose, floor.hall)
+        return self._grounds.get(where)
+
+    def zone(self, name: str) -> Zone:
+        """Return a zone that the floor has."""
+        return self.floor.zone(name, counts_body=not self._decides)
 
     def value(self, field: FloorField) -> float | None:
         """Return the value of a field; None if it has none, for the reason that `explain` gives."""
-        floor = self.floor
-        if field.zone:
-            if field.zone not in floor.outlines:
-                return None
-            zone = floor.zone(field.zone, counts_body=self._counts_itself)
-            if field.measure == "watched":
-                return zone.is_watched(field.kind)
-            return zone.count(field.kind) if field.measure == "count" else zone.at_least(field.kind)
-        return self.nearest_value(field) if floor.is_observed else None
+        if not field.zone:
+            return self.known(field) if self.floor.is_observed and self.has_current_pose else None
+        if field.measure == "count" and field.zone in self.floor.outlines:
+            return self.zone(field.zone).count(field.kind)
+        return self.known(field)
 
-    def nearest_value(self, field: FloorField) -> float | None:
-        """Return a field of the nearest known object, whether or not anybody observes; None without a pose."""
+    def known(self, field: FloorField) -> float | None:
+        """Return a field from the objects that are known, however little is watched; None without its pose or zone."""
+        if not field.zone:
+            return self._of_nearest(field)
+        if field.zone not in self.floor.outlines:
+            return None
+        zone = self.zone(field.zone)
+        return (
+            zone.is_watched(field.kind) if field.measure == "watched" else zone.at_least(field.kind)
+        )
+
+    def _of_nearest(self, field: FloorField) -> float | None:
         if self.pose is None:
             return None
         found = next(self.nearby((field.kind,) if field.kind else ()), None)
@@ -174,24 +225,32 @@ class FloorMoment:
 
     def explain(self, field: FloorField) -> str:
         """Return why a field has no value, and the remedy."""
-        frame = self.floor.frame
-        if not field.zone:
-            if self.pose is None:
-                return self._pose_problem or NO_POSE
-            return f"no observer reports on the floor {frame}; start one, or correct its frame in [floor]"
-        if field.zone not in self.floor.outlines:
-            known = ", ".join(self.floor.outlines) or "none"
-            return f"the floor {frame} has no zone {field.zone}; its zones are: {known}"
-        if devices := self.floor.disputed_zones.get(field.zone):
-            return f"{' and '.join(devices)} define the zone {field.zone} differently; keep one definition"
-        kind = f" for the kind {field.kind}" if field.kind else ""
-        return f"the zone {field.zone} is not watched{kind}, so it has no count; look at the map"
+        if field.zone:
+            return self.why_unwatched(field.zone, field.kind)
+        if not self.has_current_pose:
+            return self._pose_problem or NO_POSE
+        return f"no observer reports on the floor {self.floor.frame}; start one, or correct its frame in [floor]"
+
+    def why_unwatched(self, zone: str, kind: str = "") -> str:
+        """Return why a zone has no count, and the remedy."""
+        floor = self.floor
+        if zone not in floor.outlines:
+            known = ", ".join(floor.outlines) or "none"
+            return f"the floor {floor.frame} has no zone {zone}; its zones are: {known}"
+        if devices := floor.disputed_zones.get(zone):
+            return (
+                f"{' and '.join(devices)} define the zone {zone} differently; keep one definition"
+            )
+        for_kind = f" for the kind {kind}" if kind else ""
+        return floor.layouts.doubts.get(zone) or (
+            f"the zone {zone} is not watched{for_kind}, so it has no count; look at the map"
+        )
 
 
-def _floor_of(floors: Mapping[str, Floor], frame: str, device: str) -> Floor:
-    if frame in floors:
-        return floors[frame]
-    for name, floor in floors.items():
-        if as_id(name) == frame if frame else floor.pose_of(device):
+def _floor_of(floors: Mapping[str, Floor], frame: str, device: str, own: OwnPose | None) -> Floor:
+    if (name := frame or (own.frame if own else "")) in floors:
+        return floors[name]
+    for other, floor in floors.items():
+        if as_id(other) == frame if frame else floor.pose_of(device):
             return floor
-    return Floor(frame)
+    return Floor(name)

@@ -4,17 +4,14 @@ import asyncio
 import time
 
 import msgspec
-import numpy as np
 
 from flockmq_agent.actions.commands.command import Command
 from flockmq_agent.actions.commands.curve_runner import CurveRunner
-from flockmq_agent.actions.commands.requirements import Requirements
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.contract.payloads.hall import HallPlan
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.core.config.tables.floor import FloorConfig
-from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.core.parts.events import ResultEvent
+from flockmq_agent.core.parts.events import Origin
 from flockmq_agent.fleet.settings.halls import hall_in_force
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
@@ -24,7 +21,6 @@ from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor_messages import pose, scan
 from tests.agent.world.world_inputs import SITE
 
-TENSORS = (TensorInfo((1, 1), "float32", name="speed"),)
 FULL, CRAWL = 1.5, 0.2
 NEAR = {"nearest": 1, "kinds": ["person"], "of": ["distance", "present"]}
 
@@ -47,13 +43,17 @@ class Drive:
         floor = msgspec.convert({"frame": "hall", "pose": "pose"} | (floor or {}), FloorConfig)
         self.world, self.pose, self.scans, self.sent = World(SITE, "robot"), (0, 0, 0), {}, []
         self.has_model = self.has_floor_inputs = True
+        self.doubts_jumps = False
+        self.model = lambda distance, present, *_: distance - 1 if present else FULL
         self.world.floor_state.set_hall("hall", hall_in_force(floor, HallPlan("hall")))
         if config.safe:
-            self.world.floor_state.remember_lost((), 0)
+            self.world.floor_state.remember_lost(
+                (), 0, doubts_misses=bool(config.watched and config.watched.reach)
+            )
         if floor.body:
             self.world.floor_state.set_own_body(floor.body.kind, floor.body.radius_m)
         self._fields = make("robot", {"inputs": {"x": inputs}})
-        self.command = Command(config, Requirements(config, floor, self.world), self, lambda: None)
+        self.command = Command(config, floor, self.world, self)
         self._runner = CurveRunner(self.command, self.world) if config.curve else None
         if not self._runner:
             self._fields.look(self.world, time.monotonic_ns())
@@ -78,13 +78,15 @@ class Drive:
         for _ in range(round(seconds * 10)):
             await asyncio.sleep(0.1)
             if self.pose:
-                self.world.own_pose = OwnPose("hall", time.monotonic_ns(), self.pose)
+                before, now_ns = self.doubts_jumps and self.world.own_pose, time.monotonic_ns()
+                jump = before.jump_to(now_ns, self.pose) if before else None
+                self.world.own_pose = OwnPose("hall", now_ns, self.pose, jump=jump)
                 self.hear(pose(*self.pose))
             for name, (tracks, fields) in self.scans.items():
                 device, _, sensor = name.partition("/")
                 self.hear(scan(*tracks, device=device, sensor=sensor or "sensor", **fields))
             if self._runner:
-                self._runner._decide()
+                self._runner.run_once()
             elif self.has_model:
                 self._infer()
         return self.sent[-1][0]
@@ -98,9 +100,7 @@ class Drive:
     def give(self, value, age_ms=0):
         """Give the result of a model without floor inputs."""
         at_ns = time.monotonic_ns() - age_ms * 10**6
-        output = np.float32([[value]])
-        tensors = (TensorInfo(output.shape, "float32", name="speed"),)
-        self.command.on_result(ResultEvent(tensors, output, {}, at_ns, at_ns))
+        self.command.on_value(float(value), Origin(at_ns, at_ns, None))
 
     def _infer(self):
         if not self.has_floor_inputs:
@@ -108,9 +108,9 @@ class Drive:
             return
         self._fields.look(self.world, now_ns := time.monotonic_ns())
         try:
-            distance, present, *_ = self._fields.inputs()["x"]
+            inputs, lacks = self._fields.known_inputs()
         except InputRefused as refused:
-            self.command.fall_back(refused.reason)
+            self.command.on_failure(refused.reason)
             return
-        speed, basis = np.float32([[distance - 1 if present else FULL]]), self._fields.floor.basis()
-        self.command.on_result(ResultEvent(TENSORS, speed, {}, now_ns, now_ns, basis))
+        origin = Origin(now_ns, now_ns, self._fields.floor.basis(), lacks=lacks)
+        self.command.on_value(float(self.model(*inputs["x"])), origin)

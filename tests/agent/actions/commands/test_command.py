@@ -5,28 +5,24 @@ import contextlib
 import math
 import time
 
-import numpy as np
 import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.actions.commands.command import Command
-from flockmq_agent.actions.commands.requirements import Requirements
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.core.config.tables.floor import FloorConfig
-from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.core.parts.events import ResultEvent
+from flockmq_agent.core.parts.events import Origin
 from tests.agent.actions.commands.robots import TOPIC, controller
 
 pytestmark = pytest.mark.virtual_time
 
-TENSORS = (TensorInfo((1, 1), "float32", name="speed"),)
 SCAN = "local/flockmq/scan/door"
 SQUARE = [[0, 0], [9, 0], [9, 9], [0, 9]]
 
 
 def result(value=1.0, age_s=0.0):
     at_ns = time.monotonic_ns() - int(age_s * 1e9)
-    return ResultEvent(TENSORS, np.float32([[value]]), {}, at_ns, at_ns)
+    return value, Origin(at_ns, at_ns, None)
 
 
 @contextlib.asynccontextmanager
@@ -36,8 +32,7 @@ async def hall(*requires, **floor):
         await fleet.add_device({"device": "camera"})
         robot = await fleet.add_device({"device": "r1"} | ({"floor": floor} if floor else {}))
         config = ModelCommandConfig(topic=TOPIC, fallback=0.2, age_max_ms=500, requires=requires)
-        observers = Requirements(config, FloorConfig(**floor) if floor else None, robot.world)
-        command = Command(config, observers, robot.node, lambda: None)
+        command = Command(config, FloorConfig(**floor) if floor else None, robot.world, robot.node)
         robot.node.subscribe(lambda _: command.on_observation())
         async with controller(robot) as motor:
             command.start()
@@ -53,13 +48,13 @@ async def drive(command, seconds, camera=None, topic=SCAN, payload=()):
         if camera is not None:
             await camera.publish(topic, payload or [])
         await asyncio.sleep(0.05)
-        command.on_result(result())
+        command.on_value(*result())
         await asyncio.sleep(0.05)
 
 
 async def test_result_holds_from_its_capture_until_its_age_and_no_longer():
     async with hall() as (_, command, motor):
-        command.on_result(result(age_s=0.2))
+        command.on_value(*result(age_s=0.2))
         await asyncio.sleep(0.295)
         assert motor.last == 1.0
         await asyncio.sleep(0.01)
@@ -75,7 +70,7 @@ async def test_result_holds_from_its_capture_until_its_age_and_no_longer():
 async def test_unusable_result_is_replaced_at_once(value, age_s, why):
     async with hall() as (_, command, motor):
         await drive(command, 0.1)
-        command.on_result(result(value, age_s))
+        command.on_value(*result(value, age_s))
         await asyncio.sleep(0.001)
         assert motor.got == [0.2, 1.0, 0.2]
         assert why in command.status.why
@@ -84,7 +79,7 @@ async def test_unusable_result_is_replaced_at_once(value, age_s, why):
 async def test_fallback_is_repeated_once_a_second_however_often_the_model_fails():
     async with hall() as (_, command, motor):
         for _ in range(35):
-            command.fall_back("it fails")
+            command.on_failure("it fails")
             await asyncio.sleep(0.1)
         assert motor.got == [0.2] * 4
 
@@ -127,10 +122,10 @@ async def test_first_scan_is_not_called_the_return_of_an_observer():
 
 async def test_result_from_before_an_observer_returned_is_not_used():
     async with hall("camera") as (fleet, command, motor):
-        command.on_result(blind := result())
+        command.on_value(*(blind := result()))
         await fleet.device("camera").publish(SCAN, [])
         await asyncio.sleep(0.05)
-        command.on_result(blind)
+        command.on_value(*blind)
         await asyncio.sleep(0.01)
         assert set(motor.got) == {0.2}
         assert "since its observers returned" in command.status.why
@@ -194,15 +189,15 @@ async def test_program_that_subscribes_gets_the_command_without_the_retain_flag(
 
 async def test_result_that_expires_while_its_evidence_is_judged_is_not_used(monkeypatch):
     async with hall() as (_, command, motor):
-        judge, later_ns = command._deadline_of, time.monotonic_ns() + 200_000_000
+        judge, later_ns = command._decided, time.monotonic_ns() + 200_000_000
         with monkeypatch.context() as patch:
 
             def slowly(*arguments):
                 patch.setattr(time, "monotonic_ns", lambda: later_ns)
                 return judge(*arguments)
 
-            patch.setattr(command, "_deadline_of", slowly)
-            command.on_result(result(age_s=0.4))
+            patch.setattr(command, "_decided", slowly)
+            command.on_value(*result(age_s=0.4))
         assert command.status.why
         await asyncio.sleep(0.01)
         assert 1.0 not in motor.got

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from flockmq_agent.actions.commands.curve import interpolate
+from flockmq_agent.world.decision.curve import interpolate
 from tests.agent.actions.commands.drives import CRAWL, FULL, Drive, area
 from tests.agent.actions.commands.robots import curve_settings
 from tests.agent.world.floor_messages import thing
@@ -61,7 +61,7 @@ async def test_lost_person_holds_the_robot_until_the_place_is_seen_empty():
     ("covers", "why"),
     [
         (area(-9, -9, 1, 9), "not watched for person"),
-        (area(-9, -9, 9, 9, kinds=("car",)), "no observer detects person"),
+        (area(-9, -9, 9, 9, kinds=("car",)), "camera detects only car"),
     ],
 )
 async def test_unwatched_ground_is_not_empty(covers, why):

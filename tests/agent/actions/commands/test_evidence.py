@@ -63,11 +63,48 @@ async def test_object_is_as_old_as_the_scans_of_those_who_see_it(guard):
     drive = Drive(**guard)
     drive.sees("lidar")
     drive.sees("stock", thing(2, 3, 0, kind="pallet"), delay_ms=600)
-    drive.sees(f"worker/{POSE_REPORT}", thing(3, 3, 1), covers=None, delay_ms=600)
     drive.sees("camera", thing(1, 3.5, 0), delay_ms=600)
     assert await drive.speed() == CRAWL
     drive.sees("lidar", thing(1, 3.5, 0))
     assert await drive.speed() == FULL
+
+
+@pytest.mark.parametrize(("delay_ms", "speed"), [(300, FULL), (600, CRAWL)])
+async def test_body_of_another_robot_has_an_age_too(delay_ms, speed):
+    drive = Drive(NEAR | {"kinds": ["person", "robot"]}, watched=AHEAD | {"kinds": ["person"]})
+    drive.sees("lidar")
+    drive.sees(f"r2/{POSE_REPORT}", thing(3, 3, 1, kind="robot"), covers=None, delay_ms=delay_ms)
+    assert await drive.speed() == speed
+
+
+@pytest.mark.parametrize("guard", [{}, {"watched": AHEAD}])
+async def test_unwatched_zone_among_the_inputs_silences_no_other_input(guard):
+    drive = Drive([NEAR, "floor/hall/zones.press.person"], safe="low", **guard)
+    drive.hear(layout())
+    drive.sees("near", covers=area(-9, -9, 9, 0.5))
+    drive.sees("left", covers=area(-9, 0, 9, 9, blind=(box(3, 1, 5, 3),)))
+    drive.command.release()
+    assert await drive.speed(1) == CRAWL
+    drive.sees("near", thing(1, 0.5, 0), covers=area(-9, -9, 9, 0.5))
+    assert await drive.speed() == 0
+
+
+async def test_flag_of_a_zone_excuses_missing_scans_of_that_zone_only():
+    drive = Drive([NEAR, "floor/hall/zones.press.watched"], safe="low")
+    drive.hear(layout())
+    drive.sees("far", covers=FAR)
+    drive.sees("near", covers=area(-2, -2, 2, 0.5))
+    assert await drive.speed(1) == FULL
+    del drive.scans["near"]
+    await drive.speed(0.6)
+    assert await drive.speeds(4) == {CRAWL}
+
+
+@pytest.mark.parametrize(("safe", "speed"), [(None, FULL), ("low", 0)])
+async def test_input_for_a_kind_that_nobody_detects_stops_only_a_safe_command(safe, speed):
+    drive = Drive([NEAR, NEAR | {"kinds": ["forklift"]}], safe=safe)
+    drive.sees("camera", covers=area(-9, -9, 9, 9, kinds=("person",)))
+    assert await drive.speed(1) == speed
 
 
 async def test_zone_among_the_inputs_has_an_age_of_its_own():
@@ -225,7 +262,7 @@ async def test_command_is_repeated_with_the_rest_of_its_lease_and_ends_with_the_
     ]
     drive.give(1)
     drive.give(math.nan)
-    drive.command.fall_back("it fails")
+    drive.command.on_failure("it fails")
     drive.command.stop()
     drive.give(1)
     await drive.speed(2)

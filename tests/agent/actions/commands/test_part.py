@@ -136,7 +136,7 @@ async def test_first_version_that_does_not_fit_is_refused_and_the_fallback_stays
 
 
 async def test_lasting_fallback_is_a_problem_that_names_the_missing_observer(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.commands.part.START_S", 0)
+    monkeypatch.setattr("flockmq_agent.actions.commands.problems.START_S", 0)
 
     async with LocalFleet() as fleet:
         robot = await start_robot(fleet, tmp_path, requires=["r1/lidar"])

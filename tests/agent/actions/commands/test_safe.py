@@ -6,8 +6,6 @@ import time
 
 import pytest
 
-from flockmq_agent.actions.commands.fallback import Fallback
-from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
 from tests.agent.world.floor_messages import thing
 
@@ -60,7 +58,7 @@ async def test_only_a_new_view_of_the_place_releases_a_lost_person(name, fields,
     assert await drive.speed(2) == speed
 
 
-@pytest.mark.parametrize("after_s", [0, 3])
+@pytest.mark.parametrize("after_s", [0.8, 3])
 @pytest.mark.parametrize(
     ("seen", "speed"),
     [(thing(2, 1.2, 0), FULL), (thing(2, 1.7, 0), 0), (thing(2, 0.9, 0, kind="pallet"), 0)],
@@ -150,7 +148,7 @@ async def test_crawling_robot_stops_for_a_lost_person_although_no_observer_is_le
     assert await drive.speed(3) == CRAWL
     drive.pose = 2, 0, 0
     assert await drive.speed() == 0
-    assert [each.object.x_m for each in drive.world.floor("hall").cautious] == [3]
+    assert [each.object.x_m for each in drive.world.floor("hall").cautious] == [3, 30]
 
 
 async def test_fallback_follows_what_is_still_seen():
@@ -189,7 +187,7 @@ async def test_release_does_not_apply_to_a_later_failure(has_model, after_s):
     drive.command.release()
     drive.has_model = has_model
     await drive.speed(after_s)
-    drive.command.fall_back("the worker has died")
+    drive.command.on_failure("the worker has died")
     assert await drive.speeds(0.2) == {0}
 
 
@@ -209,7 +207,10 @@ async def test_safest_value_holds_from_the_start_to_the_first_evidence_and_after
     await drive.speed()
     assert drive.sent[-1] == (FULL, 500, CRAWL)
     drive.command.stop()
-    assert (drive.sent[-1][::2], drive.command.will_payload) == ((0, 0), b"0.0")
+    assert (drive.sent[-1][::2], drive.command.payload(drive.command.settings.safest)) == (
+        (0, 0),
+        b"0.0",
+    )
 
 
 @pytest.mark.parametrize(
@@ -222,15 +223,15 @@ async def test_safest_value_holds_from_the_start_to_the_first_evidence_and_after
     ],
 )
 async def test_directions(safe, safest, values):
-    fallback = Fallback(ModelCommandConfig(topic="t", fallback=0.2, min=-2, max=2, safe=safe))
-    assert fallback.safest == safest
+    drive = Drive(floor={"pose": [0, 0, 0]}, min=-2, max=2, safe=safe)
+    assert drive.sent[-1][0] == safest
     for result, value in zip((-1, 0.1, 1), values, strict=True):
-        fallback.on_result(result, is_proven=True, is_informed=True)
-        assert fallback.value == value
+        drive.give(result)
+        assert drive.sent[-1] == (result, 500, value)
 
 
-@pytest.mark.parametrize(("safe", "fallbacks"), [("low", 3), (None, 8)])
-async def test_chatter_is_described_and_a_safe_command_waits_for_steady_evidence(safe, fallbacks):
+@pytest.mark.parametrize("safe", ["low", None])
+async def test_chatter_is_described_and_the_command_waits_for_steady_evidence(safe):
     drive = Drive(safe=safe)
     await asyncio.sleep(0.5)
     for _ in range(8):
@@ -238,7 +239,7 @@ async def test_chatter_is_described_and_a_safe_command_waits_for_steady_evidence
         await drive.speed()
         drive.scans.clear()
         await drive.speed(0.3)
-    assert drive.command.status.fallbacks == fallbacks
+    assert drive.command.status.fallbacks == 3
     lapses, share, why, overdue_ms = drive.command.lapses.chatter(time.monotonic_ns())
     assert (lapses, round(share, 1), round(overdue_ms, -1)) == (8, 0.6, 250)
     assert why == "the scan of camera is older than 500 ms"
@@ -261,12 +262,11 @@ async def test_robot_is_not_its_own_obstacle_even_after_the_camera_has_died(seen
     assert await drive.speeds(3) == {speed}
 
 
-@pytest.mark.parametrize("output", [math.nan, [1, 2]])
-async def test_unusable_output_holds_the_last_value_until_the_release(output):
+async def test_unusable_output_holds_the_last_value_until_the_release():
     drive = Drive(floor={"pose": [0, 0, 0]}, safe="low")
     drive.give(0.1, age_ms=200)
     assert drive.sent[-1] == (0.1, 300, 0.1)
-    drive.give(output)
+    drive.give(math.nan)
     assert drive.sent[-1] == (0.1, 2_000, 0.1)
     drive.command.release()
     assert drive.sent[-1][0] == CRAWL

@@ -15,6 +15,7 @@ from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.world.decision.deadlines import oldest_scan
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
@@ -240,7 +241,7 @@ def test_track_that_the_map_leaves_out_reaches_the_inputs(state, age_ms, count):
         ([scan(replace(thing(1, 3, 0), detected_at=(2, 0)))], 0),
         ([scan(replace(thing(1, 2.5, 0, vx=1), age_ms=500))], 0),
         ([scan(thing(1, 2, 0, vx=1))], 0.4),
-        ([scan(replace(thing(1, 2, 0, vx=1), expected_at=(3, 0)))], 0.1),
+        ([scan(replace(thing(1, 2, 0, vx=1), expected_at=(3, 0)))], 0.2),
         (
             [
                 scan(replace(thing(1, 2, 0), state="hidden", age_ms=100)),
@@ -309,7 +310,7 @@ def test_grid_tells_the_model_that_nobody_observes_and_is_no_evidence():
         [{"grid": [1, 1], "cell_m": 1}, {"nearest": 1, "of": "present"}], world_of(pose(0, 0))
     )
     assert list(fields.inputs()["x"]) == [-1, 0]
-    assert all(each.is_missing for each in fields.floor.basis().scans.values())
+    assert not any(oldest_scan(*each) for each in fields.floor.basis().moments.items())
 
 
 def test_path_reads_no_other_floor_than_it_names():

@@ -8,7 +8,8 @@ import pytest
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.config.tables.floor import BodyConfig, FloorConfig
+from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PlacementError, PoseHistory
 from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.world_inputs import S
@@ -161,7 +162,9 @@ def test_pose_of_a_standing_robot_is_fresh(stamps):
 
 @pytest.mark.parametrize(("age_max_ms", "lasts_s"), [(500, 1.5), (3_000, 3)])
 def test_patient_command_keeps_a_pose_for_longer(age_max_ms, lasts_s):
-    poses = PoseHistory(FloorConfig(pose="pose"), [SimpleNamespace(age_max_ms=age_max_ms)])
+    poses = PoseHistory(
+        FloorConfig(pose="pose"), [SimpleNamespace(age_max_ms=age_max_ms, safe=None)]
+    )
     for at_ns in (0, S):
         poses.add(pose(1, 2, 0), at_ns)
         assert poses.own.expires_ns == at_ns + lasts_s * S
@@ -192,3 +195,21 @@ def test_robot_may_have_turned_during_a_pause_unless_it_was_refused(before, is_r
     assert bool(poses.problem) == is_refused
     poses.add({"x_m": 0, "y_m": 0, "heading_rad": 40.5}, 60 * S)
     assert bool(poses.problem) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("safe", "is_refused_between"), [("low", False), ("low", True), (None, False)]
+)
+def test_jump_is_doubted_for_a_safe_command_and_the_body_stays_at_both_places(
+    safe, is_refused_between
+):
+    poses = PoseHistory(FloorConfig(pose="pose"), [SimpleNamespace(age_max_ms=500, safe=safe)])
+    poses.add({"valid": False}, 0)
+    poses.add(pose(20, 10, 0), S // 10)
+    assert not poses.own.is_doubted(S // 10)
+    if is_refused_between:
+        poses.add({"valid": False}, S // 8)
+    poses.add(pose(0, 0, 0), S // 5)
+    assert poses.own.is_doubted(S) == bool(safe)
+    (body,) = PoseReporter("r1", BodyConfig("robot")).report(poses.own, S // 5).tracks
+    assert (body.position, body.expected_at) == ((0, 0), safe and (20, 10))

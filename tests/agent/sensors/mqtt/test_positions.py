@@ -330,7 +330,7 @@ async def test_failing_expression_leaves_the_ground_unwatched_until_the_next_sca
         gate = fleet.device("gate")
         for key, count in ("people", 0), ("persons", None), ("folk", None), ("people", 0):
             await gate.publish("in", json.dumps({key: []}))
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(1.1)  # what has no place counts for a second
             assert gate.world.floor("map").zones["all"].count() == count
     assert ('{"persons": []}' in caplog.text, "folk" in caplog.text) == (True, False)
 

@@ -29,13 +29,13 @@ def places(objects, after_s=0):
 @pytest.mark.parametrize(
     ("fields", "after_s", "expected"),
     [
-        ({}, 0.4, {(5.8, 5.8)}),
+        ({}, 0.4, {(5.8, 5.8), (5, 7)}),
         ({}, 0.6, {(6.2, 5.2), (5, 7)}),
         ({"age_ms": 200}, 0.1, {(5.2, 6.7), (4.6, 7.6)}),
-        ({"detected_at": (4, 7)}, 0.1, {(5.2, 6.7), (4.2, 6.7)}),
+        ({"detected_at": (4, 7)}, 0.1, {(5.2, 6.7), (4.2, 6.7), (4, 7)}),
     ],
 )
-def test_prediction_replaces_only_a_recent_detection(fields, after_s, expected):
+def test_prediction_only_adds_places_to_the_detection(fields, after_s, expected):
     floor = floor_of(report("a", replace(SEEN, velocity=(2, -3), **fields), period_ms=1_000))
     assert places(floor.cautious, after_s) == [expected]
 
@@ -43,7 +43,7 @@ def test_prediction_replaces_only_a_recent_detection(fields, after_s, expected):
 @pytest.mark.parametrize(
     ("other", "expected"),
     [
-        (track("1-a", 6, 7, state="doubted"), [{(5, 7), (5.5, 7), (6, 7)}]),
+        (track("1-a", 6, 7, state="doubted"), [{(5, 7), (6, 7)}]),
         (track("1-a", 7, 7, state="doubted"), [{(5, 7)}, {(7, 7)}]),
         (replace(HIDDEN, position=(5.4, 7)), [{(5, 7)}]),
         (replace(HIDDEN, position=(5.6, 7)), [{(5, 7), (5.6, 7)}]),

@@ -10,9 +10,8 @@ from hypothesis import strategies as st
 
 from flockmq_agent.contract.payloads.floor import Coverage, Track
 from flockmq_agent.sensors.floor.landmarks import LANDMARKS_MAX
+from flockmq_agent.world.decision.coverage import Views, survey
 from flockmq_agent.world.floor import view
-from flockmq_agent.world.floor.evidence import survey
-from flockmq_agent.world.floor.geometry import covers_zone
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.values.floor_values import FloorMoment
@@ -82,8 +81,8 @@ def test_local_answers_equal_those_from_the_whole_map(number):
         assert floor.nearest(*here, 3, kinds) == nearest[:3]
     zone, ground = floor.zone("press"), moment.ground(Sector(4))
     assert set(zone.objects) == {e.object for e in whole.cautious if e.may_be_in(outline)}
-    assert zone.is_watched() == covers_zone(whole.coverages, outline)
-    assert survey(ground, floor.observers_near(ground.circle)) == survey(ground, whole.observers)
+    assert zone.is_watched() == view.Zone("press", outline, (), whole.coverages).is_watched()
+    assert floor.survey(ground, None).gaps == survey(ground, Views(whole.coverages), None)[1]
 
 
 def test_nearest_fuses_nothing_beyond_its_answer_however_far_that_is(monkeypatch):
@@ -122,7 +121,7 @@ def test_last_report_of_a_distant_observer_is_lost_if_the_robot_has_come_near():
     world.own_pose = OwnPose(FRAME, NOW_NS, (99, 0, 0))
     world.expire_until(NOW_NS + 3 * S)
 
-    assert [each.track.object for each in lost.tracks] == ["1-a"]
+    assert [each.track.object for each in lost.failed()] == ["1-a"]
 
 
 @pytest.mark.slow

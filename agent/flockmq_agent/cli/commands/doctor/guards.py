@@ -8,10 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flockmq_agent.actions.commands.curve import Curve
+from flockmq_agent.actions.commands.settings import curve_of
 from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
+from flockmq_agent.core.config.tables.commands import curve_doubt
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.inference.local import field_inputs
 
@@ -37,7 +38,7 @@ def check_guards(config: Config) -> Iterator[Finding]:
     if moves and needs and config.model is not None:
         yield from _check_sectors(config.model.options["inputs"])
     if moves:
-        curves = [Curve(each).need for each in config.command if each.curve]
+        curves = [curve_of(each).need for each in config.command if each.curve]
         yield from _check_body(floor, [*needs, *curves])
     yield from _check_hall(floor, Path(config.state))
 
@@ -68,6 +69,9 @@ def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Ite
             f"{name} requires no ground, so {source} can take unwatched ground for empty",
             "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
         )
+    if doubt := curve_doubt(command):
+        why, _, do = doubt.partition("; ")
+        yield Finding("warn", f"{name}: {why}", do)
     is_low = command.min is not None and fallback < command.min
     is_high = command.max is not None and fallback > command.max
     is_safer = {"low": is_low, "high": is_high, "zero": fallback == 0, None: False}[command.safe]

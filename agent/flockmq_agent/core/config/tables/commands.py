@@ -6,7 +6,7 @@ import json
 import math
 import re
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta
 from msgspec.structs import replace
@@ -32,6 +32,7 @@ __all__ = [
     "PauseStateConfig",
     "WatchedConfig",
     "commands_problem",
+    "curve_doubt",
     "fill_payload",
 ]
 
@@ -51,16 +52,22 @@ ORDER_CHARACTERS_MAX: Final = 4_096
 """Maximum length of a payload in `[command.pause]`: ten times an instant action of VDA 5050."""
 CURVE_EXAMPLE: Final = 'input = { nearest = ["person"] } and curve = [[1, 0], [4, 1.5]]'
 _RESERVED: Final = ("flock/", "mesh/", "local/flockmq/", "$")
+_Curve: TypeAlias = Annotated[tuple[tuple[float, float], ...], Meta(max_length=POINTS_MAX)]
 
 
 class WatchedConfig(ConfigTable, frozen=True):
     """`watched` in `[[command]]`: a sector that moves with the device."""
 
     range_m: Annotated[float, Meta(ge=0.5, le=WATCHED_M_MAX)]
+    """The longest way on foot from which the ground must be watched. Allow for the braking distance, and for the way of
+    the robot and a person within `age_max_ms`."""
     view_deg: Annotated[float, Meta(ge=10, le=360)] = 360.0
     """The sector's angle, centred on the device's heading."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
     """The kinds that observers must detect there; default: those of the model's inputs."""
+    reach: bool | _Curve = False
+    """With true, unwatched ground slows the robot down like an object at its nearest point, but not below `fallback`.
+    So does a place at which somebody has just vanished. A command with a model gives a curve of its own here."""
 
 
 class NearestConfig(ConfigTable, frozen=True):
@@ -136,9 +143,19 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way."""
     input: str | NearestConfig | None = None
     """The value of the floor that `curve` takes: a `floor/` path, or the distance to the nearest object."""
-    curve: Annotated[tuple[tuple[float, float], ...], Meta(max_length=POINTS_MAX)] = ()
+    curve: _Curve = ()
     """Pairs of an input and its result, joined by straight lines. A command with a curve uses no model."""
     pause: PauseConfig | None = None
+    """Orders for a machine that takes no number."""
+    rise_per_s: Annotated[float, Meta(gt=0)] | None = None
+    """By how much the value may become less safe in a second. It always becomes safer at once."""
+
+    @property
+    def takes_distance(self) -> bool:
+        """Whether the command has a curve over the distance to the nearest object."""
+        return isinstance(self.input, NearestConfig) or str(self.input).strip().endswith(
+            ".distance_m"
+        )
 
     def for_device(self, device: str) -> ModelCommandConfig:
         """Return a copy with a device's id in place of `{device}`, and a curve's extremes as its default limits."""
@@ -162,6 +179,23 @@ def fill_payload(template: str, counter: int, timestamp: str) -> str:
     return template.replace("{counter}", str(counter)).replace("{timestamp}", timestamp)
 
 
+def curve_doubt(command: ModelCommandConfig) -> str:
+    """Return why a curve over a distance does not begin with its safest value, and the remedy; empty if it does."""
+    if not (command.curve and command.takes_distance):
+        return ""
+    (distance_m, first), values = (
+        command.curve[0],
+        [command.fallback, *(each for _, each in command.curve)],
+    )
+    safest = [min(values, key=command.risk)] if command.safe else [min(values), max(values)]
+    if any(command.risk(first) == command.risk(each) for each in safest):
+        return ""
+    return (
+        f"the curve gives {first:g} for an object at {distance_m:g} m or nearer, although {safest[0]:g} is safer; "
+        "write each point as [distance, result], and begin with the safest result"
+    )
+
+
 def commands_problem(
     commands: Sequence[ModelCommandConfig],
     device: str,
@@ -180,6 +214,7 @@ def commands_problem(
             _source_problems(command, floor, has_model=has_model),
             _problems(command),
             _guard_problems(command, floor),
+            _reach_problems(command),
             _pause_problems(command),
         ):
             return f"[[command]] {command.topic!r}: {problem}"
@@ -224,6 +259,23 @@ def _input_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> I
         yield f"input names the frame {frame}, but the pose is in {as_id(floor.frame)}; write that"
     if measure == "distance_m" and not 0.5 <= command.curve[-1][0] <= FAR_M:
         yield f"curve ends at {command.curve[-1][0]:g}; end it at a distance from 0.5 to {FAR_M:g} metres"
+
+
+def _reach_problems(command: ModelCommandConfig) -> Iterator[str]:
+    reach = command.watched.reach if command.watched else False
+    for key, value in (("reach in watched", reach), ("rise_per_s", command.rise_per_s)):
+        if value and command.safe is None:
+            yield f'{key} needs to know which values are safer; add safe = "low" for a speed'
+    if reach is True and not command.takes_distance:
+        yield "reach = true takes the command's curve over a distance, which it lacks; write reach = [[1, 0], [4, 1.5]]"
+    if not isinstance(reach, bool) and not (
+        len(reach) >= 2
+        and all(map(math.isfinite, chain(*reach)))
+        and all(
+            a[0] < b[0] and command.risk(a[1]) <= command.risk(b[1]) for a, b in pairwise(reach)
+        )
+    ):
+        yield "reach in watched is no curve; write points as [distance, result], the nearest and safest first"
 
 
 def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.fleet.history.stops.records import Scene, SceneObject, SceneObserver, SceneZone
-from flockmq_agent.world.floor.evidence import may_see
+from flockmq_agent.world.decision.coverage import may_see
 from flockmq_agent.world.floor.ground import REACH_M, Sector
 from flockmq_agent.world.values.floor_values import FloorField
 

@@ -1,0 +1,13 @@
+"""The decision: which value a command has, until when, and why. It has no clock, timer or I/O.
+
+Read it in this order:
+
+    settings.py    what a command asks for, whatever keys its file has
+    decide.py      the decision and its three rules
+    deadlines.py   until when each thing that a command needs is recent enough
+    coverage.py    the one function that says which ground is watched
+    walking.py     the way on foot, around walls and shelves
+    lost.py        the memory of objects that nobody has seen leave
+    basis.py       the floor as a curve or a model has read it
+    curve.py       the result of a curve
+"""

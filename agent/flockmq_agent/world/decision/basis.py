@@ -1,0 +1,65 @@
+"""`FloorBasis`: the scans and the pose at the moment at which a curve or a model has read its inputs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_agent.world.values.floor_values import FloorMoment
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.floor.own_pose import OwnPose
+    from flockmq_agent.world.floor.view import Floor
+
+__all__ = ["FloorBasis"]
+
+
+class FloorBasis:
+    """The floors as they were at one moment. They stay as they are, so no later scan renews a result.
+
+    Args:
+        floors: The floors by frame.
+        device: This device's id.
+        own: The robot's newest pose.
+        at_ns: The moment.
+        needs: What the inputs read; nothing for a result without floor inputs.
+
+    Attributes:
+        moments: By need: the view from which it is read. The needs of one frame share a view, and so its geometry.
+    """
+
+    def __init__(
+        self,
+        floors: Mapping[str, Floor],
+        device: str,
+        own: OwnPose | None,
+        at_ns: int,
+        needs: Iterable[Need] = (),
+    ) -> None:
+        self.floors, self.own, self.at_ns, self._device = floors, own, at_ns, device
+        self._by_frame: dict[str, FloorMoment] = {}
+        self.moments = {need: self.moment_of(need.frame) for need in needs}
+
+    @property
+    def kinds(self) -> frozenset[str]:
+        """The kinds that the inputs name."""
+        return frozenset(kind for need in self.moments for kind in need.kinds)
+
+    def moment_of(self, frame: str) -> FloorMoment:
+        """Return the view of a frame, as a path spells it; of the pose's frame for the empty text."""
+        if frame not in self._by_frame:
+            new = FloorMoment(self.floors, frame, self._device, self.at_ns, self.own, decides=True)
+            self._by_frame[frame] = self._by_frame.setdefault(new.floor.frame, new)
+        return self._by_frame[frame]
+
+    def newest_scan_ns(self) -> int:
+        """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
+        observers = (
+            each
+            for need, moment in self.moments.items()
+            if (circle := moment.circle(need.where))
+            for each in moment.floor.observers_near(circle)
+        )
+        return max((each.scanned_ns for each in observers), default=0)

@@ -1,0 +1,146 @@
+"""The one function that says which ground is watched, for commands, zones, rules, grids and the page.
+
+A point is watched for a kind if an observer that detects this kind covers it, and no observer has detected something of
+this kind there that it cannot place. Ground needs no watching where nobody can stand: in a shelf, outside of the walls,
+or in a gap of less than about 0.3 m.
+"""
+
+from __future__ import annotations
+
+from functools import cache, lru_cache, partial
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from flockmq_agent.world.floor.geometry import contains, covers_point, depth_in
+from flockmq_agent.world.floor.raster import bounds_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Unplaced
+    from flockmq_agent.world.floor.ground import Ground
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.floor.raster import Window
+
+__all__ = ["Views", "distance_m", "hides", "may_see", "survey", "watched_cells"]
+
+MASKS_MAX: Final = 256
+"""Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
+
+
+class Raster(Protocol):
+    """A grid whose cells are the bits of an integer."""
+
+    @property
+    def everything(self) -> int:
+        """The mask of all cells."""
+
+    def mask(self, polygon: Polygon) -> int:
+        """Return the cells whose centres are in a polygon."""
+
+
+class Views(NamedTuple):
+    """What the observers of some ground say about it."""
+
+    coverages: Sequence[Coverage]
+    """Those of the usable scans, the newest first."""
+    unplaced: Sequence[Unplaced] = ()
+
+
+def survey(ground: Ground, views: Views, kind: str | None) -> tuple[int | None, int]:
+    """Lay the scans over some ground, the newest first, until no gap is left.
+
+    So each point is as old as the newest scan that covers it. A scan of other ground or other kinds neither renews nor
+    ages it, and a slow observer does no harm where a quick one looks too.
+
+    Args:
+        ground: The ground.
+        views: The observers' views of it.
+        kind: The kind that must be detected; the empty text for all kinds, and None for any.
+
+    Returns:
+        The index of the oldest coverage that is needed, or None if no point is watched; and the cells on which
+        somebody could stand unseen.
+    """
+    window, oldest = ground.window, None
+    unseen = ground.open_cells
+    gaps, trusted = window.without_slivers(unseen) & ground.cells, _trusted(window, views, kind)
+    for index, each in enumerate(views.coverages):
+        if gaps and _detects(each, kind) and (seen := _seen_on(ground, each) & trusted):
+            unseen &= ~seen
+            if (left := window.without_slivers(unseen) & gaps) != gaps:
+                oldest, gaps = index, left
+    return oldest, gaps
+
+
+def watched_cells(raster: Raster, views: Views, kinds: Iterable[str | None]) -> int:
+    """Return the cells of a grid that are watched for each of some kinds."""
+    cells, seen_by = raster.everything, cache(partial(_seen, raster))
+    for kind in kinds:
+        unseen = cells = cells & _trusted(raster, views, kind)
+        for each in views.coverages:
+            if unseen and _detects(each, kind):
+                unseen &= ~seen_by(each)
+        cells &= ~unseen
+    return cells
+
+
+def may_see(observer: Observing, ground: Ground) -> bool:
+    """Return whether an observer covers a part of some ground, or might since it states no coverage."""
+    covers = observer.report.covers
+    return not observer.is_blind and (
+        covers is None or bool(_seen_on(ground, covers) & ground.cells)
+    )
+
+
+def distance_m(coverage: Coverage, place: Point) -> float:
+    """Return the distance from a place to a coverage; 0 if it is covered."""
+    if covers_point(coverage, *place):
+        return 0.0
+    in_spots = (depth_in(spot, *place) for spot in coverage.blind)
+    return max([-depth_in(coverage.outline, *place), *in_spots])
+
+
+def hides(unplaced: Unplaced, place: Point, kind: str) -> bool:
+    """Return whether the detections that an observer cannot place may include an object of a kind at a place."""
+    return _may_be(unplaced, kind) and (
+        unplaced.ground is None or contains(unplaced.ground, *place)
+    )
+
+
+def _may_be(unplaced: Unplaced, kind: str | None) -> bool:
+    return not kind or not unplaced.kinds or kind in unplaced.kinds
+
+
+def _detects(coverage: Coverage, kind: str | None) -> bool:
+    return kind is None or not coverage.kinds or kind in coverage.kinds
+
+
+def _trusted(raster: Raster, views: Views, kind: str | None) -> int:
+    """Return the cells on which an empty scan means that nobody is there."""
+    cells = raster.everything
+    for each in views.unplaced:
+        if _may_be(each, kind):
+            cells &= 0 if each.ground is None else ~raster.mask(each.ground)
+    return cells
+
+
+def _seen(raster: Raster, coverage: Coverage) -> int:
+    cells = raster.mask(coverage.outline)
+    for spot in coverage.blind if cells else ():
+        cells &= ~raster.mask(spot)
+    return cells
+
+
+def _seen_on(ground: Ground, coverage: Coverage) -> int:
+    """Return the cells that a coverage has, at least on some ground. Most contain all of it, and need no raster."""
+    (x, y), radius_m = ground.circle
+    left, bottom, right, top = bounds_of(coverage.outline)
+    may_contain = min(x - left, y - bottom, right - x, top - y) >= radius_m
+    if may_contain and not coverage.blind and depth_in(coverage.outline, x, y) >= radius_m:
+        return ground.window.everything
+    return _seen_in(ground.window, coverage)
+
+
+@lru_cache(maxsize=MASKS_MAX)
+def _seen_in(window: Window, coverage: Coverage) -> int:
+    return _seen(window, coverage)

@@ -1,0 +1,258 @@
+"""The deadline of each thing that a command needs: the pose, the ground, and the objects on that ground.
+
+Evidence holds for the command's `age_ns` from the moment at which it was measured. Ground is as old as its oldest
+point (`coverage.py`), and an object is as old as the newest scan that has it. Unwatched ground and the place of a lost
+object have no evidence at all.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.decision.coverage import may_see
+from flockmq_agent.world.decision.curve import interpolate
+from flockmq_agent.world.decision.walking import ways_from
+from flockmq_agent.world.floor.ground import REACH_M, Sector
+from flockmq_agent.world.values.floor_values import NO_POSE
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Sequence
+
+    from flockmq_agent.world.decision.basis import FloorBasis
+    from flockmq_agent.world.decision.settings import Settings, Watched
+    from flockmq_agent.world.floor.ground import Ground, Need
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.values.floor_values import FloorMoment
+
+__all__ = ["NEVER", "Deadline", "NamedSources", "OfGround", "of_ground", "of_pose", "oldest_scan"]
+
+LEASE_NS_MIN: Final = 1_000_000
+"""A deadline has passed once less than the shortest lease is left."""
+NEAR_M: Final = 5.0
+"""The ground of an input without a range. A slow camera beyond this braking distance causes no fallback."""
+
+
+class Deadline(NamedTuple):
+    """When some evidence is too old. The least of several is the earliest."""
+
+    at_ns: float
+    why: str
+    """The reason for the fallback from then on."""
+    evidence: str = ""
+    """What was measured, such as `the scan of camera-1`."""
+    measured_ns: float = -math.inf
+
+    @classmethod
+    def missing(cls, why: str) -> Deadline:
+        """Return the deadline of evidence that does not exist."""
+        return cls(-math.inf, why)
+
+    def has_passed(self, now_ns: int) -> bool:
+        """Return whether the evidence no longer holds."""
+        return self.at_ns - now_ns < LEASE_NS_MIN
+
+
+NEVER: Final = Deadline(math.inf, "")
+
+
+class NamedSources(NamedTuple):
+    """The observers and readings that a command requires by name, wherever the device is."""
+
+    deadlines: Sequence[Deadline] = ()
+    has_observer: bool = False
+    """Whether one is an observer. It then answers for the ground of inputs that nobody covers."""
+
+
+class OfGround(NamedTuple):
+    """The deadlines of a command's ground and objects."""
+
+    deadlines: Sequence[Deadline]
+    gap: str = ""
+    """Describes the nearest unwatched ground that `reach` tolerates; empty if there is none."""
+    limit: float = 0.0
+    """The least safe value that this ground allows."""
+
+
+class _Gap(NamedTuple):
+    """A place at which somebody may be unseen."""
+
+    way_m: float
+    why: str
+
+
+def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
+    """Return the deadline of the robot's pose."""
+    own = basis.own
+    if not settings.pose:
+        return NEVER
+    if own is not None and own.problem:
+        return Deadline.missing(own.problem)
+    if own is not None and own.is_doubted(basis.at_ns):
+        return Deadline.missing("the pose has jumped further than the robot can have moved")
+    why = f"the pose {settings.pose} is missing, or older than {settings.age_ns // 1_000_000} ms"
+    at_ns = -math.inf if own is None else own.at_ns
+    return Deadline(at_ns + settings.age_ns, why, "the pose", at_ns)
+
+
+def of_ground(settings: Settings, basis: FloorBasis, named: NamedSources, now_ns: int) -> OfGround:
+    """Return the deadlines of `watched`, which replaces the sectors of the inputs, and of all other inputs."""
+    watched = settings.watched
+    found = OfGround(()) if watched is None else _of_watched(settings, watched, basis, now_ns)
+    needs = [each for each in basis.moments if watched is None or isinstance(each.where, str)]
+    scans = {need: oldest_scan(need, basis.moments[need]) for need in needs}
+    # Without a safe direction, a command does not claim to rest on all of its inputs.
+    may_be_unwatched = named.has_observer or (not settings.safe and any(scans.values()))
+    deadlines = list(found.deadlines)
+    for need, scan in scans.items():
+        deadlines += _of_input(settings, need, basis.moments[need])
+        if scan is not None:
+            deadlines.append(_of_scan(settings, *scan))
+        elif need.coverage != "told" and not may_be_unwatched:
+            deadlines.append(Deadline.missing(_unscanned(need, basis.moments[need])))
+    return found._replace(deadlines=deadlines)
+
+
+def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
+    """Return the time and the observer of the oldest point of an input's ground that is covered; None if none is."""
+    floor, where = moment.floor, need.where
+    if floor.untracked and not floor.observers:
+        return moment.now_ns, "obstacle events"  # each holds until its sender changes it
+    tried = [where]
+    if isinstance(where, Sector) and where.range_m == math.inf:
+        tried = [where.limited(NEAR_M), where.limited(REACH_M)]
+    grounds = list(filter(None, map(moment.ground, tried)))
+    found = (
+        next(filter(None, (_oldest_on(each, kind, moment) for each in grounds)), None)
+        for kind in need.kinds or [None]
+    )
+    return min(((each.scanned_ns, each.name) for each in found if each), default=None)
+
+
+def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observing | None:
+    """Return the oldest observer that is needed. One that states no coverage counts only if no other covers any."""
+    unstated = (
+        each
+        for each in moment.floor.observers_near(ground.circle)
+        if not (each.report.covers or each.is_blind) and (kind is None or each.detects(kind))
+    )
+    return moment.floor.survey(ground, kind).oldest or max(
+        unstated, key=lambda each: each.scanned_ns, default=None
+    )
+
+
+def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[Deadline]:
+    """Yield the deadlines of the objects on an input's ground, and of the parts of it that must not be unwatched."""
+    where = need.where.limited(NEAR_M) if isinstance(need.where, Sector) else need.where
+    if (ground := moment.ground(where)) is None:
+        yield Deadline.missing(moment.why_unwatched(where) if isinstance(where, str) else NO_POSE)
+        return
+    if isinstance(where, str) and need.coverage != "told":
+        kind_of_zone = next(iter(need.kinds), "")
+        is_whole = need.coverage == "some" or moment.zone(where).is_watched(kind_of_zone)
+        if not is_whole or where in moment.floor.layouts.doubts:
+            yield Deadline.missing(moment.why_unwatched(where, kind_of_zone))
+    # Ground that a fixed observer has covered is still needed after its failure.
+    for kind in (need.kinds or [None]) if moment.floor.dark and need.coverage != "told" else ():
+        gaps = ground._replace(cells=moment.floor.survey(ground, kind).gaps)
+        for each in moment.floor.dark:
+            if (kind is None or each.detects(kind)) and may_see(each, gaps):
+                yield Deadline.missing(f"{each.name} has failed, and nobody else scans its ground")
+    yield from _of_objects(settings, moment, where, need.kinds)
+    yield from (
+        Deadline.missing(each.why) for each in _lost_places(moment, where, where, need.kinds)
+    )
+
+
+def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns: int) -> OfGround:
+    """Return the deadlines of the sector that must be watched wholly, as far as somebody can walk from it."""
+    moment, sector = basis.moment_of(watched.frame), watched.sector
+    if moment.pose is None:
+        return OfGround([Deadline.missing(NO_POSE)])
+    ways = ways_from(moment.floor.hall, *moment.pose[:2], sector.range_m)
+    if not ways.is_on_floor:
+        x, y, _ = moment.pose
+        return OfGround(
+            [Deadline.missing(f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls")]
+        )
+    ground = sector.ground(moment.pose, moment.floor.hall, watched.body_m)
+    ground = ground._replace(cells=ground.cells & ways.in_range())
+    around = [each for each in basis.moments if isinstance(each.where, Sector)]
+    read = _kinds_of(around or basis.moments)
+    deadlines, gaps = [], []
+    # With `reach`, ground whose scan is too old is merely unwatched.
+    since_ns = now_ns - settings.age_ns + LEASE_NS_MIN if watched.reach else -math.inf
+    for kind in sorted(watched.kinds or read):
+        oldest, cells = moment.floor.survey(ground, kind, since_ns)
+        if cells:
+            x, y = ground.window.point_in(cells)
+            hint = _explain(moment, ground, [kind])
+            why = f"the ground at ({x:.1f}, {y:.1f}) is not watched for {kind or 'all kinds'}{hint}"
+            gaps.append(_Gap(ways.to_cells(cells) if watched.reach else 0.0, why))
+        if oldest is not None:
+            deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
+    kinds = (watched.kinds or read) | (read if around else frozenset())
+    kinds = frozenset() if "" in kinds else kinds
+    views_deg = [each.where.view_deg for each in around if isinstance(each.where, Sector)]
+    passed = sector._replace(view_deg=max([sector.view_deg, *views_deg]))
+    deadlines += _of_objects(settings, moment, sector, kinds)
+    gaps += _lost_places(moment, sector, passed, kinds)
+    if not gaps:
+        return OfGround(deadlines)
+    nearest = min(gaps)
+    if watched.reach and nearest.way_m > watched.reach[0][0]:
+        return OfGround(deadlines, nearest.why, interpolate(watched.reach, nearest.way_m))
+    return OfGround([Deadline.missing(nearest.why), *deadlines])
+
+
+def _of_objects(
+    settings: Settings, moment: FloorMoment, where: Sector | str, kinds: Collection[str]
+) -> Iterator[Deadline]:
+    """Yield the deadline of each tracked object. A landmark or an obstacle event holds until its sender changes it."""
+    untracked = moment.floor.untracked
+    for each in moment.objects_on(where, kinds):
+        if each.members and not each.is_lost and not any(m in untracked for m in each.members):
+            yield _of_scan(settings, *max((m.at_ns, m.observer) for m in each.members))
+
+
+def _lost_places(
+    moment: FloorMoment, where: Sector | str, passed: Sector | str, kinds: Collection[str]
+) -> Iterator[_Gap]:
+    """Yield the places of lost objects. One that is no longer held matters until the device has passed it."""
+    for doubt in moment.floor.doubts:
+        if not kinds or doubt.kind in kinds:
+            way_m = moment.way_to(doubt.place, where if doubt.is_held else passed)
+            if way_m is not None:
+                yield _Gap(way_m, f"{doubt.observer} has lost sight of a {doubt.kind} nearby")
+
+
+def _of_scan(settings: Settings, scanned_ns: int, observer: str) -> Deadline:
+    scan = f"the scan of {observer}"
+    why = f"{scan} is older than {settings.age_ns // 1_000_000} ms"
+    return Deadline(scanned_ns + settings.age_ns, why, scan, scanned_ns)
+
+
+def _kinds_of(needs: Iterable[Need]) -> frozenset[str]:
+    """Return the kinds that some inputs take. The empty text stands for all."""
+    return frozenset([kind for need in needs for kind in need.kinds or [""]] or [""])
+
+
+def _unscanned(need: Need, moment: FloorMoment) -> str:
+    where, ground = need.where, moment.ground(need.where)
+    what = "the ground near this device" if isinstance(where, Sector) else f"the zone {where}"
+    kinds = f" for {' or '.join(sorted(need.kinds))}" if need.kinds else ""
+    return (
+        f"no observer scans {what}{kinds}{_explain(moment, ground, need.kinds) if ground else ''}"
+    )
+
+
+def _explain(moment: FloorMoment, ground: Ground, kinds: Collection[str]) -> str:
+    """Return a clause about an observer that explains why some ground is unwatched; empty if there is none."""
+    if not moment.floor.hall.is_confirmed:
+        return "; the hall awaits confirmation, since its operator is revoked"
+    for each in moment.floor.observers_near(ground.circle):
+        if each.report.unplaced is not None:
+            return f"; {each.name} detects something that it cannot place"
+        if each.kinds and set(kinds).isdisjoint(each.kinds) and may_see(each, ground):
+            return f"; {each.name} detects only {', '.join(each.kinds):.80}"
+    return ""

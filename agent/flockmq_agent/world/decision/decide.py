@@ -1,0 +1,228 @@
+"""The decision of one command, as a pure function. It has three rules:
+
+1. The value always comes from all that is known. A curve or a model gives its result whatever evidence is missing, on
+   all places at which an object was detected, is predicted, or was lost.
+2. Each thing that the command needs has its own deadline (`deadlines.py`), and the earliest is the command's.
+3. After that deadline, the safer of the value and the fallback holds.
+
+The value may become safer at once, and less safe only as quickly as the settings allow.
+"""  # noqa: D415
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.decision.deadlines import NEVER, Deadline, of_ground, of_pose
+
+if TYPE_CHECKING:
+    from flockmq_agent.world.decision.basis import FloorBasis
+    from flockmq_agent.world.decision.deadlines import NamedSources
+    from flockmq_agent.world.decision.settings import Settings
+
+__all__ = ["Decision", "Memory", "Result", "decide"]
+
+START_NS_MAX: Final = 5_000_000_000
+"""Longest wait for observers after a start, however long evidence holds: twice the usual lifetime of a report."""
+BURST: Final = 3
+BURST_NS: Final = 5_000_000_000
+"""This many lapses within this time jerk a drive. A robot that roams between access points has fewer."""
+STEADY_NS: Final = 1_500_000_000
+"""How long the evidence must be unbroken after such a burst: longer than the period of the slowest usual source."""
+STEP_NS: Final = 100_000_000
+"""The time between two steps of a rising value. A longer pause allows no larger step."""
+
+
+class Result(NamedTuple):
+    """The newest result of a curve or a model, or its failure."""
+
+    value: float | None
+    """A finite number; None for a failure."""
+    captured_ns: int
+    """When the reading was made that triggered it."""
+    filled_ns: int
+    """When its inputs were read."""
+    has_floor_inputs: bool = False
+    """Whether it has read the floor, and so accounts for lost objects. Any other result may have forgotten them."""
+    lacks: str = ""
+    """Why it has failed, or which of its inputs was only the last known value."""
+
+
+class Memory(NamedTuple):
+    """All that one decision passes on to the next."""
+
+    started_ns: int
+    value: float
+    at_ns: int
+    """When `value` was decided."""
+    fallback: float
+    reliable: float
+    """The fallback after the last result that could be relied on."""
+    is_starting: bool = True
+    """Whether no result has had all its evidence yet. What held the machine before the start is unknown."""
+    is_proven: bool = False
+    """Whether the deadline was still ahead."""
+    whole_ns: float = -math.inf
+    """Since when no evidence has been missing; infinite while some is."""
+    lapses_ns: tuple[int, ...] = ()
+    """When the last `BURST` deadlines passed."""
+    steady_ns: int = 0
+    """Until when the fallback holds after a burst of lapses."""
+    released_ns: float = -math.inf
+
+    @classmethod
+    def at_start(cls, settings: Settings, now_ns: int) -> Memory:
+        """Return the memory of a device that knows nothing."""
+        return cls(now_ns, settings.safest, now_ns, settings.safest, settings.safest)
+
+    def released(self, settings: Settings, now_ns: int) -> Memory:
+        """Return the memory after an operator has checked the surroundings. It forgets all results that are over."""
+        fallback = settings.fallback
+        return self._replace(
+            fallback=fallback, reliable=fallback, is_starting=False, released_ns=now_ns
+        )
+
+
+class Decision(NamedTuple):
+    """What a command is."""
+
+    value: float
+    fallback: float
+    """The value from the deadline on."""
+    deadline: Deadline
+    why: str
+    """Why the value is the fallback; empty if it is not."""
+    memory: Memory
+    lacking: str = ""
+    """The evidence that is missing or old, apart from the result itself."""
+    slowed_by: str = ""
+    """The unwatched ground that limits the value."""
+    step_ns: float = math.inf
+    """When a rising value takes its next step."""
+
+
+def decide(
+    settings: Settings,
+    memory: Memory,
+    basis: FloorBasis,
+    named: NamedSources,
+    result: Result,
+    now_ns: int,
+) -> Decision:
+    """Decide a command. Call this for each result, and again with the same result at the deadline.
+
+    Args:
+        settings: The command's settings.
+        memory: That of the previous decision.
+        basis: The scans and the pose that the result has read; the present ones if it has no floor inputs.
+        named: The observers and readings that the command requires by name.
+        result: The newest result.
+        now_ns: The time.
+    """
+    # Rule 2. Of several deadlines that have passed, the first gives the reason, since it may explain the others.
+    pose, own = of_pose(settings, basis), _of_result(settings, result, now_ns)
+    ground = of_ground(settings, basis, named, now_ns)
+    lacking = _earliest(now_ns, pose, *named.deadlines, *ground.deadlines)
+    whole_ns = math.inf if lacking.has_passed(now_ns) else memory.whole_ns
+    if whole_ns == math.inf and not lacking.has_passed(now_ns):
+        whole_ns = basis.at_ns
+    informed = _of_knowledge(settings, memory, result, whole_ns)
+    deadline = _earliest(now_ns, pose, *named.deadlines, own, lacking, informed)
+    is_proven = not deadline.has_passed(now_ns)
+
+    # Rule 1. A result counts even if it is late, unless an operator has dismissed it.
+    value = result.value
+    if own.has_passed(now_ns) and result.filled_ns <= memory.released_ns:
+        value = None
+    if value is not None:
+        value = min(max(value, settings.low), settings.high)
+
+    # Rule 3. A result that may be ignorant of an earlier reason to stop can only make the fallback safer.
+    fallback, reliable = memory.fallback, memory.reliable
+    if value is not None:
+        knows_floor = result.has_floor_inputs and not (
+            memory.is_starting or pose.has_passed(now_ns)
+        )
+        if is_proven or knows_floor:
+            fallback = reliable = settings.safer(settings.fallback, value)
+        else:
+            fallback = settings.safer(reliable if result.has_floor_inputs else fallback, value)
+
+    lapses_ns, steady_ns = _count_lapses(settings, memory, result, now_ns, is_proven=is_proven)
+    target, why, slowed_by = fallback, deadline.why, ""
+    if is_proven and now_ns < steady_ns:
+        why = "its evidence has lapsed repeatedly, and is not steady yet"
+    elif is_proven and value is not None:
+        target, why = value, ""
+        if ground.gap and settings.risk(ground.limit) < settings.risk(value):
+            target, slowed_by = _within_reach(settings, ground.limit, value), ground.gap
+    value = _risen(settings, memory, target, now_ns)
+
+    memory = Memory(
+        memory.started_ns, value, now_ns, fallback, reliable, memory.is_starting and not is_proven, is_proven,
+        whole_ns, lapses_ns, steady_ns, memory.released_ns,
+    )  # fmt: skip
+    return Decision(
+        value, settings.safer(fallback, value), deadline, why, memory,
+        lacking.why if lacking.has_passed(now_ns) else "", slowed_by, math.inf if value == target else now_ns + STEP_NS,
+    )  # fmt: skip
+
+
+def _earliest(now_ns: int, *deadlines: Deadline) -> Deadline:
+    """Return the first deadline that has passed, or else the next one to pass."""
+    return next((each for each in deadlines if each.has_passed(now_ns)), None) or min(deadlines)
+
+
+def _of_result(settings: Settings, result: Result, now_ns: int) -> Deadline:
+    if result.value is None or result.lacks:
+        return Deadline.missing(result.lacks)
+    source, age_ms = settings.source, settings.age_ns // 1_000_000
+    at_ns = min(result.captured_ns, now_ns)
+    why = f"{source} has given no result for {age_ms} ms"
+    return Deadline(at_ns + settings.age_ns, why, f"{source}'s input", at_ns)
+
+
+def _of_knowledge(settings: Settings, memory: Memory, result: Result, whole_ns: float) -> Deadline:
+    """Check that a result was computed from the evidence that there is now."""
+    if result.filled_ns < whole_ns:
+        return Deadline.missing(
+            f"{settings.source} has given no result since its observers returned"
+        )
+    heard_all_ns = memory.started_ns + min(settings.age_ns, START_NS_MAX)
+    if settings.safe and result.has_floor_inputs and result.filled_ns < heard_all_ns:
+        return Deadline.missing("the device has just started, and may not have heard all observers")
+    return NEVER
+
+
+def _count_lapses(
+    settings: Settings, memory: Memory, result: Result, now_ns: int, *, is_proven: bool
+) -> tuple[tuple[int, ...], int]:
+    """Return the new `lapses_ns` and `steady_ns`."""
+    lapses_ns = memory.lapses_ns
+    if memory.is_proven and not is_proven:
+        return (*lapses_ns, now_ns)[-BURST:], memory.steady_ns
+    is_burst = len(lapses_ns) == BURST and now_ns - lapses_ns[0] <= BURST_NS
+    # Any other model may run on events, and its command may be meant to be a pulse.
+    is_continuous = settings.safe or result.has_floor_inputs
+    if is_proven and not memory.is_proven and is_burst and is_continuous:
+        return lapses_ns, now_ns + STEADY_NS
+    return lapses_ns, memory.steady_ns
+
+
+def _within_reach(settings: Settings, limit: float, value: float) -> float:
+    """Return a value under the limit of unwatched ground. By rule 3, such ground always allows the fallback."""
+    limited = settings.safer(
+        math.copysign(limit, value) if settings.safe == "zero" else limit, value
+    )
+    return max(limited, settings.safer(settings.fallback, value), key=settings.risk)
+
+
+def _risen(settings: Settings, memory: Memory, target: float, now_ns: int) -> float:
+    """Return the value that is as near to a target as the rise since the last decision allows."""
+    if settings.rise_per_s == math.inf:
+        return target
+    start = settings.safer(memory.value, target)
+    step = settings.rise_per_s * min(now_ns - memory.at_ns, 2 * STEP_NS) / 1e9
+    if abs(target - start) <= step:
+        return target
+    return round(start + math.copysign(step, target - start), 6)

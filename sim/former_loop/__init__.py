@@ -1,1 +1,0 @@
-"""The closed loop from sensors to motors, checked against ground truth."""

@@ -1,0 +1,320 @@
+"""When an object is held, doubted and forgotten, report by report and away from the origin."""
+
+import pytest
+from msgspec.structs import replace
+
+from flockmq_agent.contract.payloads.floor import Coverage, TrackReport, Unplaced
+from flockmq_agent.world.decision.lost import LOST_MAX, MISS_NS, LostObjects, Remembered
+from flockmq_agent.world.floor.index import Patch
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
+from tests.agent.sensors.floor.simulation import box
+from tests.agent.world.floor_messages import HALL, thing
+
+X, Y = 7.1, -4.1
+PERSON, WALKER = thing(1, X, Y), thing(1, X, Y, vx=1)
+NOMINAL = replace(HALL, is_nominal=True)
+HELD, DOUBTED, GONE = "held", "doubted", "gone"
+
+
+def east_of(gap_m):
+    return Coverage(box(X + gap_m, -9, 20, -2))
+
+
+class Memory(LostObjects):
+    """The lost objects of `robot`, with a clock that each report advances. The devices `robot` and `r2` drive."""
+
+    def __init__(self, miss_ns=0):
+        super().__init__("robot", self, miss_ns)
+        self.now_ns, self.near_m = 10**10, 99
+        for device in ("robot", "r2"):
+            self.hear(f"{device}/{POSE_REPORT}", covers=None)
+
+    def takes(self, member):
+        return member.track.kind != "dust"
+
+    def is_near(self, _, place):
+        return place[0] < self.near_m
+
+    @property
+    def state(self):
+        held, doubts = self.by_frame().get("hall", Remembered())
+        return HELD if held else DOUBTED if doubts else GONE
+
+    def hear(self, name, *tracks, times=1, step_ms=100, **fields):
+        fields = {"frame": "hall", "ttl_ms": 9_000, "period_ms": 200, "covers": HALL} | fields
+        for _ in range(times):
+            self.now_ns += step_ms * 10**6
+            report = TrackReport(tracks=tracks, **fields)
+            observer = Observing(*name.partition("/")[::2], report, self.now_ns)
+            self.on_report(observer, Patch.of_report(observer))
+        return self.state
+
+    def wait(self, seconds):
+        return self.hear("upstairs", frame="yard", step_ms=round(seconds * 1_000))
+
+    def lose(self, times=4, track=PERSON):
+        self.hear("camera", track, times=times)
+        self.on_silence("camera")
+        return self
+
+    def drive_past(self, track, name="r2"):
+        self.hear(name, track, times=4)
+        self.hear(name, covers=east_of(3))
+        return self
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "state"),
+    [
+        (HALL, {}, GONE), (None, {"covers": None}, GONE), (HALL, {"step_ms": 1_600}, HELD),
+        (HALL, {"frame": "yard"}, HELD), (HALL, {"covers": east_of(0.1)}, GONE), (HALL, {"covers": east_of(0.3)}, HELD),
+        (east_of(1), {"covers": east_of(1.1)}, GONE), (east_of(1), {"covers": east_of(1.3)}, HELD),
+        (HALL, {"covers": replace(HALL, blind=(box(6, -5, 8, -3),))}, HELD), (HALL, {"unplaced": Unplaced()}, HELD),
+        (HALL, {"unplaced": Unplaced(kinds=("pallet",))}, GONE), (HALL, {"unplaced": Unplaced(box(0, 0, 1, 1))}, GONE),
+    ],
+)  # fmt: skip
+def test_ended_track_is_lost_unless_its_observer_still_sees_the_place(before, after, state):
+    memory = Memory()
+    memory.hear("camera", PERSON, covers=before)
+    assert memory.hear("camera", **after) == state
+
+
+def test_kind_that_no_input_takes_is_not_remembered():
+    assert Memory().lose(track=thing(1, X, Y, kind="dust")).state == GONE
+
+
+@pytest.mark.parametrize(("step_ms", "reports"), [(300, 5), (1_200, 3)])
+def test_place_must_look_empty_for_a_second_and_three_reports_in_a_row(step_ms, reports):
+    memory, pace = Memory().lose(), {"step_ms": step_ms, "period_ms": step_ms}
+    for interrupt in (
+        lambda: memory.hear("camera", is_partial=True),
+        lambda: memory.on_silence("camera"),
+    ):
+        memory.hear("camera")
+        interrupt()
+        assert memory.hear("camera", times=reports - 1, covers=None, **pace) == HELD
+        interrupt()
+    assert memory.hear("camera", times=reports, **pace) == GONE
+
+
+@pytest.mark.parametrize(
+    ("name", "has_missed", "detections", "fields", "state"),
+    [
+        ("b", True, 4, {}, HELD), ("b", True, 2, {}, GONE), ("b", False, 4, {}, GONE),
+        ("b", False, 4, {"frame": "yard"}, HELD), ("b", False, 4, {"is_partial": True}, HELD),
+        ("b", False, 4, {"covers": None}, HELD), ("b", False, 4, {"covers": replace(HALL, kinds=("pallet",))}, HELD),
+        ("b", False, 4, {"covers": east_of(0.1)}, HELD), ("b", False, 4, {"delay_ms": 9_000}, HELD),
+        ("r2", False, 4, {"covers": NOMINAL}, HELD), ("r2", True, 1, {"covers": NOMINAL}, GONE),
+        ("r2", False, 4, {}, DOUBTED), ("robot", False, 4, {"covers": NOMINAL}, DOUBTED),
+        ("robot", True, 4, {"covers": NOMINAL}, HELD),
+    ],
+)  # fmt: skip
+def test_who_is_believed_while_the_observer_has_failed(name, has_missed, detections, fields, state):
+    memory = Memory()
+    memory.hear(name, covers=HALL if has_missed else east_of(1))
+    assert memory.lose(detections).hear(name, times=12, **fields) == state
+    assert memory.wait(3_600) == state
+
+
+def test_walker_of_a_failed_observer_is_held_until_anybody_sees_the_place_empty():
+    memory = Memory().lose(track=WALKER)
+    assert memory.wait(3_600) == HELD
+    assert (X + 1, Y) in memory.by_frame()["hall"].held[0].places(memory.now_ns)
+    assert memory.hear("robot", times=12, covers=NOMINAL) == GONE
+
+
+@pytest.mark.parametrize("is_near", [True, False])
+def test_whoever_stood_is_remembered_at_any_distance_after_the_view_has_moved_on(is_near):
+    memory = Memory()
+    memory.near_m = 99 if is_near else 0
+    memory.hear("robot", covers=NOMINAL)
+    assert memory.drive_past(PERSON).wait(3_600) == HELD
+    assert (len(memory.failed()), len(memory.nearby())) == (0, is_near)
+    assert memory.hear("robot", times=12, covers=NOMINAL) == DOUBTED
+    assert (memory.wait(290), memory.wait(20)) == (DOUBTED, GONE)
+
+
+def test_fixed_camera_that_has_overlooked_somebody_only_ends_the_hold():
+    memory = Memory()
+    memory.hear("b")
+    assert memory.drive_past(PERSON).hear("b", times=20) == DOUBTED
+    assert memory.hear("r2", times=12) == GONE
+
+
+@pytest.mark.parametrize(("miss_ns", "later"), [(0, GONE), (MISS_NS, DOUBTED)])
+def test_walker_who_has_left_the_view_holds_no_robot_for_ever(miss_ns, later):
+    memory = Memory(miss_ns).drive_past(WALKER)
+    assert memory.by_frame()["hall"].held[0].places(memory.now_ns) == [(X, Y)]
+    assert [memory.wait(each) for each in (4.5, 1, 7, 2)] == [HELD, later, later, GONE]
+
+
+def test_distant_walker_is_remembered_only_if_its_observer_has_failed():
+    memory = Memory()
+    memory.near_m = 0
+    assert memory.drive_past(WALKER).state == GONE
+    assert memory.lose(track=WALKER).state == HELD
+
+
+@pytest.mark.parametrize(
+    ("name", "fields", "state"),
+    [
+        ("r2", {}, GONE),
+        ("r2", {"is_partial": True}, HELD),
+        ("r2", {"unplaced": Unplaced()}, HELD),
+        ("b", {}, HELD),
+    ],
+)
+def test_robot_that_returns_and_looks_elsewhere_has_not_failed(name, fields, state):
+    memory = Memory()
+    memory.hear(name, WALKER, times=4)
+    memory.on_silence(name)
+    assert memory.wait(60) == HELD
+    assert memory.hear(name, covers=east_of(3), **fields) == state
+
+
+@pytest.mark.parametrize("track", [PERSON, WALKER])
+def test_place_of_somebody_who_vanishes_in_plain_view_is_doubted_for_a_run_of_misses(track):
+    memory = Memory(MISS_NS)
+    memory.hear("camera", track, times=4)
+    for age_ms in range(100, 1_200, 100):
+        memory.hear("camera", replace(track, state="hidden", age_ms=age_ms, detected_at=(X, Y)))
+    assert memory.state == DOUBTED
+    assert (memory.hear("camera", times=65), memory.hear("camera", times=5)) == (DOUBTED, GONE)
+
+
+@pytest.mark.parametrize(("detections", "age_ms"), [(2, 100), (4, 0)], ids=["glimpse", "merged"])
+def test_track_that_was_no_missed_person_leaves_no_doubt(detections, age_ms):
+    memory = Memory(MISS_NS)
+    memory.hear("camera", PERSON, times=detections)
+    memory.hear("camera", replace(PERSON, age_ms=age_ms))
+    assert memory.hear("camera") == GONE
+
+
+@pytest.mark.parametrize(
+    ("seen", "state"),
+    [(thing(1, X + 0.9, Y), GONE), (thing(2, X, Y), GONE), (thing(1, X + 1.1, Y), HELD)],
+)
+def test_observer_that_had_the_object_too_is_believed(seen, state):
+    memory = Memory()
+    memory.hear("b", seen, covers=NOMINAL)
+    assert memory.lose().hear("b", times=12, covers=NOMINAL) == state
+
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_witness_that_still_follows_the_object_answers_for_it_at_once(number):
+    memory = Memory()
+    memory.hear("b", thing(number, X + 0.3, Y), times=4)
+    memory.hear("camera", PERSON, times=4)
+    memory.hear("b", thing(number, X + 3, Y))
+    memory.on_silence("camera")
+    assert memory.state == GONE
+
+
+@pytest.mark.parametrize(
+    ("seen", "fields", "state"),
+    [
+        (thing(2, X - 0.3, Y + 0.3), {}, GONE), (thing(2, X + 0.6, Y), {}, HELD), (thing(1, X + 0.9, Y), {}, GONE),
+        (thing(1, X + 1.1, Y), {}, HELD), (thing(1, X, Y, kind="pallet"), {}, HELD),
+        (thing(1, X + 1.2, Y, vx=5), {}, GONE), (PERSON, {"frame": "yard"}, HELD), (PERSON, {"delay_ms": 900}, HELD),
+    ],
+)  # fmt: skip
+def test_sustained_track_that_begins_at_the_place_takes_the_object_over(seen, fields, state):
+    memory = Memory().lose()
+    assert memory.hear("b", seen, times=3, **fields) == HELD
+    assert memory.hear("b", seen, **fields) == state
+
+
+def test_repeated_report_of_one_detection_takes_nothing_over_and_shows_no_empty_place():
+    memory = Memory().lose()
+    for age_ms in range(0, 1_500, 100):
+        assert memory.hear("b", replace(PERSON, age_ms=age_ms)) == HELD
+
+
+def test_passer_by_who_has_got_the_id_of_an_overlooked_person_takes_nothing_over():
+    memory = Memory()
+    memory.hear("b")
+    memory.lose()
+    assert {memory.hear("b", thing(1, X + 0.3, Y + dy / 4)) for dy in range(8, -8, -1)} == {HELD}
+
+
+def test_companion_takes_nothing_over():
+    memory, companion = Memory(), thing(2, X + 0.4, Y)
+    memory.hear("camera", PERSON, companion, times=4)
+    memory.on_silence("camera")
+    memory.hear("b", companion, times=4)
+    assert [each.track.object for each in memory.failed()] == ["1-a"]
+
+
+@pytest.mark.parametrize(("numbers", "reports"), [([2], [3]), ([2, 1], [1, 3])])
+def test_track_keeps_its_history_under_a_new_id_but_gives_none_to_a_companion(numbers, reports):
+    memory = Memory()
+    memory.hear("camera", PERSON, times=4)
+    memory.hear("camera", *(thing(number, X, Y) for number in numbers))
+    memory.on_silence("camera")
+    assert [each.reports for each in memory.failed()] == reports
+
+
+def test_track_that_changes_its_frame_is_lost_in_the_first():
+    memory = Memory()
+    memory.hear("camera", PERSON, times=4)
+    assert memory.hear("camera", PERSON, times=4, frame="yard") == HELD
+
+
+@pytest.mark.parametrize(("obstacle", "state"), [("tag-1", GONE), ("tag-2", HELD)])
+def test_id_that_falls_silent_is_lost_until_it_is_heard_again_anywhere(obstacle, state):
+    memory, tag = Memory(), replace(PERSON, is_held=True, obstacle="tag-1")
+    memory.hear("uwb", tag, times=4, covers=None)
+    assert memory.hear("uwb", times=20, covers=None) == HELD
+    assert (
+        memory.hear("uwb", replace(thing(2, 30, 30), obstacle=obstacle), times=4, covers=None)
+        == state
+    )
+
+
+def test_own_observer_that_follows_the_id_again_answers_for_it():
+    assert Memory().lose().hear("camera", thing(1, 30, 30), times=4, covers=east_of(3)) == GONE
+
+
+def test_standing_object_is_restored_until_the_release():
+    before, after = Memory(), Memory()
+    before.hear("camera", PERSON, thing(2, 0, 0, vx=1), thing(3, 100, 0), times=4)
+    after.restore([each for each in before.nearby() if each.has_stood], after.now_ns)
+    assert after.wait(3_600) == HELD
+    (each,) = after.by_frame()["hall"].held
+    assert (each.is_lost, each.places(after.now_ns)) == (True, [(X, Y)])
+    after.release()
+    assert after.state == GONE
+
+
+@pytest.mark.parametrize(("name", "state"), [("camera", GONE), ("b", HELD)])
+def test_only_its_own_observer_is_believed_beyond_its_coverage(name, state):
+    memory, covers = Memory(), Coverage(box(0, 8, 9, 9))
+    for each in ("b", "camera"):
+        memory.hear(each, thing(1, 5, 7), covers=covers)
+    memory.on_silence("camera")
+    assert memory.hear(name, times=12, covers=covers) == state
+
+
+def test_observer_that_was_dead_has_not_missed_the_object():
+    memory = Memory()
+    memory.hear("b")
+    memory.on_silence("b")
+    assert memory.lose().hear("b", times=12) == GONE
+
+
+def test_detection_without_a_place_keeps_an_object_until_its_observer_is_silent():
+    memory = Memory().lose()
+    memory.hear("b", is_partial=True, covers=None, unplaced=Unplaced())
+    assert memory.hear("camera", times=20) == HELD
+    memory.on_silence("b")
+    assert memory.hear("camera", times=12) == GONE
+
+
+def test_distant_objects_make_room_for_a_near_one():
+    memory = Memory()
+    for name in ("a", "b"):
+        memory.hear(name, *(thing(n, 100 + 2 * n, 60 + ord(name)) for n in range(LOST_MAX // 2)))
+        memory.on_silence(name)
+    assert len(memory.failed()) == LOST_MAX
+    assert PERSON in [each.track for each in memory.lose().failed()]
+    assert len(memory.failed()) < LOST_MAX
