@@ -5,6 +5,7 @@ import shlex
 
 import pytest
 
+from flockmq_agent.cli.commands.hall.hall import read_hall
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from tests.project.docs.pages import blocks
@@ -24,7 +25,11 @@ def configured(folder, text):
     "text", [each.text for each in blocks("docs/floor.md") if each.language == "toml"]
 )
 def test_tables_of_the_floor_are_valid(tmp_path, text):
-    configured(tmp_path, f'device = "gate"\n{text}')
+    if text.startswith("# hall.toml"):
+        (tmp_path / "hall.toml").write_text(text)
+        read_hall(tmp_path / "hall.toml")
+    else:
+        configured(tmp_path, f'device = "gate"\n{text}')
 
 
 async def test_two_observers_of_one_person_give_one_object(tmp_path):

@@ -73,7 +73,7 @@ def test_robot_slows_down_on_one_machine_and_then_on_two(tmp_path):
 
 def on_one_machine(machine):
     run_camera, run_detector = step("2. Start the camera")
-    run_robot, run_drive, show_world = step("3. Start the robot")
+    run_robot, run_drive, show_world, set_hall = step("3. Start the robot")
     show_status, release, train, pack_wrong = step("6. Break things")
     with ExitStack() as terminals:
         terminals.enter_context(running_on(machine, run_camera))
@@ -90,6 +90,7 @@ def on_one_machine(machine):
                 drive = driving.enter_context(running_on(machine, run_drive))
                 wait_for_speed(drive, lambda mps: 0.3 < mps < 1.4)
                 wait_for(machine, show_world, "camera/detector")
+                assert "30 by 13 m, 1 solid" in machine.shell(set_hall)
             replace_the_curve(machine.folder / "robot.toml")
             robot_log = terminals.enter_context(running_on(machine, run_robot))
             wait_for_speed(drive, lambda mps: mps == 0)
@@ -145,7 +146,7 @@ def follow_the_debugging_page(machine):
 
 def on_two_machines(camera, robot):
     heading = "8. Move the robot to its own machine"
-    init, invitation, issue, publish, show_status = step(heading)
+    init, invitation, issue, set_hall, publish, show_status = step(heading)
     edit(camera.folder / "detector.py", '"y": 0.0', '"y": 2.0')
     camera.shell(init)
     invite(camera, invitation, robot)
@@ -165,6 +166,7 @@ def on_two_machines(camera, robot):
         camera.shell(issue)
         # Nothing is published until the robot has started, and the devices have found each other.
         wait_for(camera, f"{publish}; echo status $?", "status 0")
+        camera.shell(set_hall)
         wait_for_speed(drive, lambda mps: mps > 0.2)
         # An overloaded machine has problems of its own, so "All is well" cannot be required.
         for machine in (camera, robot):
