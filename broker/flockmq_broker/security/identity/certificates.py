@@ -268,6 +268,8 @@ def issue_for_broker(
             x509.NameAttribute(NameOID.COMMON_NAME, f"backbone of {fleet}"),
         ]
     )
+    # Strict clients, such as those of Python 3.13, refuse a certificate without this.
+    signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key())
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -285,6 +287,8 @@ def issue_for_broker(
             critical=False,
         )
         .add_extension(hosts, critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+        .add_extension(signer, critical=False)
         .sign(issuer.key, hashes.SHA256())
     )
 

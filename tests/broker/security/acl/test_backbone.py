@@ -44,6 +44,7 @@ def allowed(kind, site):
 def login(folder):
     """Return how a member logs in."""
     context = ssl.create_default_context(cafile=folder / "ca.pem")
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
     context.load_cert_chain(folder / "own.pem", folder / "own.key")
     return context
 
