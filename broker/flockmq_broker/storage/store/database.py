@@ -54,7 +54,7 @@ class Database:
         self.connection = sqlite3.connect(path, timeout=1.0, check_same_thread=False)
         try:
             self._prepare()
-        except sqlite3.Error:
+        except BaseException:
             self.connection.close()
             raise
 
