@@ -11,6 +11,8 @@ import pytest
 
 SIZE = "size=3m,nr_inodes=100"
 AS_ROOT = [] if os.geteuid() == 0 else ["--map-root-user"]
+REMOUNT = "mount --options-mode ignore -o remount"
+"""Without the present options, whose user id is not valid in a user namespace."""
 
 
 class SmallDisk:
@@ -35,14 +37,12 @@ class SmallDisk:
                 self.run("mkdir others; for n in $(seq 100); do true > others/$n || break; done")
             case "read-only":
                 # While files are open for writing, only another mount of the same files can be read-only.
-                again = (
-                    f"mount --bind {self.path} {self.path} && mount -o remount,bind,ro {self.path}"
-                )
-                self.run(f"cd /; mount -o remount,ro {self.path} 2> /dev/null || {{ {again}; }}")
+                again = f"mount --bind {self.path} {self.path} && {REMOUNT},bind,ro {self.path}"
+                self.run(f"cd /; {REMOUNT},ro {self.path} 2> /dev/null || {{ {again}; }}")
 
     def mend(self):
         """Let it take files again."""
-        self.run(f"cd /; mount -o remount,rw {self.path}; rm -rf {self.path}/other*")
+        self.run(f"cd /; {REMOUNT},rw {self.path}; rm -rf {self.path}/other*")
 
 
 @contextlib.contextmanager
