@@ -221,7 +221,7 @@ async def test_device_of_the_manual_follows_the_reports_of_the_node(tmp_path):
     reporter = Reporter(Settings())
 
     async def report(*poses):
-        for _ in range(20):
+        for _ in range(30):
             now_s = asyncio.get_running_loop().time()
             reporter.add_transforms(tf("map", "base_link", now_s, 5))
             scan = reporter.scan_of_poses(

@@ -60,6 +60,8 @@ class _Run:
         stack.callback(self.camera.loop_stop)
         stack.callback(self.camera.disconnect)
         self.people, self.scanned_s, self.state, self.added_ms = [], 0.0, {}, []
+        self.leaves_s = math.inf
+        """When the person begins to walk to the side of the aisle."""
 
     def start(self, *command: object, **options: Any) -> subprocess.Popen:
         options.setdefault("stdout", self.log)
@@ -81,6 +83,8 @@ class _Run:
             self.added_ms += self.state["added_ms"]
             if now_s - self.scanned_s > 0.09:
                 self.scanned_s = now_s
+                for person in self.people:
+                    person["x"] = min(max(now_s - self.leaves_s, 0) * 1.4, 4.5)
                 self.camera.publish("local/flockmq/scan/door", json.dumps(self.people))
             if now_s - start_s > within_s:
                 break
@@ -100,7 +104,7 @@ class _Run:
         places = self.state["markers"]
         assert (len(places), self.state["points"]) == (2, 48), self.state
         assert max(map(math.dist, places, [(0, person_y), (-6, 0)])) < 0.1, places
-        self.people = []
+        self.leaves_s = time.monotonic()
         self.until("full speed", lambda speed: speed == 1)
         frozen_ms = time.time() * 1e3
         silences = (self.folder / "output").read_text().count("the device was silent")

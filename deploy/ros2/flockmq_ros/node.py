@@ -65,7 +65,8 @@ class Robot:
         self._limiter = Limiter(settings.robot_radius_m, settings.acceleration_mps2)
         self._link = DeviceLink(settings)
         self._logged_from_s = 0.0
-        self._quiet_until_s: dict[str, float] = {}
+        self._warned: dict[str, tuple[float, str]] = {}
+        """By subject: until when it is not logged again, and its last cause."""
 
         twist = TwistStamped if settings.stamped else Twist
         self._last = twist()
@@ -135,8 +136,9 @@ class Robot:
             if pose := self._reporter.pose(self._ros_time_s()):
                 self._link.send_pose(pose)
         except PlacementError as error:
-            self._warn("the robot has no pose", error)
-            self._link.send_pose({"valid": False, "reason": str(error)})
+            # The device logs each new reason, and the times in this one change with every call.
+            reason = self._warn("the robot has no pose", error)
+            self._link.send_pose({"valid": False, "reason": reason})
 
     def _send_scan(self, topic: str, convert: Callable[[Any, float], object], message: Any) -> None:
         try:
@@ -170,10 +172,12 @@ class Robot:
     def _ros_time_s(self) -> float:
         return float(self._node.get_clock().now().nanoseconds / 1e9)
 
-    def _warn(self, what: str, why: object) -> None:
-        if time.monotonic() >= self._quiet_until_s.get(what, 0):
-            self._quiet_until_s[what] = time.monotonic() + WARN_S
+    def _warn(self, what: str, why: object) -> str:
+        """Log a warning unless one about that subject is recent, and return the cause that is in the log."""
+        if what not in self._warned or time.monotonic() >= self._warned[what][0]:
+            self._warned[what] = time.monotonic() + WARN_S, str(why)
             self._node.get_logger().warning(f"{what}: {why}")
+        return self._warned[what][1]
 
 
 def main() -> None:

@@ -12,7 +12,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
 from flockmq_agent.sensors.mqtt.sensor import make
-from tests.agent.sensors.floor.devices import places, problems
+from tests.agent.sensors.floor.devices import places, problems, scanning
 from tests.project.docs.pages import blocks, section
 from tests.project.docs.products import (
     FRIGATE,
@@ -195,6 +195,29 @@ async def test_quick_command_relies_on_tags_but_never_on_the_radar(heading, prod
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_tag_without_a_fix_holds_the_robot_until_it_is_found_elsewhere():
+    command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1.2, 0], [4, 1.5]]}
+    command |= {"fallback": 0.2, "safe": "low", "watched": {"range_m": 3}}
+    hall, place = [[-20, -20], [20, -20], [20, 20], [-20, 20]], (1, 0)
+    async with LocalFleet() as fleet:
+        await fleet.add_device(settings(TAGS))
+        robot = await fleet.add_device(
+            {"device": "robot", "floor": {"pose": [0, 0, 0]}, "command": [command]}
+        )
+        fleet.run("gate", scanning(lambda: {"objects": [], "covers": hall}))  # it misses the wearer
+        fleet.run("gate", tag(lambda: place))
+        fleet.run("gate", tag(lambda: (15, 0), "other"))
+        await asyncio.sleep(4)
+        values, place = collected(robot, "speed"), None
+        await asyncio.sleep(12)
+        assert set(values) == {0}
+        place = 9, 0
+        await asyncio.sleep(3)
+        assert values[-1] == 1.5
+
+
 @pytest.mark.virtual_time
 async def test_person_whom_the_radar_has_lost_counts_until_it_sees_the_zone_empty():
     command = {
