@@ -14,6 +14,7 @@ from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.settings.halls import hall_in_force
 from flockmq_agent.world.floor.geometry import shape_of
+from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -90,14 +91,24 @@ class OwnLayout:
                 here.publish(topic, layouts[level])
 
     def problems(self) -> Iterator[ProblemFinding]:
-        """Yield the halls about which devices disagree, and this device's zones that do not work."""
-        if self.levels:
-            for floor in self._world.floors().values():
-                yield from self._hall_problems(floor)
-            yield from self._zone_problems(self._world.floor(self._config.frame))
+        """Yield the halls that are disputed or unused, and this device's zones that do not work."""
+        floors = self._world.floors().values()
+        for floor in floors:
+            yield from self._hall_problems(floor)
+        if lacking := [each.frame for each in floors if each.hall is NO_HALL and each.observers]:
+            for frame in (
+                each.frame for each in floors if each.hall is not NO_HALL and not each.observers
+            ):
+                yield ProblemFinding(
+                    "hall", f'no observer uses the frame "{frame}" of a hall', f"they use {', '.join(lacking)}",
+                    "write their frame into the hall's file", NOTE, about=frame_level(frame), after_s=SETTLE_S,
+                )  # fmt: skip
+        yield from self._zone_problems(self._world.floor(self._config.frame))
 
     def _hall_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
         """Compare the living devices that have a hall, or an observer whose view one would end."""
+        if floor.hall.is_open:  # the devices that have a hall name this one
+            return
         placed = (
             each.device for each in floor.observers if each.report.pose and each.report.covers
         )

@@ -143,6 +143,15 @@ async def test_devices_that_disagree_are_named_until_the_site_has_a_hall():
 
 
 @pytest.mark.virtual_time
+async def test_hall_with_a_mistyped_frame_is_named():
+    async with LocalFleet() as fleet:
+        a = await add_observer(fleet, "a")
+        await set_to(a, {"frame": "Map", "walls": WALLS}, name=hall_setting("Map"))
+        await until(lambda: problems(a, "hall"), "the problem", timeout=30)
+        assert problems(a, "hall")[0]["why"] == "they use map"
+
+
+@pytest.mark.virtual_time
 async def test_old_hall_stays_when_a_wrong_one_arrives_also_after_a_restart():
     crossed = {"walls": [[0, 0], [30, 19], [30, 0], [0, 19]]}
     async with LocalFleet() as fleet:
