@@ -10,11 +10,13 @@ from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
 from flockmq_broker.mesh.datagrams.sender import CHANNELS_MAX, WISH_MS, DatagramSender
 from flockmq_broker.mesh.interest.wishes import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Wishes
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.datagrams import DatagramNetwork
 from sim.device import NEVER_NS
 from sim.network import WALL_MS
+from sim.path import PathConditions
 from tests.broker.mesh.ages import Ages, send
 from tests.broker.security.identity.fleet import FleetIdentities
 
@@ -250,3 +252,23 @@ def test_no_plaintext_of_a_member_raises(noise, topic):
     sender.add(near, 0)
     for end in range(len(noise) + 1):
         sender.receive(far.seal(noise[:end]).data, None, 0)
+
+
+def test_long_value_travels_in_datagrams_that_need_no_ip_fragments():
+    network = row(is_cut=True)
+    network.air = network._air.conditions = PathConditions(1, 0)
+    report = Random(0).randbytes(5_000)
+    network.publish("a", "t", report, lifetime_ms=500)
+    network.run(100)
+    assert network.payloads("c") == [report]
+    assert max(len(data) for _, data in network.datagrams) == 1_232
+
+
+def test_receiver_of_an_earlier_release_gets_a_long_value_whole():
+    network, (near, far) = row(topics=()), ends(2)
+    sender = mesh(network, "a").datagram_sender
+    sender.add(near, network.now_ns)
+    wish = Wish(network.now_ns, False, [text_hash("t")])
+    sender.receive(far.seal(encode_wish(wish)).data, None, network.now_ns)
+    network.publish("a", "t", Random(0).randbytes(5_000), lifetime_ms=500)
+    assert len(network.datagrams[-1][1]) > 5_000

@@ -1,7 +1,7 @@
 """The wire format of datagrams: `u32 channel, u64 number, ciphertext`. The first twelve bytes are the nonce.
 
-A receiver sends wishes, and an origin sends TIMED records. Each direction has its own key, and numbers that only rise,
-so nothing can be replayed or reflected. A datagram that another has overtaken is dropped, too.
+A receiver sends wishes, and an origin sends TIMED records, whole or in parts. Each direction has its own key, and
+numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from flockmq_broker.mesh.wire.frame import InvalidFrameError
 __all__ = [
     "DATAGRAM_BYTES_MAX",
     "OVERHEAD_BYTES",
+    "UNFRAGMENTED_BYTES_MAX",
     "Address",
     "Channel",
     "Cipher",
@@ -26,11 +27,16 @@ __all__ = [
 ]
 
 DATAGRAM_BYTES_MAX: Final = 8_192
-"""Six IP fragments, which arrive together about half of the time at 10 % loss. Anything longer takes only the links."""
+"""Seven packets, which arrive together about half of the time at 10 % loss. Anything longer takes only the links."""
+UNFRAGMENTED_BYTES_MAX: Final = 1_232
+"""The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent in parts, because many firewalls drop
+IP fragments."""
 OVERHEAD_BYTES: Final = 28
 """The nonce and the authentication tag."""
 _NONCE: Final = struct.Struct(">IQ")
 _WISH: Final = struct.Struct(">Q?")
+_TAKES_PARTS: Final = 0
+"""The topic hash that stands for `Wish.takes_parts`, since release 0.6.0 accepts no further field."""
 
 Address: TypeAlias = Any
 """Where a datagram goes, in the driver's own form."""
@@ -106,11 +112,14 @@ class Wish(NamedTuple):
     resets: bool
     """Whether earlier stamps are void."""
     topics: list[int]
+    takes_parts: bool = False
+    """Whether the receiver joins PART records. A wish for TOPICS_MAX topics has no room to say so."""
 
 
 def encode_wish(wish: Wish) -> bytes:
     """Encode a wish."""
-    return _WISH.pack(wish.stamp, wish.resets) + struct.pack(f">{len(wish.topics)}Q", *wish.topics)
+    topics = [*wish.topics, _TAKES_PARTS][:TOPICS_MAX] if wish.takes_parts else wish.topics
+    return _WISH.pack(wish.stamp, wish.resets) + struct.pack(f">{len(topics)}Q", *topics)
 
 
 def decode_wish(plain: bytes) -> Wish:
@@ -119,4 +128,6 @@ def decode_wish(plain: bytes) -> Wish:
     if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
         raise InvalidFrameError("wish with an invalid size or stamp")
     stamp, resets = _WISH.unpack_from(plain)
-    return Wish(stamp, resets, list(struct.unpack_from(f">{count}Q", plain, _WISH.size)))
+    hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _WISH.size))
+    topics = [each for each in hashes if each != _TAKES_PARTS]
+    return Wish(stamp, resets, topics, len(topics) < count)

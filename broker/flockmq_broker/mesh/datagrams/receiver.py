@@ -14,6 +14,7 @@ from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import KEPT
 from flockmq_broker.mesh.wire.packing import unpack
+from flockmq_broker.mesh.wire.parts import PartAssembler
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
@@ -39,6 +40,7 @@ class _Origin:
         self.channel = channel
         self.heard_ns = self.wished_ns = -HURRIED_MS * MS
         self.must_reset = False
+        self.parts = PartAssembler()
 
 
 class DatagramReceiver:
@@ -68,7 +70,9 @@ class DatagramReceiver:
         for device, origin in self._origins.items():
             is_unanswered = now_ns - HURRIED_MS * MS < origin.heard_ns < origin.wished_ns
             if is_unanswered or origin.must_reset or now_ns - origin.wished_ns >= REPEAT_MS * MS:
-                wish = Wish(now_ns, origin.must_reset, self._wishes.topics(device))
+                wish = Wish(
+                    now_ns, origin.must_reset, self._wishes.topics(device), takes_parts=True
+                )
                 origin.wished_ns, origin.must_reset = now_ns, False
                 due.append(origin.channel.seal(encode_wish(wish)))
         return due
@@ -88,6 +92,8 @@ class DatagramReceiver:
 
     def _receive_record(self, origin: _Origin, record: bytes, now_ns: int) -> None:
         kind, data = frame.decode_record(record)
+        if kind == frame.PART and (whole := origin.parts.add(data)) is not None:
+            kind, data = whole
         if kind != frame.TIMED:  # a later release may send other kinds
             return
         kind, data, sent_ns, _ = frame.decode_timed(data)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.datagrams.channel import (
     DATAGRAM_BYTES_MAX,
     OVERHEAD_BYTES,
+    UNFRAGMENTED_BYTES_MAX,
     channel_of,
     decode_wish,
 )
@@ -17,6 +18,7 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import is_packable
+from flockmq_broker.mesh.wire.parts import PART_HEAD_BYTES, split_record
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
@@ -42,6 +44,18 @@ class _Receiver:
         self.clock: PeerClock | None = None
         self.topics: set[int] = set()
         self.wished_ns = self.busy_until_ns = now_ns
+        self.takes_parts = False
+        self._part_number = 0
+
+    def seal(self, record: bytes) -> list[Datagram]:
+        """Return the datagrams for a record."""
+        if not self.takes_parts or len(record) + OVERHEAD_BYTES <= UNFRAGMENTED_BYTES_MAX:
+            return [self.channel.seal(record)]
+        self._part_number = (self._part_number + 1) & 0xFFFFFFFF
+        part_bytes = UNFRAGMENTED_BYTES_MAX - OVERHEAD_BYTES - PART_HEAD_BYTES
+        return [
+            self.channel.seal(part) for part in split_record(record, self._part_number, part_bytes)
+        ]
 
 
 class DatagramSender:
@@ -90,6 +104,7 @@ class DatagramSender:
             receiver.clock = PeerClock(wish.stamp, now_ns)
         receiver.clock.hear(wish.stamp, now_ns)
         receiver.topics, receiver.wished_ns = set(wish.topics), now_ns
+        receiver.takes_parts = wish.takes_parts
         return channel.seal(b"")
 
     def offer(self, stored: EncodedBundle, now_ns: int) -> None:
@@ -108,7 +123,7 @@ class DatagramSender:
                 self.left_out += 1
             else:
                 each.busy_until_ns = max(each.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
-                self.outgoing.append(each.channel.seal(record))
+                self.outgoing += each.seal(record)
 
 
 def _record(stored: EncodedBundle, remaining_ms: int) -> bytes:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from typing import TYPE_CHECKING, Final
+import sys
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.datagrams.channel import DATAGRAM_BYTES_MAX
 
@@ -22,6 +23,20 @@ SEND_BUFFER_BYTES: Final = 1 << 20
 """Datagrams for a host that has gone wait 3 s for ARP, and take about 60 kB of the buffer that all receivers share."""
 _CS5: Final = 0xA0
 """The traffic class that Wi-Fi sends as video, ahead of downloads (RFC 8325)."""
+_IP_PKTINFO: Final = 8
+"""From `linux/in.h`; Python names it from 3.12 on."""
+_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(20)
+"""Room for one `in6_pktinfo`, or the shorter `in_pktinfo`."""
+
+
+class _ReturnPath(NamedTuple):
+    """Where a datagram came from, and the own address that it was sent to.
+
+    A machine with several addresses must answer from that one, or a stateful firewall drops the answer.
+    """
+
+    peer: Address
+    ancillary: list[tuple[int, int, bytes]]
 
 
 class DatagramSocket:
@@ -39,6 +54,13 @@ class DatagramSocket:
                 (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0),
                 (socket.IPPROTO_IPV6, socket.IPV6_TCLASS, _CS5),
             ]
+        if host in {"0.0.0.0", "::"} and sys.platform == "linux":  # noqa: S104 - nothing is bound here
+            is_ipv6 = udp.family == socket.AF_INET6
+            options.append(
+                (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+                if is_ipv6
+                else (socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            )
         for option in options:
             with contextlib.suppress(OSError):  # datagrams work without them
                 udp.setsockopt(*option)
@@ -53,8 +75,12 @@ class DatagramSocket:
 
     def send(self, datagram: Datagram) -> None:
         """Send a datagram, or lose it."""
+        address = datagram.channel.address
         with contextlib.suppress(OSError):
-            self._socket.sendto(datagram.data, datagram.channel.address)
+            if isinstance(address, _ReturnPath):
+                self._socket.sendmsg([datagram.data], address.ancillary, 0, address.peer)
+            else:
+                self._socket.sendto(datagram.data, address)
 
     def close(self) -> None:
         """Close the socket."""
@@ -64,10 +90,18 @@ class DatagramSocket:
     def _read(self) -> None:
         for _ in range(READS_MAX):
             try:
-                data, address = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
+                data, ancillary, _, peer = self._socket.recvmsg(
+                    DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES
+                )
             except OSError:
                 return
-            self._receive(data, address)
+            sources = [_as_source(*each) for each in ancillary]
+            self._receive(data, _ReturnPath(peer, sources) if sources else peer)
+
+
+def _as_source(level: int, kind: int, info: bytes) -> tuple[int, int, bytes]:
+    """Return received packet information without its interface, which the routing table is to choose."""
+    return level, kind, bytes(4) + info[4:] if level == socket.IPPROTO_IP else info[:16] + bytes(4)
 
 
 def addresses_towards(hosts: Iterable[str]) -> list[str]:
