@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import INCARNATION_STEP
-from flockmq_broker.storage.store.tables.skips import SkippedBundles
+from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset

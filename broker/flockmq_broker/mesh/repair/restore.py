@@ -153,14 +153,14 @@ def _restore_own(
     """Return an own bundle to the log. Returns its stream, or None if the bundle is damaged."""
     try:
         header = decode_header(own.head)
-        # The body is empty if the bundle had expired when it was given a new position.
+        # The body may be empty if the bundle has expired.
         messages = decode_body(header, own.body) if own.body else []
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return None
     head, body, authenticator = own.head, own.body, state.authenticator
-    if body and authenticator is not None and not authenticator.is_current(header):
-        if not header.tag_kind:
+    if authenticator is not None and not authenticator.is_current(header):
+        if body and not header.tag_kind:
             header, body = _without_forbidden(guard, header, body)
         header, head = with_tag(header, body or own.body, authenticator)
     expires_ns = None if body else now_ns

@@ -10,13 +10,21 @@ A skip stays within one incarnation, and never covers its first bundle, which li
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT, Header, InvalidBundleError, decode_header
+from flockmq_broker.mesh.wire.bundle import (
+    KEPT,
+    Header,
+    InvalidBundleError,
+    Position,
+    Stream,
+    decode_header,
+)
 from flockmq_broker.mesh.wire.frame import SKIP, InvalidFrameError, encode_record
 
-__all__ = ["UNCOUNTED", "Skip", "check_skip", "decode_skip", "encode_skip"]
+__all__ = ["UNCOUNTED", "Skip", "SkippedBundles", "check_skip", "decode_skip", "encode_skip"]
 
 UNCOUNTED: Final = -1
 """The value of `Skip.messages` if the number is unknown."""
@@ -69,3 +77,29 @@ def check_skip(skip: Skip) -> Header:
     if not UNCOUNTED <= skip.messages <= min(skip.bundles * BUNDLE_MESSAGES_MAX, _MESSAGES_MAX):
         raise InvalidBundleError("a skip with an impossible number of messages")
     return header
+
+
+class SkippedBundles:
+    """The set of bundles that some skips cover."""
+
+    def __init__(self, skips: list[Skip]) -> None:
+        self._by_stream: dict[Stream, list[tuple[Position, int]]] = {}
+        """The last position and the length of each skip, in order."""
+        for skip in skips:
+            header = decode_header(skip.head)
+            self._by_stream.setdefault(header.stream, []).append((header.position, skip.bundles))
+        for spans in self._by_stream.values():
+            spans.sort()
+
+    def covers(self, head: bytes) -> bool:
+        """Return whether a skip covers the bundle with this encoded header."""
+        try:
+            header = decode_header(head)
+        except InvalidBundleError:
+            return False  # the next boot counts it
+        spans = self._by_stream.get(header.stream, [])
+        at = bisect_left(spans, (header.position, 0))
+        if at == len(spans):
+            return False
+        (incarnation, last), bundles = spans[at]
+        return header.position > (incarnation, last - bundles)

@@ -9,13 +9,13 @@ import os
 import sqlite3
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.wire.skip import SkippedBundles
 from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_values, write_values
 from flockmq_broker.storage.store.tables.mesh import MeshTable
 from flockmq_broker.storage.store.tables.relay import RelayTable
 from flockmq_broker.storage.store.tables.sessions import SessionTable
 from flockmq_broker.storage.store.tables.skips import (
     SKIPS_SCHEMA,
-    SkippedBundles,
     load_skips,
     write_skips,
 )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.mesh.clock import ClockOffset
+from flockmq_broker.mesh.clock import ClockOffset, wall_ms_of
 from flockmq_broker.mesh.events import Forgotten, OwnBundle, RestoredState, Shortfall, StoredTally
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
@@ -24,7 +24,8 @@ from flockmq_broker.mesh.limits import (
     WILLS_KNOWN_MAX,
 )
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
-from flockmq_broker.mesh.wire.bundle import Span
+from flockmq_broker.mesh.wire.bundle import InvalidBundleError, Span, decode_header, lane_of
+from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
     import sqlite3
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.events import MeshChanges
     from flockmq_broker.mesh.wire.bundle import Stream
-    from flockmq_broker.storage.store.tables.skips import SkippedBundles
+    from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 __all__ = ["MeshTable", "unstored_incarnation"]
 
@@ -44,6 +45,8 @@ TIMED_INCARNATION_MAX: Final = 1 << 30
 """The highest first incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
 JITTER_S: Final = 32
 """Range of the random part of a first incarnation. Two devices with one name that start together should differ."""
+
+_URGENT_LANE: Final = lane_of(1, kept=True)
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
@@ -74,6 +77,23 @@ def unstored_incarnation(restored: RestoredState) -> int:
     if restored.first_boot:
         return restored.incarnation
     return restored.incarnation - INCARNATION_STEP + 1 + secrets.randbelow(INCARNATION_STEP // 2)
+
+
+def _without_expired(bundles: list[OwnBundle]) -> list[OwnBundle]:
+    """Return the bundles of a lane without the bodies of tracked obstacles' events that expired before the last one."""
+    if bundles[0].lane != _URGENT_LANE:
+        return bundles
+    try:
+        headers = [decode_header(own.head) for own in bundles]
+    except InvalidBundleError:  # the next boot counts it
+        return bundles
+    last_ms = wall_ms_of(headers[-1].clock)
+    return [
+        own._replace(body=b"")
+        if is_narrow(header) and wall_ms_of(header.clock) + header.lifetime_ms < last_ms
+        else own
+        for own, header in zip(bundles, headers, strict=True)
+    ]
 
 
 def _rows(database: sqlite3.Connection, table: str, *types: type) -> Iterator[tuple[Any, ...]]:
@@ -266,7 +286,12 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         for lane, bundles in by_lane.items():
             database.execute(
                 "INSERT INTO own VALUES (?, ?, ?, ?, ?)",
-                (lane, upto, *max(own.position for own in bundles), _encode(bundles)),
+                (
+                    lane,
+                    upto,
+                    *max(own.position for own in bundles),
+                    _encode(_without_expired(bundles)),
+                ),
             )
         for lane, held in changes.own_held.items():
             database.execute(

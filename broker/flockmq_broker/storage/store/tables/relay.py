@@ -15,7 +15,7 @@ from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 if TYPE_CHECKING:
     import sqlite3
 
-    from flockmq_broker.storage.store.tables.skips import SkippedBundles
+    from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 __all__ = ["RelayTable"]
 
