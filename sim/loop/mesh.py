@@ -197,8 +197,10 @@ class StandInNode:
         qos: int = 0,
         retained: bool = False,
         properties: bytes = b"",
+        since_ns: int = 0,
     ) -> int:
         """Publish a message. Only what concerns the floor leaves the device, which saves time."""
+        assert not since_ns, "no client is simulated, so nothing waits to be read"
         row = classify(topic)
         message = self._message(topic, payload, properties, retained=retained or bool(row.retained))
         if not self.is_running:

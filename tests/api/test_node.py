@@ -30,6 +30,17 @@ async def test_slow_reader_loses_oldest_messages_and_counts_them(monkeypatch):
         assert stream.dropped == 2
 
 
+async def test_slow_reader_loses_superseded_counts_before_an_order(monkeypatch):
+    monkeypatch.setattr(module, "MESSAGES_MAX", 3)
+
+    async with flockmq.Node("kitchen", port=0) as node:
+        stream = node.messages("#")
+        await node.publish("orders", "go", qos=1)
+        for number in range(3):
+            await node.publish("flock/v1/home/count/kitchen/people", str(number))
+        assert await payloads(stream, 2) == [b"go", b"2"]
+
+
 async def test_slow_reader_keeps_all_retained_values(monkeypatch):
     monkeypatch.setattr(module, "MESSAGES_MAX", 2)
 

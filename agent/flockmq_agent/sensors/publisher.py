@@ -23,6 +23,7 @@ from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, Obstac
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.floor.part import FloorPart
+from flockmq_agent.sensors.mqtt.client_messages import DatedSubscriber
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
 from flockmq_broker.api.errors import Refused
@@ -74,6 +75,8 @@ class PublishingSensor:
         self.sensor = sensor
         self._context = context
         self._name = name
+        self._reads_clients = isinstance(sensor, DatedSubscriber)
+        """Whether the sensor's readings are as old as the messages that it has made them from."""
         shares_prefix = any(
             other.startswith(f"{name}-") or name.startswith(f"{other}-")
             for other in context.sensors
@@ -150,7 +153,8 @@ class PublishingSensor:
     def _publish_reading(self, observation: Observation) -> None:
         if observation.reading is not None:
             rejected = self.runner.readings_rejected
-            self._observations.publish_reading(observation.name, observation.reading)
+            since_ns = observation.captured_ns if self._reads_clients else 0
+            self._observations.publish_reading(observation.name, observation.reading, since_ns)
             if self.runner.readings_rejected == rejected:
                 self.runner.silence.hear(str(observation.name), time.monotonic())
 
@@ -331,15 +335,19 @@ class ObservationPublisher:
                 published.append((key, published_ns))
         return published
 
-    def publish_reading(self, name: str, reading: object) -> None:
-        """Publish a reading. Its name must already be prefixed."""
+    def publish_reading(self, name: str, reading: object, since_ns: int = 0) -> None:
+        """Publish a reading, whose age counts from `since_ns` unless that is 0. Its name must already be prefixed."""
         if not self._is_id("reading", "name", name):
             return
         here = self._here
         topic = topic_names.sensor_topic(site=here.site, device=here.device, name=name)
         try:
             here.node.publish_nowait(
-                topic, encode_reading(reading), qos=self._qos, properties=self._properties
+                topic,
+                encode_reading(reading),
+                qos=self._qos,
+                properties=self._properties,
+                since_ns=since_ns,
             )
         except (Refused, PayloadInvalid) as error:
             self._reject("reading", f"{name}: {str(error).removeprefix('sensor: ')}")

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
         place,
     )
     from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.topics.device_records import has_records
     from flockmq_broker.topics.device_topics import (
         RELEASE_SERVICE,
         RELEASE_TOPIC,
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
         observer_of,
         robot_to_release,
     )
+    from flockmq_broker.topics.obsolete import find_obsolete
     from flockmq_broker.topics.slugs import (
         ID_CHARACTERS_MAX,
         as_id,

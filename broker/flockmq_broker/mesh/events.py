@@ -66,6 +66,8 @@ class DeliveryEvent(NamedTuple):
     """Whether the only message is a will that another device has published."""
     is_untimed: bool = False
     """Whether `made_ns` lacks the time on a link of release 0.5.0 or earlier. Known for best-effort messages only."""
+    waited: dict[int, int] | None = None
+    """By clock: since when own messages had waited before they were published. The driver fills this in."""
 
 
 class ValueReplaced(NamedTuple):

@@ -165,6 +165,8 @@ class MeshState:
         """Unicast bundles that this device has relayed, so that answers find their way back."""
         self.events: deque[Event] = deque()
         self.changes = MeshChanges()
+        self.unawaited_own = 0
+        """How many of the own bundles in `changes` may be synced later."""
         self.keeps_relayed = restored.keeps_relayed
         """Whether the bundles of other devices are stored on disk too."""
         self.counters: Counter[str] = Counter()

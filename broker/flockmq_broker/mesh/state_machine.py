@@ -141,6 +141,8 @@ class Mesh:
 
         An incarnation must never be used twice, and a digest must not claim bundles that a crash would lose.
         """
+        self.may_sync_later = False
+        """Whether nobody waits for the own bundles in the changes that `take_changes` has returned last."""
         self.is_congested = False
         """Whether publishers should wait, because a neighbour that still reads has a long queue."""
         self._next_timer_ns = 0
@@ -214,6 +216,8 @@ class Mesh:
         properties: bytes = b"",
         will: int = 0,
         floods: bool = True,
+        made_ns: int = 0,
+        may_sync_later: bool = False,
     ) -> int:
         """Publish a message, and return its hybrid clock. It is sent and delivered after the next `finish_bundles`.
 
@@ -232,6 +236,8 @@ class Mesh:
             properties: The MQTT 5 properties, at most PROPERTIES_BYTES_MAX.
             will: The number of a client's will, below 2**63; 0 if the message is not a will.
             floods: Whether an urgent message that expires takes every link, rather than the tree.
+            made_ns: When the lifetime began, if that was before `now_ns`; otherwise 0.
+            may_sync_later: Whether nobody waits for the acknowledgement of a reliable message.
 
         Raises:
             MeshFullError: A limit is reached, and the message was not accepted.
@@ -270,8 +276,14 @@ class Mesh:
         elif will:
             self._intake.publish_will(lane, message, will, now_ns)
         elif not retained or self._intake.retain_own(message, now_ns):
-            is_narrow = lifetime_ms > 0 and self._is_narrow(lane, message, now_ns, floods=floods)
-            state.origin.add(lane, message, size, now_ns, is_narrow=is_narrow)
+            is_narrow = lifetime_ms > 0 and self._is_narrow(
+                lane, message, made_ns or now_ns, floods=floods
+            )
+            if not made_ns and lifetime_ms and not qos:
+                made_ns = now_ns
+            state.origin.add(
+                lane, message, size, made_ns, is_narrow=is_narrow, may_sync_later=may_sync_later
+            )
         return clock
 
     def _is_narrow(self, lane: int, message: Message, now_ns: int, *, floods: bool) -> bool:
@@ -609,6 +621,7 @@ class Mesh:
             changes.clock_run = state.clock.offset_to_store()
         elif not has_others:
             return None
+        self.may_sync_later, state.unawaited_own = state.unawaited_own == len(changes.own), 0
         state.changes = MeshChanges()
         return changes
 

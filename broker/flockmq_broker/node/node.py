@@ -156,7 +156,9 @@ class Node:
         )
         self._broker.log.on_clock_set = self._broker.on_clock_set
         self._broker.log.on_corrected = self._on_clock_corrected
-        self._upkeep = LogCompactor(self._broker.log, self._commits.saved, self.request_flush)
+        self._upkeep = LogCompactor(
+            self._broker.log, self._commits.saved, self.request_flush, self.retained_value
+        )
         self.border = SiteFilter(self._mesh.retained, self._broker, self.clock, self.request_flush)
         self._publisher.serve(self._broker)
         self._turn = Turn(
@@ -358,6 +360,7 @@ class Node:
         deadline_ms: int = CALL_DEADLINE_MS,
         properties: bytes = b"",
         will: int = 0,
+        since_ns: int = 0,
     ) -> int:
         """Publish a message, which is sent at the end of this turn, and return its hybrid clock.
 
@@ -372,6 +375,8 @@ class Node:
             deadline_ms: How long to try to deliver unicast, at most 600,000.
             properties: The encoded MQTT 5 properties for subscribers (flockmq_broker/mqtt/properties.py).
             will: The number of the client's will that this message is; 0 for other messages.
+            since_ns: The monotonic time since which the message has waited for this device; 0 if it has not. Its age
+                counts from then in this process, and on all devices if the topic contract gives it a lifetime.
 
         Raises:
             Refused: A limit is reached; try again later.
@@ -389,6 +394,7 @@ class Node:
             deadline_ms=deadline_ms,
             properties=properties,
             will=will,
+            since_ns=since_ns,
         )
 
     async def publish(
@@ -612,10 +618,17 @@ class Node:
         retained: bool,
         properties: bytes = b"",
         will: int = 0,
+        since_ns: int = 0,
     ) -> int:
         """Publish for an MQTT client, and return its clock."""
         return self._publisher.client_publish(
-            topic, payload, qos, retained=retained, properties=properties, will=will
+            topic,
+            payload,
+            qos,
+            retained=retained,
+            properties=properties,
+            will=will,
+            since_ns=since_ns,
         )
 
     def request_flush(self) -> None:

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import MeshFullError, MessageTooLongError
-from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
+from flockmq_broker.mesh.limits import BUNDLE_OPEN_MS, LIFETIME_MS_MAX, MS
 from flockmq_broker.mesh.peer.traffic_classes import timely_lifetime_ms
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import (
@@ -46,10 +46,12 @@ from flockmq_broker.topics.contract import (
     CALL_DEADLINE_MS,
     Priority,
     Route,
+    classify,
     is_kept_reading,
     parse,
     place,
 )
+from flockmq_broker.topics.device_records import has_records, is_record
 from flockmq_broker.topics.retained_values import retained_values
 
 if TYPE_CHECKING:
@@ -74,6 +76,9 @@ _FLOOD: Final = Route.FLOOD
 _UNICAST: Final = Route.UNICAST
 _CONTROL: Final = Priority.CONTROL
 """Cached because looking up an enum member takes 70 ns, and each publish needs these four."""
+_TRACKER_OUTPUT: Final = frozenset({"obstacle", "count", "landmark"})
+"""The classes of topics on which a device publishes for each object that it sees. Nobody waits for an acknowledgement
+of these messages unless they are a client's, and a sync for each would write gigabytes a day."""
 _CONTRACT: Final = ("flock/", "mesh/")
 """For these topics the topic contract decides QoS and route, not the client."""
 
@@ -107,6 +112,8 @@ class Publisher:
         """Clocks of own messages that were already routed to sessions."""
         self._withheld: set[int] = set()
         """Clocks of this turn's wills that only other devices get: those of earlier releases may depend on them."""
+        self._waited: dict[int, int] = {}
+        """By clock: since when this turn's own messages had waited before they were published."""
         self._is_deferring = False
         """Whether an own message was deferred to the end of this turn. All later ones are then deferred too."""
         self.has_published = False
@@ -143,33 +150,38 @@ class Publisher:
         deadline_ms: int = CALL_DEADLINE_MS,
         properties: bytes = b"",
         will: int = 0,
+        since_ns: int = 0,
         is_of_client: bool = False,
     ) -> int:
         """Publish a message: see `Node.publish_nowait`. The broker counts the refusal of one that `is_of_client`."""
         if qos not in {0, 1, 2}:
             raise ValueError(f"QoS is 0, 1 or 2, not {qos!r}")
-        is_due = True
-        if topic in self._leased:
-            try:
-                is_due = self.leases.check_own(topic, payload, properties, via, is_will=will > 0)
-            except NotBelieved as error:
-                if not is_of_client:
-                    writer = describe_writer(self._device, properties, via, is_will=will > 0)
-                    self._count_forbidden(f"{topic} by {writer}: {error}")
-                raise
+        is_due = topic not in self._leased or self._check_leased(
+            topic, payload, properties, via, is_will=will > 0, is_of_client=is_of_client
+        )
         if properties:
             properties = without_lease(properties)
-        is_kept = qos > 0
+        asked_qos, asks_retained = qos, retained
         qos, retained, route, priority, lifetime_ms, rank = place(topic, payload, qos, retained)
+        if (
+            retained
+            and has_records(topic)
+            and not self._is_for_record(topic, payload, is_of_client=is_of_client or via > 0)
+        ):
+            qos, retained = asked_qos, asks_retained and not self._holds_record(topic)
         if priority is _CONTROL or (retained and needs_signature(topic)):
             self._check_signed(topic, payload, rank)
         if qos and self._shares.has_new_division and not topic.startswith(_CONTRACT):
             self._shares.announce_division()
+        now_ns = time.monotonic_ns()
+        if since_ns and now_ns - since_ns <= BUNDLE_OPEN_MS * MS:
+            since_ns = 0  # the messages of any bundle differ that much in age
+        made_ns = since_ns if lifetime_ms else 0
         if lifetime_ms and not qos and priority is Priority.NORMAL:
             lifetime_ms = timely_lifetime_ms(lifetime_ms)
         elif properties and not lifetime_ms:
             lifetime_ms = min(expiry_ms(properties), LIFETIME_MS_MAX)
-        elif properties and is_kept and is_kept_reading(topic, expiry_ms(properties)):
+        elif properties and asked_qos and is_kept_reading(topic, expiry_ms(properties)):
             qos, lifetime_ms = 1, min(expiry_ms(properties), LIFETIME_MS_MAX)
         if retained:
             retained = self._has_room(topic, payload, properties, qos, via, local=route is _LOCAL)
@@ -178,7 +190,7 @@ class Publisher:
             clock = self._mesh.publish(
                 topic,
                 payload,
-                time.monotonic_ns(),
+                now_ns,
                 qos=qos,
                 retained=retained,
                 priority=priority,
@@ -190,6 +202,10 @@ class Publisher:
                 properties=properties,
                 will=will,
                 floods=route is _FLOOD,
+                made_ns=made_ns,
+                may_sync_later=qos > 0
+                and not (is_of_client or via)
+                and classify(topic).name in _TRACKER_OUTPUT,
             )
         except MeshFullError as error:
             refusal = TooLong if isinstance(error, MessageTooLongError) else Refused
@@ -198,6 +214,8 @@ class Publisher:
             # No tombstone is needed, since no other device could bring the value back.
             self._mesh.retained_local.drop(topic)
         self.has_published = True
+        if since_ns:
+            self._waited[clock] = since_ns
         if not is_due:
             self._withheld.add(clock)
             self._is_deferring = True
@@ -213,6 +231,39 @@ class Publisher:
         self.request_flush()
         return clock
 
+    def _is_for_record(self, topic: str, payload: bytes, *, is_of_client: bool) -> bool:
+        """Return whether a message writes or deletes a device's record. Raises `NotBelieved` for a client's record."""
+        if not is_record(topic, payload):
+            return not (payload or is_of_client) and self._holds_record(topic)
+        if is_of_client:
+            raise NotBelieved(
+                "only the device itself may publish a payload with these keys here; see topics.md"
+            )
+        return True
+
+    def _holds_record(self, topic: str) -> bool:
+        held = self._mesh.retained.get(topic)
+        return held is not None and is_record(topic, held.payload)
+
+    def _check_leased(
+        self,
+        topic: str,
+        payload: bytes,
+        properties: bytes,
+        via: int,
+        *,
+        is_will: bool,
+        is_of_client: bool,
+    ) -> bool:
+        """Return whether this device's subscribers get an own message on a leased topic. Raises `NotBelieved`."""
+        try:
+            return self.leases.check_own(topic, payload, properties, via, is_will=is_will)
+        except NotBelieved as error:
+            if not is_of_client:
+                writer = describe_writer(self._device, properties, via, is_will=is_will)
+                self._count_forbidden(f"{topic} by {writer}: {error}")
+            raise
+
     def client_publish(
         self,
         topic: str,
@@ -222,6 +273,7 @@ class Publisher:
         retained: bool,
         properties: bytes = b"",
         will: int = 0,
+        since_ns: int = 0,
     ) -> int:
         """Publish for an MQTT client: see `Ingress.client_publish`."""
         is_only_here = not (qos or retained or self.links or self.listeners or self._is_deferring)
@@ -247,6 +299,7 @@ class Publisher:
             retained=retained,
             properties=properties,
             will=will,
+            since_ns=since_ns,
             is_of_client=True,
         )
 
@@ -384,6 +437,8 @@ class Publisher:
         for message in event.messages:
             if message.flags & FLAG_RETAINED:
                 self.claims.on_retained(message.topic)
+        if self._waited and event.origin == self._device:
+            event = event._replace(waited=self._waited)
         if not (event.made_ns or self._leased):
             return event
         withheld = self._withheld if event.origin == self._device else ()
@@ -463,5 +518,7 @@ class Publisher:
         if not unfinished:
             self._is_deferring = self.has_published = False
             self._withheld.clear()
+            if self._waited:
+                self._waited = {}  # events still refer to the old one
         if not unfinished or not self._filters.count:
             self._routed.clear()

@@ -357,7 +357,10 @@ class Turn:
                 committed = self._commits.end_stall(blocks=self._blocks)
             else:
                 sessions = self._broker.take_changes()  # if this fails, the mesh keeps its changes
-                committed = self._commits.commit(self._mesh.take_changes(), sessions)
+                changes = self._mesh.take_changes()
+                committed = self._commits.commit(
+                    changes, sessions, may_sync_later=self._mesh.may_sync_later
+                )
         except Exception as error:  # noqa: BLE001 - the other steps go on
             self._on_defect("storing a turn", error)
             committed = False

@@ -89,12 +89,13 @@ class Ingress(Protocol):
         retained: bool,
         properties: bytes = b"",
         will: int = 0,
+        since_ns: int = 0,
     ) -> int:
         """Publish a client's message or will, after the broker has checked that it is allowed.
 
         Returns the clock with which the message reaches `EmbeddedBroker.route` later; 0 if it was routed at once.
         `properties` are the encoded MQTT 5 properties for subscribers. `will` is the id of a will, by which devices
-        recognise duplicates.
+        recognise duplicates. `since_ns` is the monotonic time since which the message has waited; 0 if it has not.
 
         Local sessions receive messages only through `EmbeddedBroker.route`. The acknowledgement of QoS 1 and 2 waits
         for `EmbeddedBroker.flush`.

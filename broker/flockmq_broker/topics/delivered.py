@@ -33,7 +33,8 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
     flags: int = 0
     """The flags of the wire format; see flockmq_broker/mesh/wire/bundle.py."""
     made_ns: int = 0
-    """The earliest time at which it was published, on this device's monotonic clock; 0 if it does not expire."""
+    """The earliest time at which it was published, on this device's monotonic clock. 0 if it does not expire, unless it
+    has waited to be read by this device."""
     properties: bytes = b""
     """The message's MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
 
@@ -56,6 +57,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
 def batch_of(event: DeliveryEvent) -> list[Delivered]:
     """Return the messages that one event of the mesh delivers, in order."""
     origin, incarnation, messages, rebuild, made_ns = event[:5]
+    waited = event.waited
     return [
         Delivered(
             origin,
@@ -67,7 +69,7 @@ def batch_of(event: DeliveryEvent) -> list[Delivered]:
             bool(m.flags & FLAG_RETAINED),
             rebuild,
             m.flags,
-            made_ns,
+            waited.get(m.clock, made_ns) if waited else made_ns,
             m.properties,
         )
         for m in messages

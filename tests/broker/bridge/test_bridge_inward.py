@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from flockmq_broker.base.errors import Refused, StoreFailed, TooLong
+from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.bridge.filters import BridgeFilters, Filter, overlap, without_covered
 from flockmq_broker.bridge.inbound import receiver as bridge_inward
 from flockmq_broker.bridge.inbound.receiver import INCOMING_BYTES_MAX, INCOMING_MAX, InwardForwarder
@@ -27,7 +28,7 @@ class Mesh:
         self.disk.set()
         self.broken = False
 
-    def publish_nowait(self, topic, payload, *, qos=0, retained=False, via=0, properties=b""):
+    def publish_nowait(self, topic, payload, *, qos=0, retained=False, via=0, properties=b"", **_):
         if self.refuse:
             raise Refused
         self.published.append((topic, payload, qos, retained, via))
@@ -61,6 +62,7 @@ class Connection:
 
     mqtt5 = False
     connack = Connack()
+    delay = ReadDelay()
 
     def __init__(self):
         self.written = b""

@@ -5,6 +5,7 @@ from collections import Counter
 from msgspec.structs import replace
 
 from flockmq_broker.base.errors import Refused
+from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound import receiver as bridge_inward
@@ -202,6 +203,7 @@ class Connection:
 
     mqtt5 = True
     connack = Connack()
+    delay = ReadDelay()
     read_until_s = 0.0
 
     def __init__(self):

@@ -162,6 +162,23 @@ async def test_with_process_durability_nothing_waits_for_the_disk(tmp_path):
     await a.stop()
 
 
+async def test_own_obstacles_and_counts_are_synced_only_for_somebody_who_waits(tmp_path):
+    disk = SlowDisk(tmp_path)
+    a = await started("a", disk)
+    for topic in ("obstacle/a/1", "count/a/obstacles", "landmark/1"):
+        a.publish_nowait(f"flock/v1/home/{topic}", b"{}")
+        await a._turn.ended()
+    assert (disk.began, a._commits.acknowledged) == (0, a._commits.turn)
+    await a.committed()
+    assert disk.began == 1
+    a.client_publish("flock/v1/home/obstacle/a/2", b"{}", 1, retained=False)
+    await until(lambda: disk.began == 2, "the sync for the client")
+    a.publish_nowait("flock/v1/home/count/a/obstacles", b"{}")
+    a.publish_nowait("order", b"go", qos=1)
+    await until(lambda: disk.began == 3, "the sync for the order in the count's bundle")
+    await a.stop()
+
+
 async def test_messages_that_need_no_disk_are_acknowledged_at_once(tmp_path):
     disk = SlowDisk(tmp_path)
     a = await started("a", disk)

@@ -27,7 +27,7 @@ async def row(tmp_path):
             asyncio.get_running_loop().call_soon(steps.append, "woken")
 
         b.subscribe(on_messages, takes_samples=True)
-        b._commits.commit = lambda *changes: steps.append("commit") or commit(*changes)
+        b._commits.commit = lambda *what, **how: steps.append("commit") or commit(*what, **how)
         yield SimpleNamespace(a=a, b=b, c=c, steps=steps)
 
 

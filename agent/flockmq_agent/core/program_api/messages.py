@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
 
 from flockmq_broker.api.runtime import json_value
-from flockmq_broker.api.topics import topic_matcher
+from flockmq_broker.api.topics import find_obsolete, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -24,6 +24,8 @@ MESSAGES_MAX: Final = 10_000
 """Maximum messages queued for a slow reader; equal to the embedded broker's limit for a slow subscriber."""
 BYTES_MAX: Final = 8 * 1024 * 1024
 """Maximum payload bytes queued for a slow reader; also equal to the embedded broker's limit."""
+SWEEP_S: Final = 1.0
+"""How often a full queue is searched for obsolete messages, which takes an estimated 10 ms."""
 
 
 QoS: TypeAlias = Literal[0, 1, 2]
@@ -145,9 +147,10 @@ class MessageStream:
         """Unread initial retained values. They are never dropped, as the fleet's retained topics are bounded."""
         self._versions = dict(versions)
         """The version of each retained value already returned, by topic, until a newer live value arrives."""
-        self._waiting: deque[tuple[Message, int]] = deque()
-        """Unread messages, each with the monotonic time at which it expires, or 0."""
+        self._waiting: deque[tuple[Message, int, float]] = deque()
+        """Unread messages, each with the monotonic times at which it expires, or 0, and at which it arrived."""
         self._waiting_bytes = 0
+        self._next_sweep_s = 0.0
         self._arrived = asyncio.Event()
         self._closed = False
 
@@ -170,7 +173,7 @@ class MessageStream:
             return self._retained.popleft()
         while True:
             while self._waiting:
-                message, ends_ns = self._pop()
+                message, ends_ns, _ = self._pop()
                 if not ends_ns or time.monotonic_ns() < ends_ns:
                     return message
             if self._closed:
@@ -211,14 +214,29 @@ class MessageStream:
         self._add(message, ends_ns)
 
     def _add(self, message: Message, ends_ns: int = 0) -> None:
-        self._waiting.append((message, ends_ns))
+        now_s = time.monotonic()
+        self._waiting.append((message, ends_ns, now_s))
         self._waiting_bytes += len(message.payload)
         while len(self._waiting) > MESSAGES_MAX or self._waiting_bytes > BYTES_MAX:
-            self._pop()
-            self.dropped += 1
+            if now_s >= self._next_sweep_s:
+                self._next_sweep_s = now_s + SWEEP_S
+                self._drop_obsolete(now_s)
+            else:
+                self._pop()
+                self.dropped += 1
         self._arrived.set()
 
-    def _pop(self) -> tuple[Message, int]:
+    def _drop_obsolete(self, now_s: float) -> None:
+        """Drop those of flockmq's own messages that have expired or are superseded."""
+        queue = [(each.topic, each.payload, now_s - at_s) for each, _, at_s in self._waiting]
+        if obsolete := find_obsolete(queue):
+            self._waiting = deque(
+                each for at, each in enumerate(self._waiting) if at not in obsolete
+            )
+            self._waiting_bytes -= sum(len(queue[at][1]) for at in obsolete)
+            self.dropped += len(obsolete)
+
+    def _pop(self) -> tuple[Message, int, float]:
         waiting = self._waiting.popleft()
         self._waiting_bytes -= len(waiting[0].payload)
         return waiting

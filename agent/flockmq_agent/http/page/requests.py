@@ -30,7 +30,7 @@ from flockmq_agent.http.page.queries import TopicsQuery, ValueQuery
 from flockmq_agent.http.page.readings import ReadingsQuery
 from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
 from flockmq_broker.api.mqtt import with_sender
-from flockmq_broker.api.topics import RELEASE_TOPIC, TopicError, check_topic_name
+from flockmq_broker.api.topics import RELEASE_TOPIC, TopicError, check_topic_name, has_records
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -187,6 +187,11 @@ class PageRequests:
                 self._node.publish_nowait(
                     ask.topic, ask.payload, qos=ask.qos, retained=ask.retained, properties=named
                 )
+            elif has_records(ask.topic):  # the node decides by the payload what a client may do
+                self._node.client_publish(
+                    ask.topic, ask.payload.encode(), ask.qos, retained=ask.retained
+                )
+                await self._node.committed()
             else:
                 await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
         except NotBelieved as error:

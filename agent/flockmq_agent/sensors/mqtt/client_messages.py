@@ -40,7 +40,10 @@ def filter_problem(topic: str) -> str:
 
 
 def waited_ms(node: Node, message: Delivered) -> int:
-    """Return how long ago this device has read a client's message. The limit is for a step of the wall clock."""
+    """Return how long a client's message has waited, in its socket and in this device."""
+    if message.made_ns:
+        return (time.monotonic_ns() - message.made_ns) // 1_000_000
+    # The limit is for a step of the wall clock.
     return min(max(wall_ms_of(node.clock()) - wall_ms_of(message.clock), 0), READING_MS)
 
 
@@ -64,7 +67,7 @@ class DatedSubscriber(Protocol):
     def on_dated_message(
         self, number: int, topic: str, payload: bytes, at_ns: int | None, *, retained: bool
     ) -> None:
-        """Process a message that the device has read at a monotonic time; None if its age is unknown."""
+        """Process a message that has reached the device at a monotonic time; None if its age is unknown."""
 
 
 class ClientMessages:

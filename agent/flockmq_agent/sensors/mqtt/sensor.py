@@ -171,8 +171,21 @@ class MqttSensor:
                 if not yielded % SLICE:
                     await asyncio.sleep(0)
 
-    def on_client_message(self, number: int, topic: str, payload: bytes) -> None:
-        """Process a message that matches a filter; see `ClientSubscriber.on_client_message`."""
+    def on_dated_message(
+        self,
+        number: int,
+        topic: str,
+        payload: bytes,
+        at_ns: int | None,
+        *,
+        retained: bool,  # noqa: ARG002 - of the protocol
+    ) -> None:
+        """Process a message unless its age is unknown; see `DatedSubscriber`."""
+        if at_ns is not None:
+            self.on_client_message(number, topic, payload, at_ns)
+
+    def on_client_message(self, number: int, topic: str, payload: bytes, at_ns: int = 0) -> None:
+        """Process a message that matches a filter. It has arrived at `at_ns`, or else just now."""
         if not payload:
             return  # a retained value was deleted
         self._counters["messages"] += 1
@@ -191,7 +204,7 @@ class MqttSensor:
             self._note_problem(topic, f"{doubt} in entry {number + 1} of readings")
         if len(self._waiting) == WAITING_MAX:
             self._counters["dropped"] += 1
-        self._waiting.append(Observation(time.monotonic_ns(), values, name=name))
+        self._waiting.append(Observation(at_ns or time.monotonic_ns(), values, name=name))
         self._arrived.set()
 
     def report(self) -> SensorReport:

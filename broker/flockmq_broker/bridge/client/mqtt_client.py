@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
+from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.bridge.client.tls import explain
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import Connack, read_connack, read_disconnect
@@ -214,6 +215,7 @@ class Client(PacketConnection):
         """The broker has read everything that was written before this time, on the monotonic clock."""
         self._unsent_bytes = 0
         self._paused = False
+        self.delay = ReadDelay()
         self._accepted = False
         self._descriptor = -1
         self.failure = ""
@@ -269,6 +271,11 @@ class Client(PacketConnection):
             self._paused = paused
             self._last_received_s = self._loop.time()
             super().pause(paused=paused)
+            if paused:
+                self.delay.on_paused()
+            else:
+                self.delay.on_resumed()
+                self.delay.after_packets(self._descriptor, has_rest=self._parser.has_rest)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send CONNECT."""
@@ -282,7 +289,9 @@ class Client(PacketConnection):
         if not self._accepted and data.startswith(TLS_ALERT):
             self.fail(ConnectionRefusedError("that port is for TLS; write tls = true"))
             return
+        self.delay.before_packets(self._descriptor)
         super().data_received(data)
+        self.delay.after_packets(self._descriptor, has_rest=self._parser.has_rest)
         self.on_received()
         acknowledge_now(self._descriptor)
 

@@ -27,6 +27,8 @@ class IncomingMessage(NamedTuple):
     """Whether the message is the result of a query."""
     is_late: bool = False
     """Whether this is a redelivery (DUP) of a message from before the retained values were reconciled."""
+    unread_since_ns: int = 0
+    """Since when the message may have waited in the socket; 0 if it has not."""
 
     @property
     def size_bytes(self) -> int:

@@ -93,6 +93,7 @@ class InwardOwner(Protocol):
         retained: bool = False,
         via: int = 0,
         properties: bytes = b"",
+        since_ns: int = 0,
     ) -> int:
         """Publish a message. Raises Refused if the mesh is full."""
 
@@ -408,7 +409,8 @@ class InwardForwarder:
         is_late = flags & packets.FLAG_DUP > 0 and not self.may_resend
         if identifiers and self._overlaps.is_copy(topic, payload, identifiers):
             message = message._replace(topic="", payload=b"", retained=False)
-        self._enqueue(message._replace(is_late=is_late))
+        since_ns = 0 if self._client is None else self._client.delay.since_ns
+        self._enqueue(message._replace(is_late=is_late, unread_since_ns=since_ns))
 
     def remember_received(self, *, enabled: bool) -> None:
         """Remember topics during a query: messages that arrive meanwhile are newer than its result."""
@@ -524,6 +526,7 @@ class InwardForwarder:
             is_too_long,
             is_query_result,
             is_late,
+            unread_since_ns,
         ) = message
         may_be_old = retained and (is_query_result or self.may_repeat)
         if not topic or not self._filters.enters(topic):
@@ -560,7 +563,13 @@ class InwardForwarder:
             properties = reduce_expiry(properties, (time.monotonic_ns() - received_ns) // MS)
         try:
             clock = self._owner.publish_nowait(
-                topic, payload, qos=qos, retained=retained, via=self._via, properties=properties
+                topic,
+                payload,
+                qos=qos,
+                retained=retained,
+                via=self._via,
+                properties=properties,
+                since_ns=unread_since_ns or received_ns,
             )
         except NotBelieved:  # a command owns the topic, and the node reports that
             self.counters["in_ignored"] += 1

@@ -262,7 +262,7 @@ class BundleIntake:
 
     def accept_own(self, finished: FinishedBundle, now_ns: int) -> None:
         """Log, forward and deliver a bundle that this device has just finished."""
-        state, (stored, messages, following) = self._state, finished
+        state, (stored, messages, following, may_sync_later) = self._state, finished
         header = stored.header
         if header.lane & KEPT:
             stream = state.kept.get(stored.stream)
@@ -279,6 +279,7 @@ class BundleIntake:
                 stream.large = (START, START)
             state.mark_advanced(stored.stream)
             state.add_to_log(stored)
+            state.unawaited_own += may_sync_later
             state.changes.own.append(
                 OwnBundle(header.lane, stored.position, stored.head, stored.body)
             )

@@ -74,6 +74,8 @@ class FinishedBundle(NamedTuple):
     """The messages to deliver to local subscribers."""
     following: int = 0
     """How many pieces of the same large message follow."""
+    may_sync_later: bool = False
+    """Whether nobody waits for an acknowledgement of its messages."""
 
 
 class _OpenBundle:
@@ -86,6 +88,7 @@ class _OpenBundle:
         "is_counted",
         "is_narrow",
         "lifetime_ms",
+        "may_sync_later",
         "messages",
         "opened_ns",
         "size",
@@ -97,7 +100,7 @@ class _OpenBundle:
         self.size = 0
         self.lifetime_ms = 0
         self.opened_ns = 0
-        """When the first message was published, if the bundle is best-effort and expires; otherwise 0."""
+        """When the lifetime of the oldest message began; 0 if it begins when the bundle is finished."""
         self.age_ms = 0
         """How much of the lifetime counts as elapsed when the bundle is finished."""
         self.clock = 0
@@ -106,7 +109,7 @@ class _OpenBundle:
         """The messages to deliver to local subscribers."""
         self.is_counted = True
         """Whether the bundle's messages count as published ones; see `wire/counting.py`."""
-        self.is_narrow = False
+        self.is_narrow = self.may_sync_later = False
         self.turn = 0
         """The turn in which the bundle was published, if it waits behind a large message."""
 
@@ -131,11 +134,11 @@ class _LargeMessage:
         """The turn in which the message was published, while it is unfinished."""
 
 
-def _may_join(bundle: _OpenBundle, lane: int, lifetime_ms: int, now_ns: int) -> bool:
-    """Return whether an expiring best-effort message can share a bundle's age and its class of traffic."""
+def _may_join(bundle: _OpenBundle, lane: int, lifetime_ms: int, made_ns: int) -> bool:
+    """Return whether an expiring message can share a bundle's age and its class of traffic."""
     return (
         is_timely_lifetime(lane, lifetime_ms) is is_timely_lifetime(lane, bundle.lifetime_ms)
-        and now_ns - bundle.opened_ns <= BUNDLE_OPEN_MS * MS
+        and 0 <= made_ns - bundle.opened_ns <= BUNDLE_OPEN_MS * MS
     )
 
 
@@ -195,9 +198,16 @@ class BundleBuilder:
         return (self.incarnation, self._next.get(lane, 1) - 1)
 
     def add(
-        self, lane: int, message: Message, size: int, now_ns: int = 0, *, is_narrow: bool = False
+        self,
+        lane: int,
+        message: Message,
+        size: int,
+        made_ns: int = 0,
+        *,
+        is_narrow: bool = False,
+        may_sync_later: bool = False,
     ) -> None:
-        """Add a message of about `size` bytes to its lane's open bundle.
+        """Add a message of about `size` bytes to its lane's open bundle. `made_ns` is when its lifetime began.
 
         Messages that expire never share a bundle with messages that do not, nor do counted messages with uncounted
         ones. A retained value that needs a proof gets a bundle of its own, because the bundle is sent along with the
@@ -224,14 +234,15 @@ class BundleBuilder:
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
             or is_narrow is not bundle.is_narrow
             or is_counted is not bundle.is_counted
-            or (bundle.opened_ns and not _may_join(bundle, lane, lifetime_ms, now_ns))
+            or ((bundle.opened_ns or made_ns) and not _may_join(bundle, lane, lifetime_ms, made_ns))
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
             bundle = self.open[lane] = _OpenBundle()
             bundle.is_counted, bundle.is_narrow = is_counted, is_narrow
-            if lifetime_ms and not lane & KEPT:
-                bundle.opened_ns = now_ns
+            bundle.opened_ns, bundle.may_sync_later = made_ns, may_sync_later
+        elif not may_sync_later:
+            bundle.may_sync_later = False
         bundle.messages.append(message)
         bundle.size += size
         if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more
@@ -397,7 +408,7 @@ class BundleBuilder:
                 *with_tag(header, body, self._authenticator), body, expires_ns, 0
             )
         stored.is_hidden = bundle.age_ms > 0
-        return FinishedBundle(stored, bundle.delivered)
+        return FinishedBundle(stored, bundle.delivered, 0, bundle.may_sync_later)
 
     def start_incarnation(self, incarnation: int) -> None:
         """Continue in a higher incarnation."""

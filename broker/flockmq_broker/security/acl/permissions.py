@@ -33,6 +33,7 @@ from flockmq_broker.topics.contract import (
     parse,
     status_rank,
 )
+from flockmq_broker.topics.device_records import has_records, is_record
 from flockmq_broker.topics.device_topics import RELEASE_SERVICE, is_answer_topic, robot_to_release
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class _Writer(Enum):
     """The permitted publisher of a topic class. Values are the beginnings of the `written by` column."""
 
     DEVICE = "that device"
-    ITSELF = "that device, not its programs"
+    RECORD = "that device; other payloads by ACL"
     FROM = "`from`"
     OPERATOR = "role operator"
     ON_DEVICE = "anyone on the device"
@@ -91,6 +92,7 @@ _RIGHTS: Final = {
     _Writer.ON_DEVICE: Right.LOCAL,
     _Writer.ANY_DEVICE: Right.ALERTS,
     _Writer.ANYBODY: Right.OTHER,
+    _Writer.RECORD: Right.OTHER,
 }
 """The right that a client needs, by writer of the topic class. Classes of other writers are reserved for devices."""
 
@@ -135,7 +137,8 @@ def origin_may_publish(origin: str, topic: str, payload: bytes, rank: int) -> bo
     return (
         _may_always_publish(origin, topic)
         or _reports_lost(origin, topic, payload, rank)
-        or _deletes_remains(topic, payload, rank)
+        or _deletes_link(topic, payload, rank)
+        or (has_records(topic) and not rank and not is_record(topic, payload))
     )
 
 
@@ -163,7 +166,7 @@ def refusal_of(
 def _may_always_publish(origin: str, topic: str) -> bool:
     """Return whether a device may publish on a topic regardless of the payload."""
     match _WRITERS[classify(topic).name]:
-        case _Writer.DEVICE | _Writer.ITSELF:
+        case _Writer.DEVICE | _Writer.RECORD:
             return parse(topic)["device"] == origin
         case _Writer.FROM:
             return parse(topic)["from"] == origin
@@ -245,12 +248,12 @@ class _Lost(msgspec.Struct):
 _read_lost: Final = msgspec.json.Decoder(_Lost).decode
 
 
-def _deletes_remains(topic: str, payload: bytes, rank: int) -> bool:
-    """Return whether a message deletes the statistics of a link or a claim to topics, which any device may do.
+def _deletes_link(topic: str, payload: bytes, rank: int) -> bool:
+    """Return whether a message deletes the statistics of a link, which any device may do.
 
     Otherwise those of removed devices would stay for ever. A device that still exists publishes them again.
     """
-    return not payload and not rank and classify(topic).name in {"link", "commands"}
+    return not payload and not rank and classify(topic).name == "link"
 
 
 def _reports_lost(by: str, topic: str, payload: bytes, rank: int) -> bool:

@@ -469,7 +469,13 @@ class Connection(ByteStream):
             return
         try:
             code = self._router.publisher.publish(
-                session, topic, payload, qos, retained=flags & 1 == 1, properties=properties
+                session,
+                topic,
+                payload,
+                qos,
+                retained=flags & 1 == 1,
+                properties=properties,
+                since_ns=self._delay.since_ns,
             )
         except TooLong as error:
             too_long = packets.OversizedPublishError(str(error), packet_id, topic)

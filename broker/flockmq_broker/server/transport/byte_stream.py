@@ -17,6 +17,7 @@ from typing import Final, cast
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
+from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.base.token_bucket import TokenBuckets
 from flockmq_broker.mqtt.limits import CONNECT_BYTES_MAX
 from flockmq_broker.mqtt.packets import PacketParser
@@ -186,6 +187,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         )
         self._has_written = False  # whether anything was written since the last read
         self._is_paused = False  # whether nothing is read, since packets wait for this device
+        self._delay = ReadDelay()
         self._last_received_s = 0.0  # on the loop's clock
         self._silent_s = 0.0  # for how long the peer had been silent before a time-out or a reset
         self._silence_max_s = 0.0
@@ -249,6 +251,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             return
         self._last_received_s = self._loop.time()
         self._counters.bytes_in += len(data)
+        if not self._is_neighbour:  # the mesh dates a neighbour's bundles itself
+            self._delay.before_packets(self._descriptor)
         if not self._is_paused and self._slices.is_over_for(len(data)):
             self._wait_for_slice()
         if self._is_paused:
@@ -294,6 +298,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         except MalformedPacket as error:
             self._close_malformed(error)
         self._counters.packets_in += number
+        if self._delay.since_ns and not self._is_neighbour:
+            self._delay.after_packets(self._descriptor, has_rest=self._parser.has_rest)
         self._after_read()
 
     def _close_malformed(self, error: MalformedPacket) -> None:
@@ -319,11 +325,13 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
     def _pause_reading(self) -> None:
         """Read nothing more; further packets stay unparsed or with the peer."""
         self._is_paused = True
+        self._delay.on_paused()
         if self._transport is not None:
             self._transport.pause_reading()
 
     def _resume_reading(self) -> None:
         self._is_paused = False
+        self._delay.on_resumed()
         self._last_received_s = self._loop.time()  # the pause does not count as the peer's silence
         if self._transport is not None and not self._is_closed:
             self._transport.resume_reading()

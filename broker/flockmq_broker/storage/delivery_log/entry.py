@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_broker.mesh.wire.expiry import expiry_ms, with_expiry
+from flockmq_broker.topics.obsolete import is_renewed_value, own_lifetime_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -81,9 +82,14 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     def lifetime_ms(self) -> int:
         """How long after `at_ms` a stored entry's payload may be dropped; 0 if never, or if it was dropped.
 
-        An entry without an origin may have been in flight when its session migrated, and then does not expire.
+        An entry without an origin may have been in flight when its session migrated, and then does not expire. A
+        value that flockmq renews may be dropped at once, but only if it is superseded.
         """
-        return expiry_ms(self.properties) if self.origin and not self.has_expired else 0
+        if self.has_expired or not self.origin:
+            return 0
+        if is_renewed_value(self.topic, self.payload):
+            return 1
+        return expiry_ms(self.properties) or own_lifetime_ms(self.topic, self.payload)
 
     def drop_payload(self) -> None:
         """Reduce an expired entry to a placeholder, which keeps the counts of its readers right."""

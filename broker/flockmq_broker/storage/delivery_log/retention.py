@@ -1,8 +1,8 @@
 """Retention and compaction of the delivery log: drops what was read, what is too old, and what does not fit.
 
-When the log is full, expired messages lose their payloads. Then the reader with the largest backlog loses its oldest
-messages, until an eighth of the log is free. So a session for `#` that never returns does not harm a reader that needs
-little: their shared segments are rewritten with only the entries that are still needed.
+When the log is full, expired messages and flockmq's own superseded values lose their payloads. Then the reader with the
+largest backlog loses its oldest messages, until an eighth of the log is free. So a session for `#` that never returns
+does not harm a reader that needs little: their shared segments are rewritten with only the entries still needed.
 
 A file is changed only after the reader positions that allow the change are synced. Otherwise a power cut could move a
 reader back before entries that are gone. On a full disk no positions can be stored, but files that no reader needs are
@@ -66,15 +66,21 @@ class LogCompactor:
         log: The log.
         save: Returns when all changes so far survive a power cut, or raises `StoreFailed`.
         flush: Requests the end of a turn, which stores the changes.
+        value_of: Returns the retained value of a topic. It is called in a thread.
     """
 
     def __init__(
-        self, log: DeliveryLog, save: Callable[[], Awaitable[None]], flush: Callable[[], None]
+        self,
+        log: DeliveryLog,
+        save: Callable[[], Awaitable[None]],
+        flush: Callable[[], None],
+        value_of: Callable[[str], bytes | None],
     ) -> None:
         self._log = log
         self._segments = log.entries.segments
         self._save = save
         self._flush = flush
+        self._value_of = value_of
         self._held_bytes = 0
         """The size of the log when its disk became nearly full; 0 while the disk has space."""
 
@@ -141,7 +147,7 @@ class LogCompactor:
                 return
             try:
                 freed = await in_thread(
-                    partial(self._segments.drop_expired, segment, now_ms, clock)
+                    partial(self._segments.drop_expired, segment, now_ms, clock, self._value_of)
                 )
             except (OSError, StoreFailed) as error:  # the store reports disk failures itself
                 logger.debug("no space can be freed in the delivery log: %s", error)

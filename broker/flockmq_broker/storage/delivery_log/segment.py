@@ -81,7 +81,8 @@ class SegmentIndex(msgspec.Struct, array_like=True, omit_defaults=True):
         for entry in block:
             messages, size_bytes = amounts.get(entry.slots, (0, 0))
             amounts[entry.slots] = messages + 1, size_bytes + entry.size_bytes
-            if entry.properties and (lifetime_ms := entry.lifetime_ms):
+            may_expire = entry.properties or entry.topic.startswith("flock/")
+            if may_expire and (lifetime_ms := entry.lifetime_ms):
                 until_ms, size_bytes = self.expiring.get(lifetime_ms.bit_length(), (0, 0))
                 self.expiring[lifetime_ms.bit_length()] = (
                     max(until_ms, entry.at_ms + lifetime_ms),
@@ -89,7 +90,7 @@ class SegmentIndex(msgspec.Struct, array_like=True, omit_defaults=True):
                 )
 
     def expired_part(self, now_ms: int) -> float:
-        """Return the fraction of the segment's bytes that are payloads which have certainly expired."""
+        """Return the fraction of the segment's bytes that are payloads which have expired or may be superseded."""
         expired = sum(size for until_ms, size in self.expiring.values() if until_ms <= now_ms)
         return expired / sum(size for _, size in self.amounts.values())
 

@@ -38,9 +38,10 @@ from flockmq_broker.storage.delivery_log.segment import (
     read_index,
     scan,
 )
+from flockmq_broker.topics.obsolete import is_renewed_value
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
     from flockmq_broker.storage.delivery_log.clock import LogClock
@@ -255,11 +256,15 @@ class SegmentFiles:
         self._replace(segment, needed() if is_needed else None)
 
     def drop_expired(
-        self, segment: Segment, now_ms: int, clock: LogClock
+        self,
+        segment: Segment,
+        now_ms: int,
+        clock: LogClock,
+        value_of: Callable[[str], bytes | None],
     ) -> list[tuple[int, bytes, int]]:
-        """Compact a segment by dropping the payloads of expired entries. Blocks.
+        """Compact a segment by dropping the payloads of expired and superseded entries. Blocks.
 
-        Returns the position, the slots and the freed bytes of each such entry.
+        Returns the position, the slots and the freed bytes of each such entry. `value_of` returns a retained value.
 
         Raises:
             OSError: The segment is unchanged.
@@ -268,7 +273,11 @@ class SegmentFiles:
 
         def reduced() -> Iterator[LogEntry]:
             for entry in self.entries_of(segment):
-                if 0 < entry.lifetime_ms <= now_ms - clock.corrected(entry.position, entry.at_ms):
+                age_ms = now_ms - clock.corrected(entry.position, entry.at_ms)
+                if 0 < entry.lifetime_ms <= age_ms and not (
+                    is_renewed_value(entry.topic, entry.payload)
+                    and value_of(entry.topic) == entry.payload
+                ):
                     size_bytes = entry.size_bytes
                     entry.drop_payload()
                     freed.append((entry.position, entry.slots, size_bytes - entry.size_bytes))

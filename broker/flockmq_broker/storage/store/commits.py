@@ -10,7 +10,7 @@ only makes the groups larger. A sync starts when the messages of the turn that n
 running sync has ended. If another turn is due at that moment, the sync waits for that turn too: publishers that wait
 for acknowledgements often send one message, and then many. If publishers keep sending during several syncs, further
 syncs start only every SYNC_INTERVAL_S, and cover more messages. Turns without reliable messages of this device need no
-sync.
+sync, nor do those with messages for whose acknowledgement nobody waits.
 
 With `Durability.PROCESS`, a turn is acknowledged when it is committed, and synced within SYNC_S.
 
@@ -114,6 +114,8 @@ class Commits:
         """The changes that are being written."""
         self._needs_sync = False
         """Whether the turn that is being written needs a sync before it is acknowledged."""
+        self._has_unsynced_own = False
+        """Whether own bundles were committed since the last turn that needed a sync."""
         self._is_syncing = False
         """Whether a sync runs or is scheduled."""
         self._scheduled: asyncio.Handle | None = None
@@ -159,11 +161,18 @@ class Commits:
         self.on_synced: Callable[[float], None] | None = None
         """Called with the duration of each sync, in seconds."""
 
-    def commit(self, changes: MeshChanges | None, sessions: SessionChanges | None = None) -> bool:
+    def commit(
+        self,
+        changes: MeshChanges | None,
+        sessions: SessionChanges | None = None,
+        *,
+        may_sync_later: bool = False,
+    ) -> bool:
         """Store what a turn changed. Return False if this failed, or if a sync has failed since the last call.
 
         After a failed commit, the mesh's changes are kept for the next call, but the caller must supply a full snapshot
-        of the sessions. If the write stalls, this returns True, and `end_stall` has the result.
+        of the sessions. If the write stalls, this returns True, and `end_stall` has the result. With
+        `may_sync_later`, the turn's own bundles are synced within SYNC_S, or as soon as somebody calls `committed`.
         """
         was_unstored = self._unstored is not None
         if self._unstored is not None:
@@ -171,9 +180,16 @@ class Commits:
                 self._unstored.merge(changes)
             changes, self._unstored = self._unstored, None
         self.turn += 1
-        waits_for_all = self.is_unsafe and bool(self._next_waiters)
         has_own = changes is not None and bool(changes.own)
-        binding = has_own or (sessions is not None and sessions.binding) or waits_for_all
+        self._has_unsynced_own = self._has_unsynced_own or has_own
+        is_awaited = bool(self._next_waiters) and (self.is_unsafe or self._has_unsynced_own)
+        binding = (
+            (has_own and not may_sync_later)
+            or (sessions is not None and sessions.binding)
+            or is_awaited
+        )
+        if binding:
+            self._has_unsynced_own = False
         # After a failed commit, clients are still waiting for the acknowledgements of earlier turns.
         self._needs_sync = (binding or was_unstored) and self._durability is Durability.POWER
         if self._next_waiters:

@@ -55,7 +55,7 @@ class FakeNode:
         self._scheduled = False
         self.known_wills = NoWills()
 
-    def client_publish(self, topic, payload, qos, *, retained, properties=b"", will=0) -> int:
+    def client_publish(self, topic, payload, qos, *, retained, properties=b"", **_) -> int:
         self.changed.set()
         if self.refuse:
             self.refuse -= 1

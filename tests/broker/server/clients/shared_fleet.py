@@ -133,7 +133,7 @@ class Device:
     def group(self):
         return next(iter(self.router.shares._groups.values()), None)
 
-    def client_publish(self, topic, payload, qos, *, retained, properties=b""):
+    def client_publish(self, topic, payload, qos, *, retained, properties=b"", **_):
         if self.refuses or len(payload) > MESSAGE_BYTES_MAX:
             raise Refused
         self.fleet.publish(self, topic, payload, qos)

@@ -204,6 +204,20 @@ async def test_expired_jobs_make_room_before_the_oldest():
         assert node.broker.statistics().counters.dropped_offline == 0
 
 
+@pytest.mark.virtual_time
+async def test_own_events_and_superseded_counts_make_room_before_the_oldest_job():
+    async with running(limits=Limits(shared_messages_max=4)) as node:
+        async with client(node, "a", clean=False) as a:
+            await a.subscribe("$share/g/#", 1)
+        await node.until(lambda: node.broker.statistics().connections == 0)
+        route(node, [0])
+        for topic in ("obstacle/a/1", "count/a/people", "count/a/people"):
+            node.broker.route(f"flock/v1/home/{topic}", b'{"ttl_ms":1000}', 1)
+        await asyncio.sleep(2)
+        route(node, [1, 2])
+        assert node.broker.statistics().counters.dropped_offline == 0
+
+
 async def test_leaving_the_group_ends_it():
     async with running() as node, client5(node, "a") as a:
         await a.subscribe((JOBS, 1))

@@ -24,7 +24,8 @@ class Stored:
         self.store.boot()
         self.log = DeliveryLog(self.store.log)
         self.segments = self.store.log.segments
-        self.upkeep = LogCompactor(self.log, self._save, self.commit)
+        self.retained = {}
+        self.upkeep = LogCompactor(self.log, self._save, self.commit, self.retained.get)
 
     def __enter__(self):
         return self

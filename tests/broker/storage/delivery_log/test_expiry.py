@@ -67,3 +67,23 @@ async def test_messages_from_a_migrated_window_keep_their_payloads(tmp_path, a_m
         a_minute_later()
         await stored.upkeep.enforce_limits()
         assert all(each.payload for each in (await reader.read(reader.position)).entries)
+
+
+async def test_own_events_and_superseded_counts_make_room_for_orders(tmp_path, a_minute_later):
+    event, count = "flock/v1/home/obstacle/a/1", "flock/v1/home/count/a/people"
+    with Stored(tmp_path, log_bytes_max=BYTES_MAX) as stored:
+        reader = stored.reader()
+        for number in range(30):
+            stored.add([number], reader)
+            for topic in (event, count):
+                payload = numbered(number + 100 * len(topic), 30_000)
+                stored.log.append([reader], LogEntry(0, 0, b"", topic, payload, 1, "a", number))
+        stored.retained[count] = payload
+        stored.add([30], reader, size=750_000)  # so that all that can go must go
+        stored.checkpoint()
+        a_minute_later()
+        await stored.upkeep.enforce_limits()
+        got = await read_valid(reader)
+        assert [each for each in got if len(each) == 100] == list(map(numbered, range(30)))
+        assert payload in got
+        assert stored.log.losses == []

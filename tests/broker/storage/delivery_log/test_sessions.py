@@ -49,7 +49,7 @@ class Device:
         self.store.boot()
         self.router = Router(Client(), "self", LIMITS, log=self.store.log)
         persistence.restore(self.router, self.store.sessions)
-        self.upkeep = LogCompactor(self.router.log, self.end_turn, lambda: None)
+        self.upkeep = LogCompactor(self.router.log, self.end_turn, lambda: None, {}.get)
 
     async def end_turn(self):
         router = self.router

@@ -71,6 +71,7 @@ class ClientPublisher:
         *,
         retained: bool,
         properties: bytes = b"",
+        since_ns: int = 0,
     ) -> int:
         """Pass a client's publish to the node; `session` is None for a plugin. Returns the reason code for its client.
 
@@ -95,7 +96,7 @@ class ClientPublisher:
         self._publishing = session if session is not None and session.skips_own else None
         try:
             clock = self._ingress.client_publish(
-                topic, payload, qos, retained=retained, properties=properties
+                topic, payload, qos, retained=retained, properties=properties, since_ns=since_ns
             )
             if clock:
                 self.unrouted.add(session)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
     overdue_ms,
     shift_expiry,
 )
+from flockmq_broker.topics.obsolete import find_obsolete
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -81,6 +83,14 @@ class HeldMessages:
         if message.serial:
             self._journal.on_expired(self._stored_as[1:], message.serial, overdue_ms(message.flags))
         return True
+
+    def obsolete(self) -> list[SharedMessage]:
+        """Return those of flockmq's own messages that have expired, or that a later held one supersedes."""
+        held, now_s = list(self.by_id.values()), time.monotonic()
+        queue = [
+            (each.topic_field[2:].decode(), each.payload, now_s - each.held_s) for each in held
+        ]
+        return [held[index] for index in sorted(find_obsolete(queue))]
 
     def postpone(self, last_serial: int, by_ms: int) -> None:
         """Let the stored messages up to a serial expire later."""

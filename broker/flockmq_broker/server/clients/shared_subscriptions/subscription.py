@@ -286,8 +286,9 @@ class SharedSubscription:
             self._check_at(message, time.monotonic() + LATE_S)
 
     def drop_expired(self) -> None:
-        """Drop the messages that have expired."""
+        """Drop the messages that have expired, and flockmq's own values that are superseded."""
         self.drop(list(filter(self.held.note_if_expired, self.held.by_id.values())))
+        self.drop(self.held.obsolete())
 
     def drop_oldest(self) -> None:
         """Drop the oldest message, since there are too many."""

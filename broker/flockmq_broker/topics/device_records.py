@@ -1,0 +1,41 @@
+"""Tells a device's records on `commands/{device}` and `wanted/{device}` from other messages on these topics.
+
+Earlier releases left these topics to programs, which may still use them. A payload is a record if it is a JSON object
+with one of the record's keys. Only records follow the topic contract, and only their device may publish them.
+"""
+
+from typing import Final
+
+import msgspec
+
+from flockmq_broker.topics.contract import classify
+
+__all__ = ["has_records", "is_record"]
+
+_MISSING: Final = msgspec.Raw()
+
+
+class _Claim(msgspec.Struct):
+    exclusive: msgspec.Raw = _MISSING
+
+
+class _Interest(msgspec.Struct):
+    filters: msgspec.Raw = _MISSING
+    joins: msgspec.Raw = _MISSING
+
+
+_KEYS: Final[dict[str, type[msgspec.Struct]]] = {"commands": _Claim, "wanted": _Interest}
+
+
+def has_records(topic: str) -> bool:
+    """Return whether a device may keep a record on a topic."""
+    return classify(topic).name in _KEYS
+
+
+def is_record(topic: str, payload: bytes) -> bool:
+    """Return whether a payload on such a topic is a record, valid or not."""
+    try:
+        keys = msgspec.json.decode(payload, type=_KEYS[classify(topic).name])
+    except (ValueError, RecursionError):
+        return False
+    return any(msgspec.structs.astuple(keys))

@@ -1,0 +1,43 @@
+"""Tells which of flockmq's own messages a full queue may drop first, since they have expired or are superseded.
+
+Readings, results and pictures are left out, although they expire: they are data, whose history users keep on purpose.
+So are alerts and hourly counts, where each value of a topic is an event of its own.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from flockmq_broker.topics.contract import classify, place
+
+__all__ = ["find_obsolete", "is_renewed_value", "own_lifetime_ms"]
+
+_EXPIRING: Final = frozenset({"obstacle", "tracks", "heartbeat", "resources", "bridge"})
+_RENEWED: Final = frozenset(
+    {"status", "count", "landmark", "floor", "task", "model-status", "link", "lesson"}
+)
+
+
+def own_lifetime_ms(topic: str, payload: bytes) -> int:
+    """Return how long after its arrival such a message has expired; 0 for all others."""
+    if classify(topic).name not in _EXPIRING:
+        return 0
+    return place(topic, payload, 0, retained=False).lifetime_ms
+
+
+def is_renewed_value(topic: str, payload: bytes) -> bool:
+    """Return whether the next message on the topic supersedes this one. Deletions do not count."""
+    return bool(payload) and classify(topic).name in _RENEWED
+
+
+def find_obsolete(queue: Sequence[tuple[str, bytes, float]]) -> set[int]:
+    """Return the indices of the obsolete messages in a queue, which has topic, payload and seconds waited for each."""
+    last = {topic: index for index, (topic, _, _) in enumerate(queue)}
+    return {
+        index
+        for index, (topic, payload, waited_s) in enumerate(queue)
+        if topic.startswith("flock/")
+        and (
+            0 < own_lifetime_ms(topic, payload) <= waited_s * 1000
+            or (index < last[topic] and is_renewed_value(topic, payload))
+        )
+    }
