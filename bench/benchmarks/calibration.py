@@ -2,8 +2,9 @@
 
 `self` leaves each camera out in turn. It gets 30 s of what real devices report for the others, and the error is that of
 the true positions through the published calibration and back through the proposed points. It then gets those reports
-from wrong times, and mirrored, which it must refuse. `turned` pans or tilts each camera in turn by two degrees after a
-first window of traffic, and lets all cameras check themselves on both windows.
+from wrong times, and mirrored, which it must refuse. `pair` does the same with only the next camera as a reference.
+`turned` pans or tilts each camera in turn by two degrees after a first window of traffic, and lets all cameras check
+themselves on both windows.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import asyncio
 import copy
 import math
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
@@ -46,12 +48,16 @@ _SIDES: Final = ("left", "top", "right", "bottom")
 
 
 async def run(*, data: Path, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure the recording in `data`; if `quick`, only its first camera. `only` may name `self` or `turned`."""
+    """Measure the recording in `data`; if `quick`, only its first camera. `only` may name some measurements."""
     recording, result = read_recording(data), BenchResult("calibration")
     if not recording.truth or not all("pairs" in each for each in recording.calibrations.values()):
         raise BenchFailed(f"{data} needs a truth, and only cameras as observers")
     names = list(recording.calibrations)[: 1 if quick else None]
-    for system, measure in (("self", _leave_out), ("turned", _turn_each)):
+    for system, measure in (
+        ("self", _leave_out),
+        ("pair", partial(_leave_out, references=1)),
+        ("turned", _turn_each),
+    ):
         if not only or system in only:
             result.add(
                 f"{data.name}, {system}", **await asyncio.to_thread(measure, recording, names)
@@ -59,10 +65,14 @@ async def run(*, data: Path, quick: bool = False, only: list[str] | None = None)
     return result
 
 
-def _leave_out(recording: Recording, names: list[str]) -> dict[str, float]:
+def _leave_out(
+    recording: Recording, names: list[str], references: int | None = None
+) -> dict[str, float]:
     errors, people, wrong, cpu_s = [], [], [], []
     for name in names:
-        others = {other: each for other, each in recording.calibrations.items() if other != name}
+        at = (ring := list(recording.calibrations)).index(name)
+        chosen = (ring[at + 1 :] + ring[:at])[:references]
+        others = {other: each for other, each in recording.calibrations.items() if other in chosen}
         traffic = _traffic(
             recording, name, _reports(recording._replace(calibrations=others), ROUND_S), ROUND_S
         )

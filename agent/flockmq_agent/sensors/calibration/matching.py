@@ -18,7 +18,7 @@ from flockmq_agent.sensors.camera.geometry.camera import Array, Camera, turned
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["GATE", "NUDGE", "Freedom", "Guess", "Matcher"]
+__all__ = ["GATE", "NUDGE", "Freedom", "Guess", "Matcher", "edges_and_errors"]
 
 BOX_ERROR: Final = 0.05
 """The error of a box's middle and edges, as a share of its longer side."""
@@ -79,6 +79,13 @@ class Guess(NamedTuple):
         return np.stack([u.mean(axis=0), v.max(axis=0), v.min(axis=0)], axis=-1)
 
 
+def edges_and_errors(rows: Array, aspect: float) -> tuple[Array, Array]:
+    """Return rows of `Traffic.boxes` in the form of `Guess.boxes`, and their errors."""
+    _, top, left, bottom, right = rows.T
+    sides = np.maximum(bottom - top, (right - left) * aspect)
+    return np.c_[(left + right) / 2, bottom, top], np.outer(sides, (1 / aspect, 1, 1)) * BOX_ERROR
+
+
 class Matcher:
     """A sample of a camera's boxes, with the objects that they may show.
 
@@ -95,16 +102,13 @@ class Matcher:
         cells = (rows[:, 2] + rows[:, 4]) * 16 // 1 * 100 + rows[:, 3] * 18 // 1
         _, cell, repeats = np.unique(cells, return_inverse=True, return_counts=True)
         chosen = np.argsort(random.random(len(rows)) * repeats[cell])[:count]
-        self.times, top, left, bottom, right = rows[chosen].T
+        self.times = rows[chosen, 0]
         self.cells = cell[chosen]
         """The number of each box's place in the image."""
         self.wrong_times = random.permutation(self.times)
         """Times at which boxes match objects only by chance."""
-        self.boxes = np.c_[(left + right) / 2, bottom, top]
-        self.widths = right - left
-        self.errors = (
-            np.outer(np.maximum(bottom - top, self.widths * aspect), (1 / aspect, 1, 1)) * BOX_ERROR
-        )
+        self.boxes, self.errors = edges_and_errors(rows[chosen], aspect)
+        self.widths = rows[chosen, 4] - rows[chosen, 2]
         self.aspect = aspect
         self._objects = objects
 

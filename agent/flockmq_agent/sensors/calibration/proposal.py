@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
+from flockmq_agent.sensors.calibration.agreement import agrees
 from flockmq_agent.sensors.calibration.matching import GATE, NUDGE, Matcher
-from flockmq_agent.sensors.calibration.search import search
+from flockmq_agent.sensors.calibration.search import DELAYS_S, search
 from flockmq_agent.sensors.calibration.service import Proposal
 from flockmq_agent.sensors.camera.floor_view import heights_of
 from flockmq_agent.sensors.camera.geometry.point_checks import calibration_flaw
@@ -25,13 +26,6 @@ BOXES_MAX: Final = 400
 """The size of the sample. More boxes repeat the same places."""
 MATCHES_MIN: Final = 40
 """The least matches: about four for each parameter."""
-MATCHED_S_MIN: Final = 15
-"""The least seconds with a match. Any two paths are alike for a few seconds."""
-MATCHED_SHARE_MIN: Final = 0.85
-"""Of the seconds with both a box and an object in view, the least share with a match."""
-GAIN_MIN: Final = 0.4
-"""Of the boxes that chance does not explain, the least share that the calibration must. In recordings, right
-references gave 0.58 and more, and wrong ones up to 0.37."""
 SPREAD_M_MIN: Final = 0.4
 """The least standard deviation of the path across its main direction: twice the error of a position."""
 UNSTEADY_MIN: Final = 0.1
@@ -42,6 +36,8 @@ ERROR_M_MAX: Final = 0.5
 """The largest predicted error, on nine tenths of the ground in the view as far as the path has led."""
 PAIRS: Final = 12
 """The floor points of a proposal, which determine its lens well."""
+DELAY_ERROR_S: Final = 0.05
+"""By how much a delay may exceed the longest that the search tries."""
 DELAY_MS_MAX: Final = 5_000
 """The limit of `delay_ms`."""
 
@@ -77,7 +73,8 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
     if lack := lack_of(traffic):
         return lack
     kind = traffic.shared_kind()
-    matcher = Matcher(np.array(traffic.boxes[kind]), traffic.objects(kind), aspect, BOXES_MAX)
+    rows = np.array(traffic.boxes[kind])
+    matcher = Matcher(rows, traffic.objects(kind), aspect, BOXES_MAX)
     height_m = heights_of(options).get(kind)
     found = search(matcher, kind, height_m, options.lens)
     if found is None:
@@ -85,12 +82,23 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
     guess, covariance = found
     squares, places, velocities = matcher.match(guess, matcher.times)
     matched = squares < GATE**2
-    if not _explains(matcher, guess, squares, places):
+    if (
+        matched.sum() < MATCHES_MIN
+        or _is_upside_down(guess.camera)
+        or not agrees(matcher, guess, rows)
+    ):
         return UNRELATED
     if np.linalg.eigvalsh(np.cov(places[matched].T))[0] < SPREAD_M_MIN**2:
         return STRAIGHT
     if _is_steady(places[matched], velocities[matched]):
         return STEADY
+    if (
+        guess.delay_s > max(DELAYS_S) + DELAY_ERROR_S
+    ):  # a still longer one may fit better, with another heading
+        return (
+            f"the camera seems {guess.delay_s:.1f} s or more later than the others; "
+            "add that to its delay_ms, and calibrate it again"
+        )
     if height_m and abs(guess.height_m / height_m - 1) > HEIGHT_OFF_MAX:
         return (
             f"a {kind} would be {guess.height_m:.1f} m tall, not {height_m:g} m; "
@@ -99,21 +107,9 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
     return _proposal(guess, covariance, places[matched], options)
 
 
-def _explains(matcher: Matcher, guess: Guess, squares: Array, places: Array) -> bool:
-    """Return whether an upright camera matches far more boxes than chance does, and does so all the time."""
-    if guess.camera.position[2] <= 0 or guess.camera.axes[1, 2] > 0.5:
-        return False  # upside down, a camera fits the mirror image of the floor
-    matched = squares < GATE**2
-    chance = (matcher.match(guess, matcher.wrong_times)[0] < GATE**2).mean()
-    possible = np.isfinite(squares).mean()  # at other times, the others see nobody
-    matched_s, shared_s = (
-        len(np.unique(matcher.times[each] // 1)) for each in (matched, guess.camera.shows(places))
-    )
-    return bool(
-        matched.sum() >= MATCHES_MIN
-        and matched_s >= max(MATCHED_S_MIN, MATCHED_SHARE_MIN * shared_s)
-        and matched.mean() - chance > GAIN_MIN * (possible - chance)
-    )
+def _is_upside_down(camera: Camera) -> bool:
+    """Return whether a camera is one that fits the mirror image of the floor."""
+    return bool(camera.position[2] <= 0 or camera.axes[1, 2] > 0.5)
 
 
 def _is_steady(places: Array, velocities: Array) -> bool:

@@ -33,6 +33,10 @@ def circle(at_s):
     return 5 + 2 * math.cos(at_s / 2), 2 * math.sin(at_s / 2)
 
 
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
 def long(*values):
     return pytest.param(*values, marks=pytest.mark.long)
 
@@ -66,8 +70,9 @@ def test_one_walk_gives_the_floor_and_the_delay(optics, path, kind, aspect, dela
     [
         (lambda _: (0.5, 0), [eight], "nobody from head to foot"),
         (eight, [], "no other observer"),
-        (line, [line], "straight line"),
-        (eight, [circle], "does not move like"),
+        slow(line, [line], "straight line"),
+        slow(eight, [circle], "does not move like"),
+        long(eight, [lambda at_s: eight(at_s + 2)], "add that to its delay_ms"),
         long(circle, [circle], "turns and stops"),
         long(lambda _: (5, 0), [lambda _: (5, 0)], "walk"),
         long(eight, [lambda at_s: eight(at_s + 5)], "walk"),
@@ -77,6 +82,15 @@ def test_one_walk_gives_the_floor_and_the_delay(optics, path, kind, aspect, dela
 )
 def test_walk_that_does_not_tell_gives_what_is_missing(path, others, lack):
     assert lack in str(propose(traffic_of(WALL, path, others), NEW, ASPECT))
+
+
+@pytest.mark.slow
+def test_people_whom_the_reference_misses_do_not_count_against_a_calibration():
+    far = [lambda at_s, y=y: (8 + math.sin(at_s / 3 + y), y + math.cos(at_s)) for y in (-3, 3)]
+    proposal = propose(traffic_of(WALL, eight, [eight], unreported=far), NEW, ASPECT)
+    assert not isinstance(proposal, str), proposal
+    view = FloorView(Options(source=0, floor=proposal.floor), ASPECT)
+    assert view.place("person", WALL.box(6, 1)) == pytest.approx((6, 1), abs=0.3)
 
 
 def test_only_the_camera_that_has_turned_is_named():

@@ -23,14 +23,20 @@ def eight(at_s):
     return 5 + 2 * math.sin(at_s / 2), 3.5 * math.sin(at_s / 4)
 
 
-def traffic_of(optics, path, others, *, kind="person", delay_s=0.0):
-    """Return 30 s in which a camera sees a path, and other cameras report the paths `others`, all with noise."""
+def traffic_of(optics, path, others, *, kind="person", delay_s=0.0, unreported=()):
+    """Return 30 s in which a camera sees a path, and other cameras report the paths `others`, all with noise.
+
+    The camera also sees people on the paths `unreported`.
+    """
     traffic, noise = Traffic(0), random.Random(0)
     covers = Coverage(((0, 0), (1, 0), (0, 1)))
     for step in range(150):
         at_s, at_ns = step / 5, step * 200_000_000
-        box = optics.box(*path(at_s - delay_s), "upright" if kind == "person" else kind, at_s)
-        traffic.add_frame(at_ns, [(kind, tuple(noise.gauss(each, 0.003) for each in box))])
+        posture = "upright" if kind == "person" else kind
+        boxes = [optics.box(*each(at_s - delay_s), posture, at_s) for each in (path, *unreported)]
+        traffic.add_frame(
+            at_ns, [(kind, tuple(noise.gauss(each, 0.003) for each in box)) for box in boxes]
+        )
         for number, other in enumerate(others):
             place = tuple(noise.gauss(each, 0.05) for each in other(at_s))
             track = Track("1-a", kind, place, (0, 0), (0.01, 0, 0.01, 1))

@@ -65,7 +65,7 @@ async def look(detector, picture, score_min=0.5):
 
 
 @pytest.mark.parametrize("format_", GRAPHS)
-@pytest.mark.parametrize("size", [(80, 160), (400, 800)])
+@pytest.mark.parametrize("size", [(80, 160), pytest.param((400, 800), marks=pytest.mark.slow)])
 async def test_known_objects_are_found_in_each_format(camera_model, format_, size):
     check_known(
         await look(camera_model(GRAPHS[format_](), format_), np.zeros((*size, 3), np.uint8))
