@@ -1,7 +1,7 @@
 """Tests whether a camera's boxes follow the others' objects. This module does no I/O.
 
-One reference misses people whom the camera sees, and the reverse. So a frame can only have as many matches as the smaller
-of its boxes and the objects in its view. Objects that stand still match at any time, and are left out.
+One reference misses people whom the camera sees, and the reverse. So a frame can only have as many matches as the
+smaller of its boxes and the objects in its view. Objects that stand still match at any time, and are left out.
 Each frame counts alike, since a single camera places people badly at the moments when they crowd.
 """
 

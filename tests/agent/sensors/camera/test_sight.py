@@ -126,6 +126,8 @@ def test_load_takes_away_only_the_ground_behind_it_for_as_long_as_it_stands(
         assert (camera.watches(ON_THE_LEFT), camera.watches(ON_THE_RIGHT)) == (False, True)
     assert "only a part of its ground" in camera.check.problem("eye").what
     assert camera.claims(PERSON).floor.detections
+    camera.check.configure(replace(OPTIONS, delay_ms=5))
+    assert camera.sees(left(0.4, load, empty), 1) == "partly covered"
     camera.sees(left(0.4, load, empty), 3, boxes=[(0, 0, 1, 0.5)])
     assert not camera.watches(ON_THE_LEFT)
     assert camera.sees(empty, 3) is None

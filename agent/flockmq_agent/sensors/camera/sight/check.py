@@ -16,7 +16,6 @@ from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.camera.geometry.polygons import pixels_inside
 from flockmq_agent.sensors.camera.sight.faults import (
     FROZEN,
     LATE,
@@ -34,7 +33,7 @@ from flockmq_agent.sensors.camera.sight.known_view import (
 )
 from flockmq_agent.sensors.camera.sight.repeats import PAUSE_MS, VIDEO_PAUSE_MS, Repeats
 from flockmq_agent.sensors.camera.sight.shift import shift_of
-from flockmq_agent.sensors.camera.sight.thumbnail import TILES, Grid, Thumbnail, unmasked
+from flockmq_agent.sensors.camera.sight.thumbnail import TILES, Grid, Thumbnail, tiles_of, unmasked
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -81,8 +80,6 @@ class SightCheck:
         self._views = views
         self._repeats = Repeats()
         self._checked_ns = self._fault_ns = 0
-        self._sample = np.zeros(0, np.int16)
-        """Some pixels of the last picture that was examined."""
         self._picture_fault: Fault | None = None
         self.configure(options)
 
@@ -93,7 +90,9 @@ class SightCheck:
         calibration = options.floor, options.view_checked
         self._calibration = short_hash(msgspec.json.encode(calibration).decode())
         self._settling: tuple[View, int] | None = None
-        self._zones = [pixels_inside(each, *TILES) for each in options.zones.values()]
+        self._sample = np.zeros(0, np.int16)
+        """Some pixels of the last picture that was examined. Without them, the next one is."""
+        self._zones = [tiles_of(each) for each in options.zones.values()]
         self.hidden: Flags = np.zeros(TILES, bool)
         """The tiles that something hides."""
         self._is_partly_hidden = False
@@ -183,13 +182,14 @@ class SightCheck:
             return None
         background = background_of(thumbnail, boxes)
         known = self._views.get(self._calibration)
-        if is_crowded(thumbnail, background):
-            return known.fault if known else None
-        view = view_of(thumbnail, background)
+        if not is_crowded(thumbnail, background):
+            view = view_of(thumbnail, background)
+            if known is None:
+                self._learn(self._views, view, background, now_ns)
+            else:
+                known.compare(view, background, (now_ns - self._checked_ns) / 1e9)
         if known is None:
-            self._learn(self._views, view, background, now_ns)
             return None
-        known.compare(view, background, (now_ns - self._checked_ns) / 1e9)
         self.hidden = known.hidden()
         return known.fault
 

@@ -21,7 +21,16 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import Points
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["CELLS", "TILES", "Grid", "Thumbnail", "shrunk_to", "unmasked", "without_captions"]
+__all__ = [
+    "CELLS",
+    "TILES",
+    "Grid",
+    "Thumbnail",
+    "shrunk_to",
+    "tiles_of",
+    "unmasked",
+    "without_captions",
+]
 
 Grid: TypeAlias = npt.NDArray[np.float32]
 
@@ -63,6 +72,11 @@ def unmasked(masks: Sequence[Points]) -> Grid:
         hidden |= pixels_inside(mask, *PIXELS)
     near = np.lib.stride_tricks.sliding_window_view(np.pad(hidden, 3), (7, 7)).any(axis=(2, 3))
     return np.asarray(~near, np.float32)
+
+
+def tiles_of(polygon: Points) -> npt.NDArray[np.bool_]:
+    """Return the tiles that a polygon in the picture reaches into."""
+    return shrunk_to(pixels_inside(polygon, *PIXELS).astype(np.float32), TILES) > 0
 
 
 def without_captions(grid: Grid) -> Grid:
