@@ -1,4 +1,4 @@
-"""The decision of one command, as a pure function. It has three rules:
+"""The decision of one command, as a pure function. It has three rules.
 
 1. The value always comes from all that is known. A curve or a model gives its result whatever evidence is missing, on
    all places at which an object was detected, is predicted, or was lost.
@@ -6,7 +6,7 @@
 3. After that deadline, the safer of the value and the fallback holds.
 
 The value may become safer at once, and less safe only as quickly as the settings allow.
-"""  # noqa: D415
+"""
 
 from __future__ import annotations
 

@@ -214,7 +214,7 @@ class LostObjects:
         """Add the tracks that were lost before the device's start. No observer has been heard since."""
         for each in tracks:
             last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
-            self._add(_Lost(each, last, detected_place(each.track), True, doubted_ns=now_ns))  # noqa: FBT003
+            self._add(_Lost(each, last, detected_place(each.track), has_failed=True, doubted_ns=now_ns))
 
     def release(self) -> None:
         """Forget all lost objects."""

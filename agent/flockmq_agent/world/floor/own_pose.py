@@ -98,12 +98,20 @@ class OwnPose(NamedTuple):
         return OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
 
     def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
-        """Return the jump that is doubted once a newer pose has come; None if there is none."""
+        """Return the jump that is doubted once a newer pose has come; None if there is none.
+
+        After a pose has ended, scans were placed from it all the same. So any other place is a jump then.
+        """
         known = self.jump if self.is_doubted(at_ns) else None
         expected, surprise = self.at(at_ns), SURPRISE_PER_S * (at_ns - self.at_ns) / 1e9
-        if _is_near(pose, expected, surprise) or _is_near(pose, self.pose, surprise):
+        if at_ns > self.expires_ns:
+            is_near, before = _is_near(pose, expected, 0), expected
+        else:
+            is_near = _is_near(pose, expected, surprise) or _is_near(pose, self.pose, surprise)
+            before = self.at(self.at_ns + BRAKING_NS)
+        if is_near:
             return known
-        before = known.before if known else self.at(self.at_ns + BRAKING_NS)
+        before = known.before if known else before
         seconds = min(max(math.dist(pose[:2], before[:2]) / SURPRISE_PER_S, DOUBT_S[0]), DOUBT_S[1])
         return Jump(before, at_ns + round(seconds * 1e9))
 
