@@ -31,6 +31,8 @@ LEASE_NS_MIN: Final = 1_000_000
 """A deadline has passed once less than the shortest lease is left."""
 NEAR_M: Final = 5.0
 """The ground of an input without a range. A slow camera beyond this braking distance causes no fallback."""
+BESIDE: Final = Sector(1.0, 180)
+"""The ground on which a device may still touch somebody who has left a narrow sector."""
 
 
 class Deadline(NamedTuple):
@@ -159,9 +161,7 @@ def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[D
             if (kind is None or each.detects(kind)) and may_see(each, gaps):
                 yield Deadline.missing(f"{each.name} has failed, and nobody else scans its ground")
     yield from _of_objects(settings, moment, where, need.kinds)
-    yield from (
-        Deadline.missing(each.why) for each in _lost_places(moment, where, where, need.kinds)
-    )
+    yield from (Deadline.missing(each.why) for each in _lost_places(moment, where, need.kinds))
 
 
 def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns: int) -> OfGround:
@@ -193,10 +193,8 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
             deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
     kinds = (watched.kinds or read) | (read if around else frozenset())
     kinds = frozenset() if "" in kinds else kinds
-    views_deg = [each.where.view_deg for each in around if isinstance(each.where, Sector)]
-    passed = sector._replace(view_deg=max([sector.view_deg, *views_deg]))
     deadlines += _of_objects(settings, moment, sector, kinds)
-    gaps += _lost_places(moment, sector, passed, kinds)
+    gaps += _lost_places(moment, sector, kinds)
     if not gaps:
         return OfGround(deadlines)
     nearest = min(gaps)
@@ -216,13 +214,13 @@ def _of_objects(
 
 
 def _lost_places(
-    moment: FloorMoment, where: Sector | str, passed: Sector | str, kinds: Collection[str]
+    moment: FloorMoment, where: Sector | str, kinds: Collection[str]
 ) -> Iterator[_Gap]:
-    """Yield the places of lost objects. One that is no longer held matters until the device has passed it."""
+    """Yield the places of lost objects on some ground, and those that the device is passing."""
+    grounds = [where] if isinstance(where, str) else [where, BESIDE]
     for doubt in moment.floor.doubts:
-        if not kinds or doubt.kind in kinds:
-            way_m = moment.way_to(doubt.place, where if doubt.is_held else passed)
-            if way_m is not None:
+        for ground in grounds if not kinds or doubt.kind in kinds else ():
+            if (way_m := moment.way_to(doubt.place, ground)) is not None:
                 yield _Gap(way_m, f"{doubt.observer} has lost sight of a {doubt.kind} nearby")
 
 

@@ -116,7 +116,6 @@ class Doubt(NamedTuple):
     place: Point
     kind: str
     observer: str
-    is_held: bool
 
 
 class Remembered(NamedTuple):
@@ -214,7 +213,9 @@ class LostObjects:
         """Add the tracks that were lost before the device's start. No observer has been heard since."""
         for each in tracks:
             last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
-            self._add(_Lost(each, last, detected_place(each.track), has_failed=True, doubted_ns=now_ns))
+            self._add(
+                _Lost(each, last, detected_place(each.track), has_failed=True, doubted_ns=now_ns)
+            )
 
     def release(self) -> None:
         """Forget all lost objects."""
@@ -498,7 +499,7 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
             standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
             held.append(CautiousObject(standing, fused.members, is_lost=True))
     doubts = [
-        Doubt(each.place, each.stored.track.kind, each.stored.observer, not each.stored.is_doubted)
+        Doubt(each.place, each.stored.track.kind, each.stored.observer)
         for each in losts
         if each.stored.reports >= _SUSTAINED
     ]
