@@ -1,1 +1,1 @@
-"""Lost objects: keeps the memory of `world/floor/lost.py` across restarts, and shows it to operators."""
+"""Lost objects: keeps the memory of `world/decision/lost.py` across restarts, and shows it to operators."""

@@ -132,7 +132,7 @@ def decide(
 
     # Rule 1. A result counts even if it is late, unless an operator has dismissed it.
     value = result.value
-    if own.has_passed(now_ns) and result.filled_ns <= memory.released_ns:
+    if result.captured_ns + settings.age_ns <= now_ns and result.filled_ns <= memory.released_ns:
         value = None
     if value is not None:
         value = min(max(value, settings.low), settings.high)

@@ -87,6 +87,8 @@ async def test_unwatched_zone_among_the_inputs_silences_no_other_input(guard):
     assert await drive.speed(1) == CRAWL
     drive.sees("near", thing(1, 0.5, 0), covers=area(-9, -9, 9, 0.5))
     assert await drive.speed() == 0
+    drive.command.release()
+    assert await drive.speeds(0.2) == {0}
 
 
 async def test_flag_of_a_zone_excuses_missing_scans_of_that_zone_only():

@@ -222,3 +222,26 @@ async def test_watched_guards_a_model_without_floor_inputs(tmp_path):
                 await scan(box(-3, -3, east_m, 3))
                 await motor.gets(speed)
                 assert ("is not watched" in status(robot)["why"]) == (speed == 0.2)
+
+
+async def test_model_of_an_unwatched_zone_makes_its_command_safer_but_publishes_no_result(tmp_path):
+    table = settings(tmp_path, safe="high", max=3.0, fallback=0.5)
+    table["model"] |= {"inputs": {"x": ["floor/map/zones.press.person"]}, "deadline_ms": 60_000}
+    async with LocalFleet() as fleet:
+        manifest = version(tmp_path, 1)
+        robot = await fleet.add_device(table | {"floor": {"zones": {"press": box(0, 0, 9, 9)}}})
+        await robot.publish_model(manifest)
+        await robot.publish("local/flockmq/release", "now")
+        async with (
+            controller(robot) as motor,
+            controller(robot, "flock/v1/home/inference/#") as results,
+        ):
+            await motor.gets(0.5)
+            await until(lambda: model_state(robot).get("version") == "1", "version 1")
+            people = [{"kind": "person", "x": x, "y": 1} for x in (1, 3, 5, 7)]
+            await robot.publish(
+                "local/flockmq/scan/door", {"objects": people, "covers": box(0, 0, 9, 2)}
+            )
+            await motor.gets(2.0)
+        assert "the zone press is not watched" in status(robot)["why"]
+        assert not results.got
