@@ -49,6 +49,7 @@ fallback = 0.2
         ({BODY: "", "180": '180, kinds = ["Person"]'}, []),
         ({BODY: "", NEAREST: '"floor/map/nearest.cart.distance_m"'}, ["no body"]),
         ({SOLID: ""}, ["range_m of lidar"]),
+        ({SOLID: f"{SOLID}\nwalls = [[5, 0], [9, 0], [9, 9]]"}, ["5.0 m outside of the walls"]),
         ({SOLID: "walls = [[0, 0], [9, 0], [9, 9]]"}, []),
         ({SAFE: "", "0.2": "2"}, ["no safe direction", "above max"]),
         ({SAFE: "", "0.2": "0"}, ["no safe direction", "below min"]),

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.hall import Outline
 
-__all__ = ["checked_hall", "read_plan"]
+__all__ = ["checked_hall", "outside_problems", "read_plan"]
 
 ZONES_MAX: Final = 256
 """Maximum zones of a hall, which is what eight devices may define. Each scan is compared with each zone's circle."""
@@ -86,7 +86,7 @@ def _problems(plan: HallPlan) -> Iterator[str]:
         if flaw := _flaw(points):
             yield f"{name} {flaw}"
     if walls is not None:
-        yield from _outside(walls, inner)
+        yield from outside_problems(walls, inner)
     if polygons:
         yield from _unit_problems(plan, list(polygons.values()), list(solids.values()))
 
@@ -99,7 +99,8 @@ def _flaw(points: Outline) -> str:
     return f"at ({points[0][0]:g}, {points[0][1]:g}) {flaw}" if flaw and points else flaw
 
 
-def _outside(walls: Outline, polygons: dict[str, Outline]) -> Iterator[str]:
+def outside_problems(walls: Outline, polygons: dict[str, Outline]) -> Iterator[str]:
+    """Yield each corner of the named polygons that is far outside of the walls, with the remedy."""
     for name, points in polygons.items():
         for x, y in points:
             if not contains(walls, x, y) and (far_m := -depth_in(walls, x, y)) > OUTSIDE_M:

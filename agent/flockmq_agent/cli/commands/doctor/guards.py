@@ -14,6 +14,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.commands import curve_doubt
 from flockmq_agent.core.signed_documents.kinds import SETTING
+from flockmq_agent.fleet.settings.hall_checks import outside_problems
 from flockmq_agent.inference.local import field_inputs
 
 if TYPE_CHECKING:
@@ -108,6 +109,10 @@ def _check_body(floor: FloorConfig, needs: Sequence[Need]) -> Iterator[Finding]:
 
 
 def _check_hall(floor: FloorConfig, state: Path) -> Iterator[Finding]:
+    solids = {f"entry {n} of solid in [floor]": each for n, each in enumerate(floor.solid, 1)}
+    if floor.walls and (stray := next(outside_problems(floor.walls, solids), "")):
+        what, _, advice = stray.partition("; ")
+        yield Finding("warn", what, advice)
     ranged = [
         name
         for name, each in floor.observers.items()
