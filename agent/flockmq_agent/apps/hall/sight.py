@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import math
-from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.apps.hall.layout import SHELVES, WALLS
 from flockmq_agent.world.floor.geometry import to_pose
-from flockmq_agent.world.floor.hall import Hall, Shelf
-from flockmq_agent.world.floor.visibility import Occluders
 
 if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Box, Point, Pose
@@ -34,12 +31,6 @@ class View(NamedTuple):
         is_within = abs(bearing) <= self.angle_rad / 2 and distance_m <= self.range_m
         return is_within and distance_m <= self._reach_m(bearing)
 
-    def outline(self) -> list[Point]:
-        """Return the polygon of all points that the sensor sees."""
-        occluders = _occluders(self.walls, self.shelves)
-        points = occluders.visible(self.pose, self.range_m, math.degrees(self.angle_rad)) or ()
-        return [(round(x, 2), round(y, 2)) for x, y in points]
-
     def _reach_m(self, bearing: float) -> float:
         """Return how far the sensor sees in one direction."""
         x, y, heading = self.pose
@@ -51,11 +42,6 @@ class View(NamedTuple):
             if 0 <= enters_m < min(leaves_m, reach_m):
                 reach_m = enters_m
         return reach_m
-
-
-@lru_cache(maxsize=4)  # a hall has one layout, which a sensor may know in part
-def _occluders(walls: Box, shelves: tuple[Box, ...]) -> Occluders:
-    return Occluders(Hall(walls.corners, [Shelf(each.corners) for each in shelves]))
 
 
 def _crossing(box: Box, x: float, y: float, dx: float, dy: float) -> tuple[float, float]:
