@@ -79,7 +79,7 @@ def test_unit_file_installer_and_page_name_the_same_paths():
     (started,) = values("ExecStart")
     program, *arguments = started.split()
     folder = Path(arguments[-1]).parent
-    assert f"{program} fleet enroll" in PAGE
+    assert f"`{Path(program).parent.parent}`" in PAGE
     assert f"\nENVIRONMENT={Path(program).parent.parent}\n" in INSTALLER
     assert [f"/var/lib/{name}" for name in values("StateDirectory")] == [str(folder)]
     assert values("WorkingDirectory") == [str(folder)]

@@ -45,6 +45,8 @@ def run(sensor, monkeypatch):
         pauses.append(pause_s)
 
     monkeypatch.setattr("asyncio.sleep", sleep)
+    # On a busy machine, the runner would also pause for other tasks.
+    monkeypatch.setattr("flockmq_agent.sensors.runner.HELD_S", float("inf"))
     runner = SensorRunner("lot-1", sensor, take)
     assert runner.report() is None
     asyncio.run(runner.run())

@@ -86,7 +86,7 @@ def test_values_that_do_not_exist_are_left_out():
         (b'"' + 70_000 * b"x" + b'"', "70,002 bytes, and a reading at most 65,536"),
         (DEEP * b'{"a":' + b"1" + DEEP * b"}", "nested deeper than 32 levels"),
         (60_000 * b"[", "nested too deep"),
-        (30_000 * b"[" + 30_000 * b"]", "nested too deep"),
+        (30_000 * b"[" + 30_000 * b"]", "nested (too )?deep"),  # Python 3.14 can parse it
     ],
 )
 def test_unclear_payload_is_explained(payload, says):
