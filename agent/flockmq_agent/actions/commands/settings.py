@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.world.decision.curve import Curve
 from flockmq_agent.world.decision.settings import Settings, Watched
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
-from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.values.floor_values import FloorField
 from flockmq_agent.world.values.paths import parse_path
 

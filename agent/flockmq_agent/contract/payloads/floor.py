@@ -36,6 +36,7 @@ __all__ = [
     "TrackState",
     "Unplaced",
     "is_object_id",
+    "kind_name",
 ]
 
 OWN_FRAME: Final = "self"
@@ -71,6 +72,11 @@ TrackState: TypeAlias = Literal["new", "seen", "doubted", "hidden"]
 too, so it counts only once one of them does. `hidden`: no longer detected; its id is kept for a moment."""
 _Speed: TypeAlias = Annotated[float, Meta(ge=-SPEED_MPS_MAX, le=SPEED_MPS_MAX)]
 _Variance: TypeAlias = Annotated[float, Meta(ge=1e-4, le=1e4)]
+
+
+def kind_name(kind: str) -> str:
+    """Return a kind as objects have it, so that `Person` and `person` are the same."""
+    return kind.strip().lower()[:32] or "unknown"
 
 
 def is_object_id(text: str) -> bool:

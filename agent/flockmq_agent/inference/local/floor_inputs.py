@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 import numpy as np
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
 from flockmq_agent.world.decision.basis import FloorBasis
 from flockmq_agent.world.decision.deadlines import oldest_scan
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
-from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.values.floor_values import FloorField, FloorMoment
 
 if TYPE_CHECKING:

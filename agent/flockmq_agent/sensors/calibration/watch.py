@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -15,7 +16,6 @@ from flockmq_agent.sensors.calibration.service import CalibrationProgress
 from flockmq_agent.sensors.calibration.traffic import Traffic
 from flockmq_agent.sensors.calibration.turns import WINDOW_S, TurnCheck
 from flockmq_agent.sensors.camera.floor_view import heights_of
-from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan
 from flockmq_agent.sensors.camera.geometry.bodies import BoxLocator
 from flockmq_agent.sensors.camera.geometry.fitting import fit_camera, may_be_squeezed
@@ -18,7 +19,6 @@ from flockmq_agent.sensors.camera.geometry.ground import (
 from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt, contradiction
 from flockmq_agent.sensors.camera.tracking.lens import HEIGHT_M
 from flockmq_agent.world.floor.geometry import contains
-from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

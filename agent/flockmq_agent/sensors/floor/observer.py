@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from flockmq_agent.contract.payloads.floor import TRACKS_MAX
+from flockmq_agent.contract.payloads.floor import TRACKS_MAX, kind_name
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
@@ -25,7 +25,6 @@ from flockmq_agent.sensors.floor.report_pacer import ReportPacer
 from flockmq_agent.sensors.floor.report_size import tracks_that_fit
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
 from flockmq_agent.sensors.floor.tracker import FloorTracker, TrackerSettings
-from flockmq_agent.world.floor.state import kind_name
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:

@@ -14,12 +14,12 @@ from flockmq_agent.contract.payloads.floor import (
     OWN_FRAME,
     POLYGON_POINTS_MAX,
     Coverage,
+    kind_name,
 )
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorPlace
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.world.floor.geometry import depth_in, from_pose
-from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

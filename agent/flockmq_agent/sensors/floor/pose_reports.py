@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track, TrackReport
+from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track, TrackReport, kind_name
 from flockmq_agent.world.floor.own_pose import body_id
-from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import BodyConfig

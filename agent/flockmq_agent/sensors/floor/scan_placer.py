@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.doubts import ANY_KIND, Doubts
@@ -26,7 +26,6 @@ from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.hall import NO_HALL
-from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.floor.visibility import Occluders
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import SENSORS_MAX, TRACK_REPORTS_MAX
-from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track
+from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track, kind_name
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
 from flockmq_agent.world.decision.lost import MISS_NS, LostObjects
 from flockmq_agent.world.floor.frame import FrameState
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.hall import Hall
     from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["FloorState", "is_on_floor", "kind_name"]
+__all__ = ["FloorState", "is_on_floor"]
 
 _Key = tuple[str, str]
 UNTRACKED_VARIANCE: Final = (0.09, 0.0, 0.09, 1.0)
@@ -56,11 +56,6 @@ class FloorWatcher(Protocol):
 
     def on_change(self, patch: Patch | None) -> None:
         """Note an observer's next report, or a landmark or an obstacle that comes or goes; None for anything else."""
-
-
-def kind_name(kind: str) -> str:
-    """Return a kind as objects have it, so that `Person` and `person` are the same."""
-    return kind.strip().lower()[:32] or "unknown"
 
 
 def is_on_floor(event: Obstacle) -> bool:

@@ -16,6 +16,7 @@ import heapq
 import math
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.world.decision.walking import way_m
 from flockmq_agent.world.floor.geometry import contains, to_pose
@@ -23,7 +24,6 @@ from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Ground, Need, 
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.nearby import Nearby, NearbySearch
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
-from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.floor.view import Floor, Zone
 from flockmq_broker.api.topics import is_id
 
