@@ -12,7 +12,11 @@
 #
 #     mosquitto_sub -t '#' -v       and the page at http://127.0.0.1:8080
 #
-# If these ports are taken, set MQTT_PORT and PAGE_PORT. docs/docker.md has more.
+# Each device also runs amqtt's broker, inside its container:
+#
+#     docker compose exec j-1-1 mosquitto_sub -p 1884 -t '#' -v
+#
+# If the host's ports are taken, set MQTT_PORT and PAGE_PORT. docs/docker.md has more.
 
 name: flockmq
 

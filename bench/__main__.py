@@ -42,6 +42,7 @@ NAMES: Final = (
     "reading",
     "rules",
     "mqtt5",
+    "amqtt",
     "tags",
     "attacks",
     "infer",

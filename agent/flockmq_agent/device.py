@@ -24,12 +24,7 @@ from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
-from flockmq_agent.fleet.network.node_factory import (
-    amqtt_from,
-    identity_from,
-    make_node,
-    users_from,
-)
+from flockmq_agent.fleet.network.node_factory import identity_from, make_node, users_from
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
@@ -53,6 +48,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.program_api.link_watch import LinkWatch
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.core.program_api.streams import MessageStreams
+    from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.inference.part import InferencePart
@@ -184,14 +180,22 @@ class Device(Startable):
     ) -> None:
         """Create everything that uses the store."""
         config, tls = self._config, identity_from(self._config)
-        self._amqtt = amqtt_from(config)
-        self.node = node = make_node(config, store, tls, users_from(config), self._amqtt)
+        users = users_from(config)
+        self.node = node = make_node(config, store, tls, users)
         self._close_on_stop: list[Callable[[], None]] = []
         self._parts = parts = PartSupervisor(self._world)
         here, calls = LocalDevice(node, config.site), Calls(node, config.site)
         self._context = PartContext(
             config, node, self._world, here, calls, tls, sensors, observer, parts
         )
+        self._amqtt: AmqttPart | None = None
+        if (
+            config.amqtt is not None
+        ):  # not in PARTS: it opens before the node, and a failure ends the start
+            from flockmq_agent.fleet.network.embedded_amqtt import part as amqtt  # noqa: PLC0415 - amqtt takes long to import
+
+            self._amqtt = amqtt.AmqttPart(config, node, users)
+            parts.add("amqtt", self._amqtt)
         for name, import_path, is_needed in PARTS:
             if is_needed(self._context):
                 folder, _, kind = import_path.partition(":")
@@ -214,8 +218,8 @@ class Device(Startable):
             raise ConfigError(f"{self._name} was stopped; create a new device to start it again")
         async with self._starting:
             if not self._is_started:
-                if self._amqtt is not None:  # first, so that its bridge meets no other broker
-                    await self._amqtt.start()
+                if self._amqtt is not None:
+                    await self._amqtt.open()
                 await self.node.start()
                 await self._parts.start()
                 self._is_started = True
@@ -243,7 +247,7 @@ class Device(Startable):
         finally:
             await self.node.stop()
             if self._amqtt is not None:
-                await self._amqtt.stop()
+                await self._amqtt.close()
 
     def reload(self) -> None:
         """Read the users file and the device's certificate again, as SIGHUP does. Problems are logged."""

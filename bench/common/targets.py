@@ -187,6 +187,15 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "fanout10_vs_mosquitto": RatioTarget("the same, to ten subscribers", 1.5, at_least=True),
         "qos0_vs_amqtt": RatioTarget("QoS 0 throughput over amqtt's", 15, at_least=True),
     },
+    "amqtt": {
+        "qos0_vs_stock": RatioTarget(
+            "QoS 0 messages per CPU second over stock amqtt's", 0.8, at_least=True
+        ),
+        "qos1_vs_stock": RatioTarget("the same, QoS 1", 0.8, at_least=True),
+        "idle_cpu_vs_without": RatioTarget(
+            "CPU time of a device whose amqtt has no clients over one without it", 1.05
+        ),
+    },
     "mqtt5": {
         "qos0_vs_mosquitto": RatioTarget(
             "MQTT 5 throughput over Mosquitto's, QoS 0", 1.5, at_least=True

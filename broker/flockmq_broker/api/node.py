@@ -31,6 +31,17 @@ if TYPE_CHECKING:
     from flockmq_broker.node.site_filter import SITE_LEVELS, STAYS_IN_SITE, is_announcement_due
     from flockmq_broker.node.statistics import MissedMessages, NodeProgress
     from flockmq_broker.node.tracing.answer import ReasonKind, TraceAnswer
+    from flockmq_broker.server.clients.in_process.client import (
+        InProcessClient,
+        Outward,
+        Publish,
+        Subscribed,
+    )
+    from flockmq_broker.server.clients.in_process.messages import (
+        BUFFER_BYTES,
+        Message,
+        MessageBuffer,
+    )
     from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
     from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
     from flockmq_broker.server.clients.shared_subscriptions.program_member import (
@@ -46,7 +57,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.links.topology import FAR_MAX, NEAR_MAX, TopologyKind
     from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
     from flockmq_broker.server.transport.deadlines import Deadline
-    from flockmq_broker.server.transport.sockets import listen_on
+    from flockmq_broker.server.transport.sockets import enable_keepalive, listen_on, unread_bytes
     from flockmq_broker.services.datagrams.client import DatagramClient
     from flockmq_broker.services.datagrams.server import DatagramServer
     from flockmq_broker.services.discovery.introduction import (

@@ -107,8 +107,6 @@ class BridgeAt(NamedTuple):
     prefixes: TopicPrefixes = NO_PREFIXES
     """The filters are written without these prefixes."""
     client_id: str = "flockmq-{device}-{name}"
-    is_embedded: bool = False
-    """Whether the broker is amqtt in this process, which has only this gateway and only MQTT 3.1.1."""
 
 
 class BridgeStatistics(NamedTuple):
@@ -181,7 +179,7 @@ class Bridge:
         self._random = random
         via = _mark(at.name)
         self._lookup = HostLookup(at.address.host, at.address.port)
-        self._claims = GatewayElection(device, time.monotonic_ns(), is_alone=at.is_embedded)
+        self._claims = GatewayElection(device, time.monotonic_ns())
         self._claim_topics = ClaimTopics(at.site, device, at.name)
         self._counters: Counter[str] = Counter()
         # Clients of the foreign broker may publish what a program on this device may.
@@ -233,8 +231,7 @@ class Bridge:
         self._responsibility = responsibility(at.memory)
         self._handover = SessionHandover(device, self._responsibility, self._inward)
         client_id = at.client_id.replace("{device}", device).replace("{name}", at.name)
-        newest = MqttVersion.MQTT311 if at.is_embedded else MqttVersion.MQTT5
-        self._dialler = BridgeDialler(client_id, self._lookup, at.address, newest)
+        self._dialler = BridgeDialler(client_id, self._lookup, at.address)
         query = RetainedQuery(self._dialler.connect_query, at.prefixes)
         self._sync = RetainedSync(filters, owner, self._inward, self._outward, query)
         self._syncing: asyncio.Task[None] | None = None

@@ -57,17 +57,10 @@ class BridgeDialler:
         client_id: The client id of the bridge.
         lookup: Where the broker listens.
         address: The login, and what the broker's certificate must satisfy.
-        newest: The first version to try.
     """
 
-    def __init__(
-        self,
-        client_id: str,
-        lookup: HostLookup,
-        address: BrokerAddress,
-        newest: MqttVersion = MqttVersion.MQTT5,
-    ) -> None:
-        self.version = self._newest = newest
+    def __init__(self, client_id: str, lookup: HostLookup, address: BrokerAddress) -> None:
+        self.version = MqttVersion.MQTT5
         """The newest version that the broker supports, as far as is known."""
         self._client_id = client_id
         self._lookup = lookup
@@ -89,7 +82,7 @@ class BridgeDialler:
         if is_unsure and self.version is not MqttVersion.MQTT5:
             self._has_made_session |= not client.session_present
             await end_session(client)
-            self.version = self._newest
+            self.version = MqttVersion.MQTT5
             client, _ = await self._connect(handler, clean=clean)
         if self._has_made_session:
             self._has_made_session = False
@@ -143,7 +136,7 @@ class BridgeDialler:
                 )
                 is_rejected = isinstance(error, BrokerRefusedError) and error.is_for_version
                 if self.version not in _OLDER or not (is_unanswered or is_rejected):
-                    self.version = self._newest
+                    self.version = MqttVersion.MQTT5
                     raise
                 is_unsure = is_unsure or is_unanswered
                 self.version = _OLDER[self.version]

@@ -64,10 +64,10 @@ class ComposeFleet:
         assert host == "127.0.0.1"
         return int(published)
 
-    def receive(self, device, *topic_filters, count):
+    def receive(self, device, *topic_filters, count, port=1883):
         """Subscribe at a device, and return the payloads of the first `count` messages by topic."""
         lines = self.run(
-            f"docker exec flockmq-{device}-1 mosquitto_sub -F '%t %p' -W 3 -C {count} "
+            f"docker exec flockmq-{device}-1 mosquitto_sub -p {port} -F '%t %p' -W 3 -C {count} "
             + " ".join(f"-t '{one}'" for one in topic_filters),
             check=False,  # it fails if fewer messages arrive
         )

@@ -128,6 +128,31 @@ def test_clients_of_the_host_see_the_fleet_without_a_certificate(fleet):
         assert [one.split("/")[3] for one in fleet.run(line).splitlines()] == [topic_class] * 5
 
 
+def test_heartbeats_obstacles_and_the_model_version_arrive_through_amqtt(fleet):
+    def receive(device, topic_filter, count):
+        return fleet.receive(device, f"flock/v1/city/{topic_filter}", count=count, port=1884)
+
+    for device in DEVICES:
+        fleet.until(
+            lambda at=device: devices_of(receive(at, "heartbeat/+", 10)),
+            lambda received: received >= set(DEVICES),
+            f"amqtt of {device} has all heartbeats",
+        )
+        fleet.until(
+            lambda at=device: devices_of(receive(at, "obstacle/#", 20)) - {at},
+            bool,
+            f"amqtt of {device} has obstacles of other devices",
+        )
+        fleet.until(
+            lambda at=device: receive(at, "model/forecaster", 1),
+            lambda got: got and got == fleet.receive("j-1-1", *got, count=1),
+            f"amqtt of {device} has the retained model version",
+        )
+    watch = "docker compose exec j-1-1 mosquitto_sub -p 1884 -t 'flock/v1/#' -v"
+    assert watch in (ROOT / "README.md").read_text()
+    assert "flock/v1/city/status/j-2-1 " in fleet.run(f"{watch} -C 100")
+
+
 def test_page_opens_on_the_host_without_a_certificate(fleet):
     address = f"http://127.0.0.1:{fleet.published_port(8080)}"
     request = urllib.request.Request(f"{address}/metrics", headers={"Origin": address})

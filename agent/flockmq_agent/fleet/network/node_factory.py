@@ -11,20 +11,13 @@ from flockmq_broker.api.security import Anonymous, TagStrength, Users, UsersAt
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.fleet.network.embedded_amqtt import EmbeddedAmqtt
     from flockmq_broker.api.node import Store
     from flockmq_broker.api.security import TlsAt
 
-__all__ = ["amqtt_from", "identity_from", "make_node", "neighbourhood_settings", "users_from"]
+__all__ = ["identity_from", "make_node", "neighbourhood_settings", "users_from"]
 
 
-def make_node(
-    config: Config,
-    store: Store,
-    tls: TlsAt | None,
-    users: UsersAt | None,
-    amqtt: EmbeddedAmqtt | None = None,
-) -> Node:
+def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> Node:
     """Create the device's node. Raises FlockmqError."""
     bridges = [each.at(config.site, Path(config.state)) for each in config.bridge if not each.sites]
     node = Node(
@@ -39,21 +32,12 @@ def make_node(
         proxies=config.broker.proxies,
         proxy_header_required=config.broker.proxy_header_required,
         hubs=[hub.at() for hub in config.hub],
-        bridges=bridges if amqtt is None else [*bridges, amqtt.bridge],
+        bridges=bridges,
         durability=Durability(config.store.durability),
     )
     if keep_s := config.store.keep_s:
         node.clients.keep_past(config.store.keep_topics or ["#"], keep_s)
     return node
-
-
-def amqtt_from(config: Config) -> EmbeddedAmqtt | None:
-    """Prepare amqtt's broker, if the device has one. Raises FlockmqError."""
-    if config.amqtt is None:
-        return None
-    from flockmq_agent.fleet.network.embedded_amqtt import EmbeddedAmqtt  # noqa: PLC0415 - amqtt takes long to import
-
-    return EmbeddedAmqtt(config.amqtt, config)
 
 
 def identity_from(config: Config) -> TlsAt | None:

@@ -90,16 +90,15 @@ class GatewayElection:
         now_ns: Monotonic time of the device's start.
     """
 
-    def __init__(self, device: str, now_ns: int, *, is_alone: bool = False) -> None:
+    def __init__(self, device: str, now_ns: int) -> None:
         self.active = False
         """Whether this device is the active one."""
         self.invalid = 0
         """Claims that could not be decoded."""
         self._device = device
-        listen_ms = 0 if is_alone else LISTEN_MS
-        self.listen_s = listen_ms / 1000
+        self.listen_s = LISTEN_MS / 1000
         """Time after the start until all other attached devices are known."""
-        self._listen_until_ns = now_ns + listen_ms * MS
+        self._listen_until_ns = now_ns + LISTEN_MS * MS
         self._others: dict[str, tuple[Claim, int]] = {}
         """The last claim of each other device, and when it arrived."""
         self._vacant_since_ns: int | None = None

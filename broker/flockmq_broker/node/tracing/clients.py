@@ -59,6 +59,8 @@ async def trace_clients(
     named = SITE_LEVELS if crosses else 0
     targets, field = broker.filters.match(topic, named)
     for target, qos, options in targets:
+        if isinstance(target, MessageTap) and target.takes_all:
+            gets.append("a client of amqtt")
         if isinstance(target, LogReader | MessageTap):
             continue
         if isinstance(target, SharedSubscription):

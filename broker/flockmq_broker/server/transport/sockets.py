@@ -130,6 +130,15 @@ def has_closed(transport: asyncio.Transport) -> bool:
     return False
 
 
+def unread_bytes(transport: asyncio.Transport) -> int:
+    """Return the bytes that wait in the kernel to be read; 0 once the socket is closed."""
+    try:
+        descriptor = transport.get_extra_info("socket").fileno()
+        return int.from_bytes(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)), sys.byteorder)
+    except (OSError, ValueError, AttributeError):
+        return 0
+
+
 def read_rest(transport: asyncio.Transport) -> bytes:
     """Return the data that the peer of a lost connection sent before a write failed. Call it in `connection_lost`.
 
@@ -139,7 +148,6 @@ def read_rest(transport: asyncio.Transport) -> bytes:
     """
     descriptor = transport.get_extra_info("socket").fileno()
     try:
-        size = int.from_bytes(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)), sys.byteorder)
-        return os.read(descriptor, size)
+        return os.read(descriptor, unread_bytes(transport))
     except OSError:  # nothing is left
         return b""

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.amqtt import AmqttConfig
     from flockmq_agent.core.reports.fields import DeviceReport, OffloadingStatus
 
 __all__ = ["check_device_toml"]
@@ -84,7 +85,7 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
     if config.broker.plugins:
         yield _check_plugins(config.broker.plugins)
     if config.amqtt is not None:
-        yield _check_amqtt(config)
+        yield _check_amqtt(config.amqtt, config)
     for sensor in config.sensors:
         what = f"sensor {sensor.name}".rstrip()
         try:
@@ -225,11 +226,11 @@ def _check_users(config: Config) -> Iterator[Finding]:
         )
 
 
-def _check_amqtt(config: Config) -> Finding:
-    from flockmq_agent.fleet.network.node_factory import amqtt_from  # noqa: PLC0415 - it loads the node
+def _check_amqtt(table: AmqttConfig, config: Config) -> Finding:
+    from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings  # noqa: PLC0415 - amqtt takes long to import
 
     try:
-        amqtt_from(config)
+        read_settings(table, config)
     except FlockmqError as error:
         return Finding("missing", str(error))
     return Finding("ok", "amqtt's configuration")

@@ -27,7 +27,10 @@ def is_transferable(topic: str) -> bool:
 
 
 class MessageTap(ABC):
-    """A subscriber that collects messages on behalf of a session on another device."""
+    """A subscriber that collects messages on behalf of a session on another device, or of another broker."""
+
+    takes_all = False
+    """Whether it also gets the messages that cannot migrate, such as those at QoS 0."""
 
     @abstractmethod
     def take(self, entry: LogEntry) -> LogReader | None:

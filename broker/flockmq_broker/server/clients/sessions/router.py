@@ -284,12 +284,14 @@ class Router:
         """Append a message to the delivery log for `readers`.
 
         A QoS 1 or 2 message with a `source` is first offered to `taps`, which collect messages for the sessions of
-        other devices, and may add readers.
+        other devices, and may add readers. A tap that `takes_all` is offered every message.
         """
         if source is None:
             self.ingress.request_flush()
-        elif taps and entry.qos and is_transferable(entry.topic):
-            readers = [*readers, *filter(None, [tap.take(entry) for tap in taps])]
+        if taps:
+            can_migrate = source is not None and entry.qos > 0 and is_transferable(entry.topic)
+            offered = [tap.take(entry) for tap in taps if can_migrate or tap.takes_all]
+            readers = [*readers, *filter(None, offered)]
         if readers:
             self.log.append(readers, entry)
 

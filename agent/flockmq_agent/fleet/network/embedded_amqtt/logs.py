@@ -1,0 +1,65 @@
+"""Bounds the log of amqtt's thread. amqtt warns about each message of a hung client, often with a traceback."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from typing import Final
+
+from flockmq_broker.api.runtime import TokenBucket, root_reason
+
+__all__ = ["LogLimit"]
+
+_LOGGERS: Final = ("amqtt", "asyncio", "websockets", "flockmq.agent.fleet.network.embedded_amqtt")
+_BURST: Final = 20
+_LINES_S: Final = 0.1
+"""After a burst, the thread logs at most 3 MB a day."""
+_CHARACTERS_MAX: Final = 300
+
+
+class LogLimit(logging.Filter):
+    """Limits the warnings of the thread that creates it, and makes each one line."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_muted = False
+        """Whether the warnings of libraries are dropped, since the caller reports the failure itself."""
+        self._thread = threading.get_ident()
+        self._lines = TokenBucket(_BURST, _LINES_S)
+        self._skipped = 0
+        self._loggers: set[logging.Logger] = set()
+
+    def attach(self) -> None:
+        """Filter the loggers that exist by now, and those that amqtt creates for its first client."""
+        names = [
+            each for each in list(logging.root.manager.loggerDict) if each.startswith(_LOGGERS)
+        ]
+        later = "amqtt.broker", "amqtt.mqtt.protocol.handler", "websockets.server"
+        self._loggers |= set(map(logging.getLogger, (*names, *later)))
+        for each in self._loggers:
+            each.addFilter(self)
+
+    def detach(self) -> None:
+        """Undo `attach`."""
+        for each in self._loggers:
+            each.removeFilter(self)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Return whether a record is logged, and shorten it."""
+        if record.thread != self._thread or record.levelno < logging.WARNING:
+            return True
+        if self.is_muted and not record.name.startswith("amqtt.broker.plugins"):
+            return False
+        self._lines.refill(time.monotonic())
+        if self._lines.tokens < 1:
+            self._skipped += 1
+            return False
+        self._lines.spend(1)
+        text = record.getMessage().partition("\n")[0][:_CHARACTERS_MAX]
+        if record.exc_info and record.exc_info[1] is not None:
+            text += f": {root_reason(record.exc_info[1])}"
+        if self._skipped:
+            text += f" ({self._skipped} earlier warnings were left out)"
+        record.msg, record.args, record.exc_info, self._skipped = text, (), None, 0
+        return True

@@ -1,0 +1,143 @@
+"""amqtt's configuration, its listeners, and who may use them."""
+
+import asyncio
+import re
+import socket
+import ssl
+
+import aiomqtt
+import pytest
+from amqtt.plugins.base import BaseAuthPlugin
+
+from flockmq import ConfigError, Device
+from tests.agent.fleet.network.embedded_amqtt.devices import (
+    ANONYMOUS,
+    client_at,
+    configured,
+    device_with,
+    port_of,
+    problems_of,
+)
+from tests.broker.bridge.certificates import Authority
+from tests.support.paths import ROOT
+from tests.support.program import output_of
+from tests.support.waiting import DEADLINE_S, until
+
+SETTINGS = "flockmq_agent.fleet.network.embedded_amqtt.settings"
+LISTENER = "listeners: {default: {bind: '127.0.0.1:0'}}\n"
+ALIASES = "".join(f"k{n + 1}: &k{n + 1} [{f'*k{n}, ' * 9}]\n" for n in range(12))
+
+
+class Password(BaseAuthPlugin):
+    async def authenticate(self, *, session):
+        return session.password == "correct horse"
+
+
+async def test_bare_table_serves_the_fleet_on_loopback(tmp_path, monkeypatch):
+    monkeypatch.setattr(f"{SETTINGS}.PORT", 0)
+    (file := tmp_path / "device.toml").write_text('device = "a"\n[broker]\nport = 0\n[amqtt]\n')
+    async with Device(file) as device, client_at(device, "flock/v1/+/heartbeat/a") as client:
+        assert device._amqtt._settings.addresses == {"default": ("127.0.0.1", 0)}
+        await until(lambda: client.got, "a heartbeat")
+
+
+@pytest.mark.virtual_time
+async def test_file_of_the_manual_works(tmp_path):
+    manual = (ROOT / "docs" / "amqtt.md").read_text()
+    text = re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1].replace("1884", "0")
+    async with device_with(tmp_path, text=text) as device, client_at(device, "flock/#") as client:
+        await until(lambda: client.got, "a message")
+
+
+@pytest.fixture
+def public(tmp_path, monkeypatch):
+    """A listener with TLS that counts as public, and its authority."""
+    monkeypatch.setattr(f"{SETTINGS}.is_loopback", lambda host: host == "127.0.0.1")
+    authority = Authority(tmp_path)
+    certificate, key = map(str, authority.issue("amqtt", "127.0.0.1"))
+    return {"bind": "127.0.0.2:0", "ssl": True, "certfile": certificate, "keyfile": key}, authority
+
+
+@pytest.mark.parametrize("allow_anonymous", [True, False])
+async def test_public_listener_without_a_login_is_refused(tmp_path, public, allow_anonymous):
+    text = configured({ANONYMOUS: {"allow_anonymous": allow_anonymous}}, hall=public[0])
+    with pytest.raises(ConfigError, match=r"listener hall .* admit anybody"):
+        async with device_with(tmp_path, text=text):
+            pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "transport"), [("tcp", "tcp"), ("ws", "websockets")])
+async def test_public_listener_with_tls_and_a_login_serves_the_fleet(
+    tmp_path, public, kind, transport
+):
+    listener, authority = public
+    text = configured({f"{__name__}.Password": {}}, hall=listener | {"type": kind})
+    tls = ssl.create_default_context(cafile=authority.path)
+    tls.check_hostname = False
+    options = {"username": "anna", "password": "correct horse", "tls_context": tls}
+    async with (
+        device_with(tmp_path, text=text) as device,
+        aiomqtt.Client(
+            "127.0.0.2", port_of(device, "hall"), transport=transport, **options
+        ) as anna,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        await anna.subscribe("door", 1)
+        await anna.publish("door", "open", 1, retain=True)
+        assert (await anext(anna.messages)).payload == device.node.retained_value("door") == b"open"
+
+
+@pytest.mark.virtual_time
+@pytest.mark.usefixtures("quick_hashes")
+@pytest.mark.parametrize(
+    ("plugin", "anonymous", "is_problem"),
+    [
+        (ANONYMOUS, "refused", True),
+        (ANONYMOUS, "viewer", True),
+        (ANONYMOUS, "device", False),
+        (f"{__name__}.Password", "refused", False),
+    ],
+)
+async def test_listener_that_bypasses_the_users_is_a_problem(
+    tmp_path, plugin, anonymous, is_problem
+):
+    add = "user", "add", "anna", "--role", "viewer", "--file", tmp_path / "users"
+    await asyncio.to_thread(output_of, *add, given="correct horse battery\n")
+    users = {"file": tmp_path / "users", "anonymous": anonymous}
+    async with device_with(tmp_path, text=configured({plugin: {}}), users=users) as device:
+        await asyncio.sleep(3)
+        assert ("amqtt_open" in problems_of(device)) is is_problem
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("", "needs `listeners:`"),
+        ("listeners:\n\tdefault:", "line 2"),
+        ("listeners: {default: {bnd: x}}", "bnd"),
+        ("listeners: {default: {bind: '127.0.0.1:x'}}", "'x'"),
+        ("listeners: {default: {type: tcp}}", "is not encrypted"),
+        ("listeners: {default: {bind: '1884'}}", "is not encrypted"),
+        ("listeners: {default: {bind: '127.0.0.1:9'}}", r"port in \[http\] are both 9"),
+        (LISTENER + "when: 2020-13-45", "month"),
+        (LISTENER + "plugins: {no.Such: {}}", "plugin no.Such cannot be imported: .*No module"),
+        (LISTENER + "plugins: [7]", "plugins"),
+        pytest.param("[" * 1000, "nested too deeply", id="brackets", marks=pytest.mark.slow),
+        pytest.param(LISTENER + "a: " + "[" * 99 + "]" * 99, "nested too deeply", id="nested"),
+        pytest.param(LISTENER + "a: &a [*a]", "nested too deeply", id="cycle"),
+        pytest.param(LISTENER + "k0: &k0 [1]\n" + ALIASES, "aliases", id="aliases"),
+    ],
+)
+async def test_unusable_configuration_is_explained_in_one_line(tmp_path, text, says):
+    with pytest.raises(ConfigError, match=rf"\A.*a\.yaml.*{says}.*\Z"):
+        device_with(tmp_path, text=text, http={"port": 9})
+
+
+async def test_taken_port_is_explained_without_a_traceback(tmp_path, caplog):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        with pytest.raises(ConfigError, match=f"port {port} of listener default is in use"):
+            async with device_with(tmp_path, text=configured(port=port, a={"bind": "127.0.0.1:0"})):
+                pass
+    assert not [each for each in caplog.records if each.name.startswith("amqtt")]
