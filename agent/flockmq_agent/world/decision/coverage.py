@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.raster import Window
 
-__all__ = ["Views", "distance_m", "hides", "may_see", "survey", "watched_cells"]
+__all__ = ["Views", "distance_m", "hides", "may_hide", "may_see", "survey", "watched_cells"]
 
 MASKS_MAX: Final = 256
 """Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
@@ -82,6 +82,14 @@ def watched_cells(raster: Raster, views: Views, kinds: Iterable[str | None]) -> 
                 unseen &= ~seen_by(each)
         cells &= ~unseen
     return cells
+
+
+def may_hide(observer: Observing, ground: Ground, kind: str | None) -> bool:
+    """Return whether an observer cannot place a detection of a kind that may be on some ground."""
+    unplaced = observer.report.unplaced
+    return unplaced is not None and bool(
+        ground.cells & ~_trusted(ground.window, Views((), [unplaced]), kind)
+    )
 
 
 def may_see(observer: Observing, ground: Ground) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.world.decision.coverage import may_see
+from flockmq_agent.world.decision.coverage import may_hide, may_see
 from flockmq_agent.world.decision.curve import interpolate
 from flockmq_agent.world.decision.walking import ways_from
 from flockmq_agent.world.floor.ground import REACH_M, Sector
@@ -154,6 +154,11 @@ def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[D
         is_whole = need.coverage == "some" or moment.zone(where).is_watched(kind_of_zone)
         if not is_whole or where in moment.floor.layouts.doubts:
             yield Deadline.missing(moment.why_unwatched(where, kind_of_zone))
+    for each in moment.floor.observers_near(ground.circle):
+        if each.report.unplaced and any(
+            may_hide(each, ground, kind) for kind in need.kinds or [None]
+        ):
+            yield Deadline.missing(f"{each.name} detects something that it cannot place")
     # Ground that a fixed observer has covered is still needed after its failure.
     for kind in (need.kinds or [None]) if moment.floor.dark and need.coverage != "told" else ():
         gaps = ground._replace(cells=moment.floor.survey(ground, kind).gaps)

@@ -7,6 +7,7 @@ import time
 import pytest
 
 from flockmq_agent.contract.messages import Obstacle, Resources
+from flockmq_agent.contract.payloads.floor import Unplaced
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
@@ -331,3 +332,19 @@ async def test_obstacle_event_is_evidence_only_on_a_floor_without_observers():
     assert await drive.speed(0.7) == FULL
     drive.sees("camera", delay_ms=600)
     assert await drive.speed() == CRAWL
+
+
+@pytest.mark.parametrize("guard", [{}, {"watched": AHEAD}, {"requires": ["lidar"]}])
+@pytest.mark.parametrize(
+    ("unplaced", "speed"),
+    [
+        (Unplaced(box(1, 0, 2, 1)), CRAWL),
+        (Unplaced(box(8, 0, 9, 1)), FULL),
+        (Unplaced(kinds=("pallet",)), FULL),
+    ],
+)
+async def test_no_coverage_cancels_a_detection_without_a_place(guard, unplaced, speed):
+    drive = Drive(**guard)
+    drive.sees("lidar")
+    drive.sees("camera", covers=None, is_partial=True, unplaced=unplaced)
+    assert await drive.speed() == speed
