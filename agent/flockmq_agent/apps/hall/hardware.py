@@ -14,7 +14,7 @@ import math
 import socket
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import aiomqtt
 import orjson
@@ -27,6 +27,8 @@ from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
+
+    from paho.mqtt.client import Client as PahoClient
 
     from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
@@ -52,6 +54,18 @@ def speed_topic(robot: str) -> str:
     return f"robots/{robot}/speed"
 
 
+class _Client(aiomqtt.Client):
+    """A client whose device may be killed at any moment."""
+
+    def _on_socket_register_write(self, client: PahoClient, userdata: object, sock: Any) -> None:  # noqa: ARG002 - paho's signature
+        # aiomqtt 2.5 also watches a socket that was closed meanwhile, and asyncio prints a traceback.
+        def watch() -> None:
+            if sock.fileno() >= 0:
+                self._loop.add_writer(sock.fileno(), client.loop_write)
+
+        self._loop.call_soon_threadsafe(watch)
+
+
 async def keep_connected(
     port: int, name: str, *uses: Callable[[aiomqtt.Client], Coroutine[None, None, None]]
 ) -> None:
@@ -61,7 +75,7 @@ async def keep_connected(
     assert task is not None, "this runs in a task"
     while not task.cancelling():  # an error while disconnecting replaces the cancellation
         # aiomqtt's own timeouts use `wait_for`, which can swallow a cancellation in Python 3.11.
-        client = aiomqtt.Client(
+        client = _Client(
             HOST, port, identifier=name, timeout=math.inf, socket_options=[no_delay], logger=_SILENT
         )
         with contextlib.suppress(aiomqtt.MqttError, TimeoutError):

@@ -2,9 +2,11 @@
 
 import asyncio
 
+from paho.mqtt.client import MQTT_ERR_CONN_LOST
+
 import flockmq
 from flockmq.testing import until
-from flockmq_agent.apps.hall.hardware import Hardware, speed_topic
+from flockmq_agent.apps.hall.hardware import Hardware, keep_connected, speed_topic
 from flockmq_agent.apps.hall.referee import Referee
 from flockmq_agent.apps.hall.simulation import Hall
 
@@ -44,3 +46,24 @@ async def test_hardware_ends_whenever_it_is_cancelled():
                 await asyncio.sleep(0)
             task.cancel()
             await until(task.done, f"the end after {turns} turns of the event loop")
+
+
+async def test_connection_that_ends_just_after_a_publish_prints_no_traceback(caplog):
+    has_lost = asyncio.Event()
+
+    async def lose(client):
+        client._client.publish("topic")
+        client._client._loop_rc_handle(
+            MQTT_ERR_CONN_LOST
+        )  # as when it reads that its device was killed
+        try:
+            await anext(client.messages)
+        finally:
+            has_lost.set()
+
+    async with flockmq.Node("robot-1", port=0) as node:
+        task = asyncio.create_task(keep_connected(node.port, "hardware", lose))
+        await has_lost.wait()
+        task.cancel()
+        await asyncio.wait([task])
+    assert [each for each in caplog.records if each.name == "asyncio"] == []
