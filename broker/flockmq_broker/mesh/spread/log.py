@@ -403,11 +403,15 @@ class BundleLog:
     def tail_start(self, stream: Stream, bytes_max: int, bundles_max: int) -> Position:
         """Return the position after which a stream's newest bundles fit within both limits.
 
-        The tail reaches further back for as many irreplaceable bundles as fit within the limits by themselves.
+        The tail reaches further back for as many irreplaceable bundles as fit within the limits by themselves. Finding
+        these takes milliseconds, so the result then stands until the stream has grown by a sixteenth of `bundles_max`.
         """
         row = self._rows.get(stream)
-        if row is None:
+        if row is None or not row.positions:
             return START
+        last = row.positions[-1]
+        if last < row.tail[1]:
+            return row.tail[0]
         start, left = START, row.irreplaceable
         all_bytes = all_bundles = own_bytes = own_bundles = 0
         for entry in row.newest_first():
@@ -422,6 +426,8 @@ class BundleLog:
                 start = START
             if start != START and not left:
                 break
+        if all_bundles > bundles_max + 1:
+            row.tail = start, (last[0], last[1] + bundles_max // 16)
         return start
 
     def get(self, stream: Stream, position: Position) -> EncodedBundle | None:

@@ -99,7 +99,15 @@ class StreamLog:
     bundles (measured); an empty slot takes 100 bytes.
     """
 
-    __slots__ = ("_first", "entries", "irreplaceable", "positions", "stream", "weight_bytes")
+    __slots__ = (
+        "_first",
+        "entries",
+        "irreplaceable",
+        "positions",
+        "stream",
+        "tail",
+        "weight_bytes",
+    )
 
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
@@ -112,6 +120,8 @@ class StreamLog:
         """The total size of the stream's bundles, including expired bodies."""
         self.irreplaceable = 0
         """The number of entries for which `is_irreplaceable` holds."""
+        self.tail = (START, START)
+        """The result of the last long search for the stream's tail, and the position until which it is reused."""
 
     def oldest(self) -> LogEntry | None:
         """Return the first entry; None if there is none."""
