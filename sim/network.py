@@ -15,6 +15,7 @@ from flockmq_broker.mesh.events import (
     ProtocolViolation,
     UndeliveredMessage,
 )
+from flockmq_broker.mesh.leaves.link_role import UNKNOWN
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from sim.device import NEVER_NS, Device
@@ -55,6 +56,7 @@ class Network(Links):
         watchers: Notified of everything that happens.
         make_authenticator: Returns the authenticator of a device that boots; None for a fleet without integrity tags.
         clocks: By device: by how many ms its wall clock is wrong, and whether it counts as synchronised.
+        media: By device: whether it is WIRED or WIRELESS. The others say nothing, like those of earlier releases.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class Network(Links):
         watchers: Iterable[Watcher] = (),
         make_authenticator: Callable[[str], Authenticator] | None = None,
         clocks: Mapping[str, tuple[int, bool]] | None = None,
+        media: Mapping[str, int] | None = None,
     ) -> None:
         least_ms, mean_ms = latency_ms
         conditions = PathConditions(
@@ -83,6 +86,7 @@ class Network(Links):
         self.recording = recording
         self.watchers = list(watchers)
         self._make_authenticator = make_authenticator
+        self.media = dict(media or {})
         for name, device in self.devices.items():
             random = stream(seed, f"disk {name}")
             device.disk = Disk(random.randint(1, incarnation_max))
@@ -113,6 +117,7 @@ class Network(Links):
             earliest_ms=WALL_MS,
         )
         mesh.set_wall_clock(self.wall_ms(device), self.now_ns, synchronised=device.synchronised)
+        mesh.set_medium(self.media.get(name, UNKNOWN), self.now_ns)
         self.note(f"boot {name}")
         self.turn(name)
 

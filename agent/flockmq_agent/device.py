@@ -300,7 +300,7 @@ class Device(Startable):
     def world(self) -> World:
         """The device's view of the fleet. `world.snapshot()` returns a `Snapshot`.
 
-        From the first use on, the device gets every report of a large hall, not only samples of the distant ones.
+        From the first use on, the device gets every report of the hall, not only samples of the distant ones.
         """
         self.node.add_reader(lambda topic: topic.startswith("flock/"))
         return self._world

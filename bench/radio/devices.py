@@ -132,6 +132,7 @@ class FlockmqRobot(Robot):
     async def _connect(self, settings: dict[str, Any]) -> None:
         config = _config("robot", settings)
         config["neighbour"] = [{"name": "camera", "host": CAMERA_ADDRESS}]
+        config["topology"] = {"wireless": True}  # the emulated radio has a virtual interface
         config["floor"]["pose"] = [0, 0, 0]
         near = {"nearest": 1, "kinds": ["marker"], "of": ["x", "vx", "age"]}
         config["model"] = {"name": "speed", "inputs": {"near": near}}

@@ -23,7 +23,6 @@ from flockmq_agent.contract.payloads.floor import (
     Track,
     TrackReport,
 )
-from flockmq_agent.fleet.interest.floor_interest import SMALL_SITE_MAX
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
 from flockmq_agent.fleet.interest.news import SAMPLE_MS, ReportNews, sample_interval_ms
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
@@ -217,7 +216,7 @@ class _StandIn:
         flags, lifetime_ms = qos << QOS_SHIFT | retained, LEASE_MS if lease else lifetime_ms
         message = message_of(self._clock, flags, lifetime_ms, rank, topic, payload, lease)
         lane, is_narrow = lane_of(priority, kept=qos > 0), "/obstacle/" in topic
-        if sample_ms and self._hall.size > SMALL_SITE_MAX:
+        if sample_ms:
             self._sampler.set_interval(topic, sample_ms)
             is_narrow = self._sampler.may_skip(lane, message, self.now_ns)
         self._open.setdefault((lane, is_narrow), []).append(message)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
+from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS
 from sim.devices.disk import Disk, simulated_disks
 from sim.devices.machines import Machine, Process, current, hashed_by_serial
 from sim.devices.releases import PRESENT, release
@@ -35,6 +36,8 @@ HUB: Final = "hub"
 GATEWAYS: Final = 2
 RING_SHARE: Final = 0.3
 """The share of seeds in which each device links with two others, instead of all."""
+WIRELESS_SHARE: Final = 0.3
+"""The share of devices that are wireless."""
 KEEP_S: Final = 86_400
 
 
@@ -53,6 +56,7 @@ class Device:
         self.release = release(PRESENT)
         """The release that the device runs from its next start."""
         self.neighbours: list[Machine] = []
+        self.medium = WIRED
         self.hub: Machine | None = None
         self.node: Node | None = None
         """None while no process runs."""
@@ -102,6 +106,7 @@ class Device:
         )
         if code.name == PRESENT:
             node._commits.uses_thread = True  # as on a device that carries commands
+            node.set_medium(self.medium)
         node.subscribe(self._on_delivered)
         await node.start()
         self.node = node
@@ -160,6 +165,9 @@ class Site(logging.Handler):
         for pair in ring if self.is_ring else combinations(names, 2):
             for one, other in (pair, pair[::-1]):
                 self.devices[one].neighbours.append(self.devices[other].machine)
+        media = stream(seed, "media")
+        for name in names:
+            self.devices[name].medium = WIRELESS if media.random() < WIRELESS_SHARE else WIRED
         self.gateways = names[: stream(seed, "gateways").randint(1, GATEWAYS) * has_hub]
         for name in self.gateways:
             self.devices[name].hub = self.devices[HUB].machine

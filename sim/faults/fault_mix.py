@@ -9,12 +9,24 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
+
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["KINDS", "FaultMix", "draw", "kinds_of", "pick"]
+__all__ = ["KINDS", "FaultMix", "draw", "draw_media", "kinds_of", "pick"]
 
-KINDS: Final = ("latency", "clog", "partition", "restart", "clock", "hub", "tight", "burst")
+KINDS: Final = (
+    "latency",
+    "clog",
+    "partition",
+    "restart",
+    "clock",
+    "hub",
+    "tight",
+    "burst",
+    "leaves",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +63,8 @@ class FaultMix:
     """Whether all limits of the mesh are so small that they are reached."""
     burst: int = 1
     """The maximum number of messages published at a time."""
+    wireless: float = 0.0
+    """Share of the devices that are wireless. Most others then say that they are wired."""
 
     def as_dict(self) -> dict[str, Any]:
         """Return the mix for a report."""
@@ -84,9 +98,16 @@ def draw(random: Random, kinds: list[str] | None = None) -> FaultMix:
         hub_reorder=random.uniform(0, 0.3),
         tight=True,
         burst=random.randint(2, 60),
+        wireless=0.4,
     )
     drawn = [kind for kind in KINDS if random.random() < 0.5]
     return pick(full, drawn if kinds is None else kinds)
+
+
+def draw_media(random: Random, devices: list[str], wireless: float) -> dict[str, int]:
+    """Return each device's medium, for a share of wireless ones. One in ten says nothing, like an earlier release."""
+    weights = (wireless, 0.9 - wireless, 0.1) if wireless else (0, 0, 1)
+    return {name: random.choices((WIRELESS, WIRED, UNKNOWN), weights)[0] for name in devices}
 
 
 def pick(full: FaultMix, kinds: list[str]) -> FaultMix:
@@ -100,6 +121,7 @@ def pick(full: FaultMix, kinds: list[str]) -> FaultMix:
         "hub": ("hubs", "hub_loss", "hub_duplicate", "hub_reorder"),
         "tight": ("tight",),
         "burst": ("burst",),
+        "leaves": ("wireless",),
     }
     chosen = {name: getattr(full, name) for kind in kinds for name in fields[kind]}
     return replace(FaultMix(), **chosen)

@@ -1,7 +1,8 @@
 """A stand-in for brokers and mesh: links with delay, loss, queues, roams and partitions, and the product's own leases.
 
 Messages keep their order and carry their true age. Nothing is sent twice. A device gets only the samples of the reports
-that it does not read. The judge still counts the others as arrived, so too narrow an interest is a violation.
+that it does not read, and like a leaf only with the next tick. The judge still counts all reports as arrived at once,
+so too narrow an interest is a violation.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from flockmq_broker.api.topics import Delivered, classify
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.interest.sampler import Sampler
 from flockmq_broker.mesh.interest.wishes import Wishes
-from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS, TICK_MS
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import Lease, with_lease
 from flockmq_broker.node.leases import Leases
@@ -181,9 +182,8 @@ class StandInNode:
     def _repeat_samples(self) -> None:
         for each in self._sampler.take_due(time.monotonic_ns()) if self.is_running else ():
             for at_s, node, message in self._withheld.pop(each.message.topic):
-                call_at(
-                    at_s + (time.monotonic_ns() - each.published_ns) / 1e9, node._receive, message
-                )
+                late_s = (time.monotonic_ns() - each.published_ns) / 1e9
+                call_at(_next_tick_s(at_s + late_s), node._receive, message)
 
     def retained_value(self, topic: str) -> bytes | None:
         """Return a retained value of this device."""
@@ -219,10 +219,12 @@ class StandInNode:
                 at_s := self._links.arrival_s(self.device, name)
             ):
                 arrivals_s[name] = at_s
-                if may_skip and not node.reads(topic):
+                if row.name != "tracks" or node.reads(topic):
+                    call_at(at_s, node._receive, message)
+                elif may_skip:
                     self._withheld[topic].append((at_s, node, message))
                 else:
-                    call_at(at_s, node._receive, message)
+                    call_at(_next_tick_s(at_s), node._receive, message)
         if self._withheld[topic]:
             wait_ns = self._sampler.skipped[topic].due_ns - time.monotonic_ns() + MS
             call_at(now_s() + wait_ns / 1e9, self._repeat_samples)
@@ -267,3 +269,8 @@ class StandInNode:
         if self.device not in self._links.nodes and (gateway := self._links.nodes.get(GATEWAY)):
             for will in self._wills:
                 gateway._to_subscribers(will.topic, will.payload)
+
+
+def _next_tick_s(at_s: float) -> float:
+    tick_s = TICK_MS / 1_000
+    return (at_s // tick_s + 1) * tick_s

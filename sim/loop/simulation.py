@@ -10,11 +10,9 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
-from unittest.mock import patch
 
 from flockmq.testing.virtual_time import virtual_clocks
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC
-from flockmq_agent.fleet.interest import floor_interest
 from sim.checkers.checker import Violation
 from sim.faults.plants import planted
 from sim.loop.clock import ThreadlessLoop, now_s
@@ -73,10 +71,6 @@ def simulate(options: Options) -> Result:
     with (
         tempfile.TemporaryDirectory() as folder,
         planted(PLANTS.get(options.plant)),
-        # These halls are too small to be sampled, so every second one is made to.
-        patch.object(
-            floor_interest, "SMALL_SITE_MAX", floor_interest.SMALL_SITE_MAX * (options.seed % 2)
-        ),
         virtual_clocks(loop),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):

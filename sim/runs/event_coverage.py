@@ -31,6 +31,7 @@ MUST_HAPPEN: Final = (
     "reconciled",
     "refused",
     "restamped",
+    "spares_used",
     "superseded",
     "suspended",
     "unicast_acked",

@@ -22,7 +22,7 @@ from sim.checkers.retained import RetainedChecker
 from sim.checkers.stable_latency import StableLatency
 from sim.decoding import shared_decoding
 from sim.faults.fault_injector import FaultInjector, draw_clock
-from sim.faults.fault_mix import KINDS, FaultMix, draw
+from sim.faults.fault_mix import KINDS, FaultMix, draw, draw_media
 from sim.faults.plants import PLANTS, planted
 from sim.faults.tight import tightened
 from sim.graphs import names, random_graph
@@ -126,6 +126,7 @@ class Simulation:
             incarnation_max=INCARNATION_MAX,
             recording=False,
             clocks={name: draw_clock(clocks) for name in devices} if mix.clocks_per_s else None,
+            media=draw_media(stream(options.seed, "media"), devices, mix.wireless),
         )
         network = self.network
         ledger = self.ledger = Ledger()

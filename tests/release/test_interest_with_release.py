@@ -1,4 +1,4 @@
-"""A device of release 0.5.0, which knows no mutes, behind one that has muted a topic."""
+"""Devices of earlier releases beside ones that mute topics, or are leaves."""
 
 import asyncio
 import itertools
@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+import flockmq
 from tests.agent.fleet.interest.devices import Site
 from tests.support.program import started
 from tests.support.releases import environment
@@ -46,3 +47,38 @@ async def test_release_gets_every_message_of_a_sampled_topic(tmp_path):
         with started([sys.executable, "-P", "-c", OLD_DEVICE, settings], env=env, cwd=tmp_path):
             await until(lambda: origin.retained_value("complete"), "twenty commands in a row")
             assert "bad_frames" not in relay.statistics().mesh.counters
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+async def test_leaf_relays_for_a_release_that_has_no_other_link(tmp_path, release):
+    site, env = Site(tmp_path), environment(release, tmp_path / "release")
+    async with site.stack:
+        relay = await site.start("relay")
+        camera = await site.start("camera", relay.node.link_port)
+        settings = site.settings("robot", relay.node.link_port) | {"topology": {"wireless": True}}
+        settings["neighbour"] += [
+            {"name": "camera", "host": "127.0.0.1", "port": camera.node.link_port}
+        ]
+        robot = await site.stack.enter_async_context(flockmq.Device(settings))
+        camera.node.sample("speed", 2_000)
+
+        async def publish():
+            for number in itertools.count():
+                camera.node.publish_leased("speed", b"%d" % number, 9_000, b"-1")
+                await asyncio.sleep(0.02)
+
+        site.stack.callback(asyncio.create_task(publish()).cancel)
+        await until(lambda: robot.node.muted_topics, "the mute")
+        old = site.settings("old")
+        old["neighbour"] = [{"name": "robot", "host": "127.0.0.1", "port": robot.node.link_port}]
+        with started(
+            [sys.executable, "-P", "-c", OLD_DEVICE, json.dumps(old)], env=env, cwd=tmp_path
+        ):
+            await until(lambda: camera.node.retained_value("complete"), "twenty commands in a row")
+            assert sorted(each["use"] for each in robot.report()["links"]) == [
+                "",
+                "spare",
+                "uplink",
+            ]
+            assert "bad_frames" not in robot.node.statistics().mesh.counters

@@ -369,6 +369,8 @@ UNICAST_RESEND_MIN_MS: Final = 100
 UNICAST_RESEND_MAX_MS: Final = 2_000
 """Longest retransmission time-out, so that a new route is found soon. Equals LINK_TIMEOUT_MS. An estimate, not
 measured."""
+TICK_MS: Final = 100
+"""Work that nobody waits for is done together, at the multiples of this time on the monotonic clock."""
 HOUSEKEEPING_MS: Final = 1_000
 """Interval of housekeeping: drops expired bodies from the log, and ends joining and rebuilding."""
 PING_INTERVAL_MS: Final = 500

@@ -28,6 +28,7 @@ from flockmq_broker.mesh.datagrams.receiver import DatagramReceiver
 from flockmq_broker.mesh.datagrams.sender import DatagramSender
 from flockmq_broker.mesh.events import MeshChanges, MeshFullError, RestoredState
 from flockmq_broker.mesh.interest.muting import Muting
+from flockmq_broker.mesh.leaves.attachments import Attachments
 from flockmq_broker.mesh.limits import (
     CLIENTS_BLOCKED_BYTES,
     CLOCK_STEP_MS,
@@ -120,7 +121,8 @@ class Mesh:
         self._tree = BroadcastTrees(self._state)
         guard = BundleGuard(self._state)
         self.muting = Muting(self._state, self._tree)
-        self._intake = BundleIntake(self._state, self._tree, guard, self.muting)
+        self._attachments = Attachments(self._state, self._tree, self.muting)
+        self._intake = BundleIntake(self._state, self._tree, guard, self.muting, self._attachments)
         self.wills = self._intake.wills
         self.wishes = self._state.wishes
         self.datagram_sender = DatagramSender()
@@ -129,7 +131,13 @@ class Mesh:
         """The events that the driver has to process, in order."""
         self._reconciler = Reconciler(self._state, self._intake, guard)
         self._control_handler = ControlHandler(
-            self._state, self._intake, self._tree, guard, self._reconciler, self.muting
+            self._state,
+            self._intake,
+            self._tree,
+            guard,
+            self._reconciler,
+            self.muting,
+            self._attachments,
         )
         self._missing_values = MissingValues(self._state, self._intake, guard)
         self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
@@ -157,6 +165,7 @@ class Mesh:
             self._tree,
             self._missing_values,
             self.muting,
+            self._attachments,
             now_ns,
         )
         self._state.clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
@@ -354,6 +363,8 @@ class Mesh:
         peer.last_received_ns = now_ns
         peer.frames_in += 1
         peer.bytes_in += len(data)
+        if peer.role.asked_ns is not None:
+            self._attachments.on_heard(peer)
         try:
             for kind, body in frame.decode_frame(data):
                 self._receive_record(peer, kind, body, now_ns)
@@ -432,6 +443,8 @@ class Mesh:
         state = self._state
         if state.suspects_duplicate_name:
             self._name_search.search_own_name(now_ns)
+        if self._attachments.needs_review:
+            self._attachments.review(now_ns)
         if self._tree.grown:
             self.muting.follow_trees()
         if self.muting.needs_review:
@@ -454,6 +467,8 @@ class Mesh:
                 if self._qos2_lanes >> header.lane & 1:
                     barrier.bundles.setdefault((turn, header.stream), header.position)
                 self._intake.accept_own(finished, now_ns)
+                if self._attachments.uplinks:
+                    self._attachments.on_own_bundle(finished.stored, now_ns)
                 if self.datagram_sender.receivers:
                     self.datagram_sender.offer(finished.stored, now_ns)
             if state.origin.full:  # there are large messages
@@ -496,11 +511,19 @@ class Mesh:
         if state.joining and state.join_until_ns is None:
             state.join_until_ns = now_ns + JOIN_WAIT_MS * MS
 
+    def set_medium(self, medium: int, now_ns: int) -> None:
+        """Say whether this device is WIRED or WIRELESS. Until then it is no leaf, and serves none (`leaves/`)."""
+        if medium != self._attachments.medium:
+            self._attachments.medium, self._attachments.needs_review = medium, True
+            for peer in self._state.peers.values():
+                self._control_handler.send_hello(peer, now_ns)
+
     def disable_window(self, name: str) -> None:
         """Stop pacing a link by its delay, because a hub or the neighbour's padding causes that delay."""
         peer = self._state.peers.get(name)
-        if peer is not None:
+        if peer is not None and peer.window.is_paced:
             peer.window.disable()
+            self._attachments.needs_review = True
 
     def link_down(self, name: str, now_ns: int) -> None:
         """Remove a neighbour whose link has gone down."""
@@ -515,6 +538,7 @@ class Mesh:
             self._unicast.reroute_from(name, now_ns)
             self._name_search.on_link_down(name)
             self._tree.forget_peer(name)
+            self._attachments.needs_review = True
 
     def search_name(self, device: str, boot: int, now_ns: int) -> None:
         """Search the mesh for a duplicate of a connecting device's name; a `NameSearchResult` event follows."""
@@ -589,8 +613,9 @@ class Mesh:
     def stop_pacing(self) -> None:
         """Send large messages and all that is queued without pauses, because the device is shutting down."""
         self._state.origin.pauses = False
-        for name in self._state.peers:
-            self.disable_window(name)
+        for peer in self._state.peers.values():
+            peer.window.disable()
+            peer.shared_frame.release(0)
 
     def outruns_fast_link(self, now_ns: int) -> bool:
         """Return whether a program should pause its messages at QoS 0, which a fast link would otherwise drop."""
@@ -629,7 +654,7 @@ class Mesh:
         """Return the neighbours for which `frames_to_send` is to be called in this turn."""
         served = []
         for name, peer in self._state.peers.items():
-            if peer.outbox.count or peer.is_due(now_ns):
+            if peer.is_due(now_ns):
                 served.append(name)
         return served
 
@@ -643,6 +668,8 @@ class Mesh:
             state.counters["resumed"] += 1
         if peer.stalled_ns is not None:
             state.timers_changed = True
+        if peer.role.use:
+            peer.shared_frame.release(now_ns)
         frames: list[bytes] = []
         if budget_bytes > 0:
             if peer.tree_changes or peer.ihave_due or peer.ihave_due_ns is not None:

@@ -28,6 +28,7 @@ from flockmq_broker.mesh.wire import frame
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.muting import Muting
+    from flockmq_broker.mesh.leaves.attachments import Attachments
     from flockmq_broker.mesh.peer.control_handler import ControlHandler
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.missing_values import MissingValues
@@ -79,6 +80,7 @@ class MeshTimers:
     """Runs the timers of one mesh."""
 
     __slots__ = (
+        "_attachments",
         "_control_handler",
         "_digest_interval",
         "_intake",
@@ -103,8 +105,10 @@ class MeshTimers:
         tree: BroadcastTrees,
         missing_values: MissingValues,
         muting: Muting,
+        attachments: Attachments,
         now_ns: int,
     ) -> None:
+        self._attachments = attachments
         self._muting = muting
         self._state = state
         self._intake = intake
@@ -132,6 +136,8 @@ class MeshTimers:
             self._tree.next_ns(),
             state.flights.next_ns(),
             state.origin.sampler.next_ns(),
+            self._muting.arrivals.next_ns(),
+            self._attachments.next_ns(),
         ):
             if at_ns is not None and at_ns < next_ns:
                 next_ns = at_ns
@@ -149,6 +155,7 @@ class MeshTimers:
                 state.close_link(peer, f"silent for {peer.timeout_ns // MS} ms{hint}")
             if now_ns >= peer.ping_due_ns:
                 peer.send_ping(now_ns)
+                self._attachments.on_ping_sent(peer, now_ns)
                 if not peer.established:
                     self._control_handler.send_hello(peer, now_ns)
             stall_ends_ns = None if was_paused else peer.suspend_at_ns
@@ -160,7 +167,13 @@ class MeshTimers:
                 peer.check_ihaves(now_ns)
             if peer.digest_request_ns is not None and now_ns >= peer.digest_request_ns:
                 peer.request_digest(now_ns)
+            if peer.shared_frame.due_ns is not None and now_ns >= peer.shared_frame.due_ns:
+                peer.shared_frame.release(now_ns)
             self._grant(peer)
+        self._attachments.handle_timer(now_ns)
+        if self._muting.arrivals.take_overdue(now_ns):
+            self._muting.needs_review = True
+            self._attachments.probe(now_ns)
         if now_ns >= self.next_digest_ns:
             self._schedule_digests(now_ns)
         state.origin.repeat_samples(now_ns)
@@ -239,6 +252,7 @@ class MeshTimers:
             state.store_skips()
         state.wishes.expire(now_ns)
         self._muting.on_timer(now_ns)
+        self._attachments.forget_unread()
         state.hole_search.expire(now_ns)
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)

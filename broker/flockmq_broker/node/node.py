@@ -275,6 +275,11 @@ class Node:
         """See `Mesh.set_all_devices_alive`."""
         self._mesh.set_all_devices_alive(are_alive=are_alive)
 
+    def set_medium(self, medium: int) -> None:
+        """See `Mesh.set_medium`."""
+        self._mesh.set_medium(medium, time.monotonic_ns())
+        self.request_flush()
+
     def disable_replicas(self) -> None:
         """Stop holding replicas of neighbours' sessions. Meant for a node that joins the mesh only briefly."""
         self._moving.accepts_replicas = False

@@ -17,6 +17,7 @@ from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, encode
 from flockmq_broker.mesh.wire.control import (
     _KINDS,
     Ack,
+    Attachment,
     BootId,
     BundleRequest,
     CertificateRequest,
@@ -104,6 +105,11 @@ class HostileNeighbour:
         flag = random.random() < 0.5
         floor = 0 if flag or self.only else number()
         make = {
+            Attachment: lambda: Attachment(
+                abs(number()) % 2**63,
+                self.name()[:32],
+                *(random.randrange(each) for each in (18, 3, 1_024)),
+            ),
             BootId: lambda: BootId(abs(number()) % 2**63, flag),
             Ping: lambda: Ping(*(abs(number()) % 2**63 for _ in range(3))),
             Digest: lambda: Digest(

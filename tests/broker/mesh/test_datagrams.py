@@ -272,3 +272,33 @@ def test_receiver_of_an_earlier_release_gets_a_long_value_whole():
     sender.receive(far.seal(encode_wish(wish)).data, None, network.now_ns)
     network.publish("a", "t", Random(0).randbytes(5_000), lifetime_ms=500)
     assert len(network.datagrams[-1][1]) > 5_000
+
+
+def once(**options):
+    """Return a row in which c has had time to mute a sampled topic that it wishes for."""
+    network = row(topics=())
+    mesh(network).wishes.add("a", "t", NEVER_NS, **options)
+    mesh(network, "a").sample("t", 2_000)
+    scan(network, 40, lifetime_ms=2_500)
+    return network
+
+
+@pytest.mark.parametrize("twice", [False, True])
+def test_value_that_comes_as_a_datagram_takes_no_link_unless_it_is_wanted_twice(twice):
+    assert mesh(once(twice=twice)).muting.is_muted("a", "t") is not twice
+
+
+def test_one_lost_datagram_makes_a_topic_take_both_ways_for_a_while():
+    network = once()
+    for loss, count, is_muted in ((1, 1, True), (0, 1, False), (0, 45, False), (0, 20, True)):
+        network.air.loss = loss
+        scan(network, count, lifetime_ms=2_500)
+        assert bool(mesh(network).muting.muted) is is_muted
+
+
+def test_values_replace_most_wishes_and_their_answers():
+    network = once()
+    network.datagrams.clear()
+    scan(network, 30, lifetime_ms=2_500)
+    senders = [name for name, _ in network.datagrams]
+    assert (senders.count("a"), senders.count("c")) == (30, 2)

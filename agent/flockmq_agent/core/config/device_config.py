@@ -173,6 +173,9 @@ class TopologyConfig(ConfigTable, frozen=True):
     """For `nearest`: the number of links to the devices with the shortest round-trip time."""
     far: Annotated[int, Meta(ge=0, le=FAR_MAX)] = 2
     """For `nearest`: the number of links to randomly chosen devices."""
+    wireless: bool | None = None
+    """Whether this device is connected by radio, and so uses one uplink to a wired device and relays nothing. Default:
+    what its network interface says. Set it in a container, or behind a Wi-Fi bridge."""
 
 
 class DiscoveryConfig(ConfigTable, frozen=True):

@@ -39,7 +39,7 @@ class Part:
     def reads(self, topic: str) -> bool:  # noqa: ARG002 - subclasses use the argument
         """Return whether the part needs every report, pose, result or command on another device's topic.
 
-        In a large hall it otherwise gets only samples. Ground is declared in the world's `floor_state.needs` instead.
+        In a hall it otherwise gets only samples. Ground is declared in the world's `floor_state.needs` instead.
         """
         return False
 

@@ -114,7 +114,13 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
 def _link(peer: PeerStatistics) -> LinkStatus:
     rtt_ms = None if peer.rtt_ms is None else round(peer.rtt_ms, 2)
     return LinkStatus(
-        peer.name, rtt_ms, peer.established, peer.queued_bundles, peer.dropped, peer.bad_frames
+        peer.name,
+        rtt_ms,
+        peer.established,
+        peer.queued_bundles,
+        peer.dropped,
+        peer.bad_frames,
+        peer.use,
     )
 
 

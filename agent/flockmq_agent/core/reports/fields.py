@@ -52,6 +52,8 @@ class LinkStatus(msgspec.Struct, frozen=True):
     queued_bundles: int = 0
     dropped: int = 0
     bad_frames: int = 0
+    use: str = ""
+    """`uplink` or `spare` for a link of a wireless device, at both its ends; empty for an ordinary link."""
 
 
 class RetainedShare(msgspec.Struct, frozen=True):
@@ -291,6 +293,7 @@ class TopologyStatus(msgspec.Struct, frozen=True):
     kind: str = ""
     near: int = 0
     far: int = 0
+    wireless: bool = False
 
 
 class KnownDeviceStatus(msgspec.Struct, frozen=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.limits import SENSORS_MAX
@@ -18,8 +19,10 @@ if TYPE_CHECKING:
 
 __all__ = ["FloorInterest"]
 
-SMALL_SITE_MAX: Final = 8
-"""Up to this many observing devices, nothing is sampled. Nearly all of them are near each other."""
+ONCE_AGE_MS_MIN: Final = 500
+"""A command with a shorter `age_max_ms` cannot wait until lost datagrams are noticed, so its inputs take both ways."""
+NEARBY_WISHES_MAX: Final = 32
+"""Reports that decide nothing are wished for up to this total, so half of the table stays free for decisions."""
 WISH_NS: Final = 5_000_000_000
 """How long a wish outlasts its reason, so that an observer at the edge does not get a new channel again and again."""
 
@@ -32,7 +35,8 @@ class FloorInterest:
         config, site, device = context.config, context.here.site, context.here.device
         commands = [each.for_device(device) for each in config.command]
         self._surroundings = Surroundings(context.world, commands)
-        self._wanted = Wanted({}, set())
+        self._wanted = Wanted({}, set(), {})
+        self._wants_twice = any(each.age_max_ms < ONCE_AGE_MS_MIN for each in commands)
         self._reports_prefix = f"flock/v1/{site}/tracks/"
         self._sampled = [each.topic for each in commands]
         """The own topics that are sampled besides reports: commands, the result and the pose."""
@@ -66,19 +70,17 @@ class FloorInterest:
         elif now_ns - self._alone_ns > WISH_NS:
             self._surroundings.forget_silent(now_ns)
         knows_hall = now_ns - self._alone_ns > SAMPLE_MS * 1_000_000
-        before, self._wanted = self._wanted, Wanted({}, set())  # a defect must leave nothing muted
+        before, self._wanted = (
+            self._wanted,
+            Wanted({}, set(), {}),
+        )  # a defect must leave nothing muted
         self._wanted = self._surroundings.wanted(
             now_ns, self._parts.require(AnswersFloorQueries).queries(), knows_hall=knows_hall
         )
-        wishes = [(origin, topic) for topic, origin in self._wanted.wishes.items()]
-        self.without_room = {
-            origin
-            for origin, topic in (*wishes, *node.subscribed_leases())
-            if origin != node.device and not node.wishes.add(origin, topic, now_ns + WISH_NS)
-        }
+        self._wish(now_ns + WISH_NS)
         if before.distant - self._wanted.distant:
             node.review_interest()
-        self._is_sampling = self._surroundings.devices > SMALL_SITE_MAX
+        self._is_sampling = self._surroundings.has_observers
         for topic in self._sampled:
             node.sample(topic, SAMPLE_MS if self._is_sampling else 0)
         if self._news:
@@ -86,6 +88,19 @@ class FloorInterest:
                 frame: [(Box.around(each), each) for each in floor.outlines.values()]
                 for frame, floor in world.floors().items()
             }
+
+    def _wish(self, until_ns: int) -> None:
+        """Renew the wishes. Commands take both ways, since one that is lost may end a lease."""
+        node, wanted = self._node, self._wanted
+        needed = [(origin, topic, self._wants_twice) for topic, origin in wanted.wishes.items()]
+        needed += [(origin, topic, True) for origin, topic in node.subscribed_leases()]
+        self.without_room = {
+            origin
+            for origin, topic, twice in needed
+            if origin != node.device and not node.wishes.add(origin, topic, until_ns, twice=twice)
+        }
+        for topic, origin in islice(wanted.nearby.items(), max(NEARBY_WISHES_MAX - len(needed), 0)):
+            node.wishes.add(origin, topic, until_ns)
 
     def on_report(self, topic: str, origin: str) -> None:
         """Sample a report of this device, and follow a sudden move of any observer without delay."""

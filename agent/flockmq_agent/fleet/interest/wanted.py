@@ -38,6 +38,8 @@ class Wanted(NamedTuple):
     """By topic that decisions rest on: its origin. The required ones come first."""
     distant: set[str]
     """The topics of the reports whose samples suffice."""
+    nearby: dict[str, str]
+    """By topic of the other reports of fixed observers: its origin. A robot's go up once, and fan out on the cable."""
 
 
 class _Place(NamedTuple):
@@ -92,9 +94,9 @@ class Surroundings:
         self._searches: list[_Search] = []
 
     @property
-    def devices(self) -> int:
-        """The number of devices that have reported lately."""
-        return len({device for device, _ in self._places})
+    def has_observers(self) -> bool:
+        """Whether any device has reported lately."""
+        return bool(self._places)
 
     def is_outdated(self, observer: Observing, sensor: str) -> bool:
         """Return whether an own report has left its footprint since `wanted`, or a distant one has come near."""
@@ -139,7 +141,7 @@ class Surroundings:
             if device == world.device and sensor != POSE_REPORT and each.box
         }
         self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
-        wanted = Wanted(dict(self._required_topics()), set())
+        wanted = Wanted(dict(self._required_topics()), set(), {})
         for (device, sensor), each in places.items():
             if device == world.device or each.topic in wanted.wishes:
                 continue
@@ -148,6 +150,8 @@ class Surroundings:
                 wanted.distant.add(each.topic)
             elif sensor != POSE_REPORT and _touches(deciding, each.frame, box):
                 wanted.wishes[each.topic] = device
+            elif (device, POSE_REPORT) not in places:
+                wanted.nearby[each.topic] = device
         return wanted
 
     def _reads(self, frame: str, box: Box, kinds: frozenset[str]) -> bool:

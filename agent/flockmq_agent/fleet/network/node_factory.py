@@ -88,4 +88,5 @@ def neighbourhood_settings(config: Config) -> NeighbourhoodSettings:
         mdns=config.discovery.mdns,
         clients_host=config.broker.host,
         mqtt_name=config.discovery.mqtt_name,
+        wireless=config.topology.wireless,
     )

@@ -66,6 +66,8 @@ class Channel:
         self.device, self.number, self.address = device, number, address
         self._cipher = cipher
         self._sent = self._received = 0
+        self.has_missed = False
+        """Whether a number was skipped since the owner has last reset this."""
 
     def seal(self, plain: bytes) -> Datagram:
         """Return the next datagram."""
@@ -87,6 +89,7 @@ class Channel:
         plain = self._cipher.decrypt(data[: _NONCE.size], data[_NONCE.size :])
         if plain is None:
             raise InvalidFrameError("datagram not authentic")
+        self.has_missed = self.has_missed or 0 < self._received < number - 1
         self._received, self.address = number, address
         return plain
 

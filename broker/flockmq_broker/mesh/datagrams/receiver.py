@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
+from flockmq_broker.mesh.interest.arrivals import OVERDUE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
@@ -27,6 +28,8 @@ POLL_MS: Final = 100
 """How often the driver calls `due_wishes`, and so how soon an unanswered wish is repeated: the period of a scan."""
 REPEAT_MS: Final = 500
 """How often an answered wish is repeated. An origin learns a new address of this device within this time."""
+FLOWING_REPEAT_MS: Final = 1_500
+"""How often a wish is repeated while values arrive. It holds for 5 s, so two in a row may be lost."""
 SILENT_MS: Final = 2_000
 """A channel works while its last datagram is younger than this, which is also the time-out of a link."""
 HURRIED_MS: Final = 60_000
@@ -38,9 +41,18 @@ class _Origin:
 
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
-        self.heard_ns = self.wished_ns = -HURRIED_MS * MS
+        self.heard_ns = self.wished_ns = self.value_ns = -HURRIED_MS * MS
+        self.topics: list[int] = []
+        """The topics of the last wish."""
         self.must_reset = False
         self.parts = PartAssembler()
+
+    def is_wish_due(self, now_ns: int) -> bool:
+        """Return whether to repeat an unchanged wish."""
+        if now_ns - self.value_ns < OVERDUE_MS * MS:
+            return now_ns - self.wished_ns >= FLOWING_REPEAT_MS * MS
+        is_unanswered = now_ns - HURRIED_MS * MS < self.heard_ns < self.wished_ns
+        return is_unanswered or now_ns - self.wished_ns >= REPEAT_MS * MS
 
 
 class DatagramReceiver:
@@ -68,12 +80,10 @@ class DatagramReceiver:
         """Return the wishes to send now."""
         due = []
         for device, origin in self._origins.items():
-            is_unanswered = now_ns - HURRIED_MS * MS < origin.heard_ns < origin.wished_ns
-            if is_unanswered or origin.must_reset or now_ns - origin.wished_ns >= REPEAT_MS * MS:
-                wish = Wish(
-                    now_ns, origin.must_reset, self._wishes.topics(device), takes_parts=True
-                )
-                origin.wished_ns, origin.must_reset = now_ns, False
+            topics = self._wishes.topics(device)
+            if origin.must_reset or topics != origin.topics or origin.is_wish_due(now_ns):
+                wish = Wish(now_ns, origin.must_reset, topics, takes_parts=True)
+                origin.wished_ns, origin.must_reset, origin.topics = now_ns, False, topics
                 due.append(origin.channel.seal(encode_wish(wish)))
         return due
 
@@ -86,6 +96,7 @@ class DatagramReceiver:
             plain = origin.channel.open(data, address)
             origin.heard_ns = now_ns
             if plain:
+                origin.value_ns = now_ns
                 self._receive_record(origin, plain, now_ns)
         except frame.InvalidFrameError:
             self.refused += 1
@@ -106,4 +117,6 @@ class DatagramReceiver:
             origin.must_reset = True
             return
         stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, 1)
-        self._intake.deliver_early(stored, self._wishes.topics(header.origin), now_ns)
+        follows_loss, origin.channel.has_missed = origin.channel.has_missed, False
+        topics = self._wishes.topics(header.origin)
+        self._intake.deliver_early(stored, topics, now_ns, follows_loss=follows_loss)

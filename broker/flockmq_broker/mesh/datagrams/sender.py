@@ -1,6 +1,6 @@
 """The origin's end of datagram channels: answers wishes, and copies own bundles to the devices that wish for them.
 
-Nothing is queued or repeated. Each bundle also takes the links, which carry whatever is left out or lost here.
+Nothing is queued or repeated. A receiver that misses bundles asks its links for them (`interest/arrivals.py`).
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from flockmq_broker.mesh.datagrams.channel import (
     channel_of,
     decode_wish,
 )
+from flockmq_broker.mesh.interest.arrivals import OVERDUE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.wire import frame
@@ -44,6 +45,7 @@ class _Receiver:
         self.clock: PeerClock | None = None
         self.topics: set[int] = set()
         self.wished_ns = self.busy_until_ns = now_ns
+        self.value_ns = -OVERDUE_MS * MS
         self.takes_parts = False
         self._part_number = 0
 
@@ -85,7 +87,7 @@ class DatagramSender:
         self.receivers.pop(channel.number, None)
 
     def receive(self, data: bytes, address: Address, now_ns: int) -> Datagram | None:
-        """Process a datagram. Return the answer to an authentic wish, and None for anything else."""
+        """Process a datagram. Return the answer to an authentic wish, unless the next value will serve as one."""
         receiver = self.receivers.get(channel_of(data))
         if receiver is None:
             self.refused += 1
@@ -105,7 +107,7 @@ class DatagramSender:
         receiver.clock.hear(wish.stamp, now_ns)
         receiver.topics, receiver.wished_ns = set(wish.topics), now_ns
         receiver.takes_parts = wish.takes_parts
-        return channel.seal(b"")
+        return None if now_ns - receiver.value_ns < OVERDUE_MS * MS else channel.seal(b"")
 
     def offer(self, stored: EncodedBundle, now_ns: int) -> None:
         """Send a new bundle of this device to all that wish for one of its topics, if it is best-effort and expires."""
@@ -123,6 +125,7 @@ class DatagramSender:
                 self.left_out += 1
             else:
                 each.busy_until_ns = max(each.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
+                each.value_ns = now_ns
                 self.outgoing += each.seal(record)
 
 

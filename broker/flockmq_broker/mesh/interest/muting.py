@@ -2,13 +2,14 @@
 
 Source: the flood and prune of PIM dense mode (RFC 3973). A device gets everything until it objects, so a new topic, a
 new link, a full table or a device of an earlier release costs traffic, and never a message. All neighbours are told,
-so a tree can change without any further exchange.
+so a tree can change without any further exchange. A topic whose datagrams arrive needs no link either (`arrivals.py`).
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.interest.arrivals import Arrivals
 from flockmq_broker.mesh.interest.peer_mutes import RENEW_MS, mute_key
 from flockmq_broker.mesh.limits import MS, MUTES_MAX, WORK_REQUEST
 from flockmq_broker.mesh.wire.control import Mutes
@@ -51,6 +52,7 @@ class Muting:
         self.needs_review = False
         """Whether a muted topic may have got a reader, a wish or a new neighbour in this turn."""
         self.muted: set[int] = set()
+        self.arrivals = Arrivals()
         self._topics: dict[int, _Topic] = {}
         self._repeats: dict[int, int] = {}
         """By key whose mute has ended: how often to say so again."""
@@ -76,6 +78,26 @@ class Muting:
                 else:
                     known.heard_ns = now_ns
         return has_unknown and is_narrow(header)
+
+    def on_datagram(self, origin: str, topic: str, now_ns: int, *, follows_loss: bool) -> None:
+        """Note a wished value that came as a datagram."""
+        topic_hash = text_hash(topic)
+        if self._state.wishes.wants_twice(origin, topic_hash):
+            return
+        key = mute_key(origin, topic_hash)
+        if self.arrivals.on_datagram(key, now_ns):
+            self._state.timers_changed = True
+        if follows_loss:
+            self.arrivals.doubt(key, now_ns)
+            self._unmute([key] if key in self.muted else [])
+
+    def expect_next(self, header: Header, now_ns: int) -> None:
+        """Note a best-effort bundle from a link, so that a leaf notices if the next wished value does not follow."""
+        for topic_hash in header.topics:
+            if self._state.wishes.has(header.origin, topic_hash) and self.arrivals.on_link_copy(
+                mute_key(header.origin, topic_hash), now_ns
+            ):
+                self._state.timers_changed = True
 
     def learn(self, origin: str, messages: list[Message], now_ns: int) -> None:
         """Add the topics of a narrow bundle."""
@@ -115,6 +137,7 @@ class Muting:
         """Decide on every topic anew, and tell the neighbours. This runs once a second."""
         for peer in self._state.peers.values():
             peer.mutes.expire(now_ns)
+        self.arrivals.end_doubts(now_ns)
         if not (self._topics or self._repeats):
             return
         self._topics = {
@@ -138,7 +161,7 @@ class Muting:
     def _is_needed(self, key: int, now_ns: int) -> bool:
         topic = self._topics[key]
         if self._state.wishes.has(topic.origin, topic.hash):
-            return True
+            return not self.arrivals.needs_no_link(key) or self._is_relayed(key)
         for reads in self.readers:
             if reads(topic.name):
                 topic.read_ns = now_ns

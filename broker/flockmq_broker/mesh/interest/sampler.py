@@ -58,6 +58,11 @@ class Sampler:
         if (skipped := self.skipped.get(topic)) is not None:
             self.skipped[topic] = skipped._replace(due_ns=0)
 
+    def hurry_all(self) -> None:
+        """Make the newest message of every topic a sample."""
+        for topic in list(self.skipped):
+            self.hurry(topic)
+
     def may_skip(self, lane: int, message: Message, now_ns: int) -> bool:
         """Note a timely message, and return whether devices without an interest may go without it."""
         topic = self._topics.get(message.topic)

@@ -22,9 +22,13 @@ class Wishes:
 
     def __init__(self) -> None:
         self._until_ns: dict[str, dict[int, int]] = {}
+        self._twice: set[tuple[str, int]] = set()
 
-    def add(self, origin: str, topic: str, until_ns: int) -> bool:
-        """Make or renew a wish. Return False if there is no room for it, and no stale wish gives way."""
+    def add(self, origin: str, topic: str, until_ns: int, *, twice: bool = False) -> bool:
+        """Make or renew a wish. Return False if there is no room for it, and no stale wish gives way.
+
+        With `twice`, the values always take the links too, since the reader cannot wait until a loss is noticed.
+        """
         origins = self._until_ns
         if origin not in origins and len(origins) >= ORIGINS_MAX:
             ends_ns, stalest = min([(max(each.values()), name) for name, each in origins.items()])
@@ -38,6 +42,10 @@ class Wishes:
                 return False
             del topics[stalest_key]
         topics[key] = until_ns
+        if twice:
+            self._twice.add((origin, key))
+        else:
+            self._twice.discard((origin, key))
         return True
 
     def expire(self, now_ns: int) -> None:
@@ -47,10 +55,15 @@ class Wishes:
                 del topics[key]
             if not topics:
                 del self._until_ns[origin]
+        self._twice = {each for each in self._twice if self.has(each[0], each[1])}
 
     def has(self, origin: str, topic_hash: int) -> bool:
         """Return whether a topic is wanted."""
         return topic_hash in self._until_ns.get(origin, ())
+
+    def wants_twice(self, origin: str, topic_hash: int) -> bool:
+        """Return whether a wanted topic must take both ways even while no datagram is lost."""
+        return (origin, topic_hash) in self._twice
 
     def origins(self) -> list[str]:
         """Return the origins from which something is wanted."""

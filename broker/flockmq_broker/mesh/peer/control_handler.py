@@ -28,6 +28,7 @@ from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import (
+    Attachment,
     BundleRequest,
     CertificateRequest,
     Control,
@@ -49,6 +50,7 @@ from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.muting import Muting
+    from flockmq_broker.mesh.leaves.attachments import Attachments
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.reconcile import Reconciler
     from flockmq_broker.mesh.spread.intake import BundleIntake
@@ -74,13 +76,14 @@ _CONTROLS: Final = (
     frame.TALLY_REQUEST,
     frame.TOTALS,
     frame.MUTES,
+    frame.ATTACHMENT,
 )
 
 
 class ControlHandler:
     """Handles the control records of all neighbours."""
 
-    __slots__ = ("_guard", "_intake", "_muting", "_reconciler", "_state", "_tree")
+    __slots__ = ("_attachments", "_guard", "_intake", "_muting", "_reconciler", "_state", "_tree")
 
     def __init__(
         self,
@@ -90,7 +93,9 @@ class ControlHandler:
         guard: BundleGuard,
         reconciler: Reconciler,
         muting: Muting,
+        attachments: Attachments,
     ) -> None:
+        self._attachments = attachments
         self._muting = muting
         self._guard = guard
         self._state = state
@@ -139,6 +144,8 @@ class ControlHandler:
                 self._tree.on_announcement(peer, control, now_ns)
             case GraftPrune():
                 self._tree.on_grafts_and_prunes(peer, control, now_ns)
+            case Attachment():
+                self._attachments.on_record(peer, control, now_ns)
             case Mutes():
                 self._muting.on_mutes(peer, control, now_ns)
             case Ranges() | Entries() | Proofs() | EntryRequest():
@@ -176,6 +183,7 @@ class ControlHandler:
                 unpacks=True,
                 stamp=now_ns,
                 skips=True,
+                medium=self._attachments.medium,
             )
         )
 
@@ -204,6 +212,7 @@ class ControlHandler:
         peer.work_budget.charge(WORK_REQUEST, "hellos", now_ns)
         if hello.stamp is not None:
             peer.frame_builder.peer_clock = PeerClock(hello.stamp, now_ns)
+        peer.role.medium, self._attachments.needs_review = hello.medium, True
         if peer.hello is not None:
             self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
             if not hello.heard:

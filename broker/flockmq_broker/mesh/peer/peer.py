@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.interest.peer_mutes import PeerMutes
+from flockmq_broker.mesh.leaves.link_role import USE_NAMES, LinkRole
+from flockmq_broker.mesh.leaves.shared_frames import SharedFrame
 from flockmq_broker.mesh.limits import (
     BAD_FRAMES_FORGET_MS,
     BAD_FRAMES_MAX,
@@ -77,6 +79,10 @@ class PeerStatistics:
     dropped: int
     conflated: int
     bad_frames: int
+    medium: int = 0
+    """The neighbour's medium; see `leaves/link_role.py`."""
+    use: str = ""
+    """`uplink` or `spare` for a link of a leaf; empty for an ordinary one."""
 
 
 class PeerProgress:
@@ -212,7 +218,9 @@ class Peer:
         self.steady_bytes = steady_bytes
         """The bytes that a steady link carries in one second, which is its longest frame; 0 for other links."""
         self.hello: Hello | None = None
+        self.role = LinkRole()
         self.outbox = Outbox()
+        self.shared_frame = SharedFrame(self.outbox)
         self.part_assembler = PartAssembler()
         self.last_received_ns = now_ns
         self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
@@ -434,7 +442,12 @@ class Peer:
             next_ns = silent_ns
         if self.stalled_ns is not None and (stall_ends_ns := self.suspend_at_ns) is not None:
             next_ns = min(next_ns, stall_ends_ns)
-        for due_ns in (self.ihave_due_ns, self.exchange.recheck_ns, self.digest_request_ns):
+        for due_ns in (
+            self.ihave_due_ns,
+            self.exchange.recheck_ns,
+            self.digest_request_ns,
+            self.shared_frame.due_ns,
+        ):
             if due_ns is not None and due_ns < next_ns:
                 next_ns = due_ns
         return next_ns
@@ -457,7 +470,7 @@ class Peer:
     def is_due(self, now_ns: int) -> bool:
         """Return whether there is anything to send now, or whether a stalled neighbour must be polled."""
         return bool(
-            self.outbox.count
+            (self.outbox.count and not self.shared_frame.holds_all())
             or any(self.frame_builder.queues)
             or self.digest_due
             or self.tree_changes
@@ -481,10 +494,12 @@ class Peer:
         self.send_record(self.frame_builder.encode_ping(now_ns))
 
     def on_ping(self, ping: Ping) -> None:
-        """Answer a ping, and apply its credit counters."""
+        """Answer a ping, and apply its credit counters. The last ATTACHMENT is repeated, in case it was lost."""
         self.credit.correct_received(ping.spent_bytes)
         self.credit.raise_send_limit(ping.granted_bytes)
         self.send_record(frame.encode_record(PONG, ping.stamp.to_bytes(8, "big")))
+        if self.role.sent.number:
+            self.send(self.role.sent)
 
     def statistics(self) -> PeerStatistics:
         """Return the counters since the link came up."""
@@ -504,6 +519,8 @@ class Peer:
             dropped=self.outbox.dropped,
             conflated=self.outbox.conflated,
             bad_frames=len(self.bad_frames),
+            medium=self.role.medium,
+            use=USE_NAMES.get(self.role.use, ""),
         )
 
 

@@ -67,7 +67,7 @@ class SendWindow:
     """Decides whether a link takes more data now, and when it needs a ping."""
 
     def __init__(self, now_ns: int, *, is_paced: bool) -> None:
-        self._is_paced = is_paced
+        self.is_paced = is_paced
         """False for links whose round trips say nothing about queues. Their window is always open."""
         self.is_limiting = is_paced
         """Whether the window applies now."""
@@ -97,7 +97,7 @@ class SendWindow:
 
     def disable(self) -> None:
         """Keep the window open from now on."""
-        self._is_paced = self.is_limiting = False
+        self.is_paced = self.is_limiting = False
 
     def is_open(self) -> bool:
         """Return whether another record may be sent. That record may exceed the window."""
@@ -139,7 +139,7 @@ class SendWindow:
             is_recent = now_ns < self._estimate_until_ns + lasts_ns
             self._earlier_estimate_bytes = self._estimate_bytes if is_recent else 0
             self._estimate_bytes, self._estimate_until_ns = 0, now_ns + lasts_ns
-            self.is_limiting = self._is_paced and now_ns >= self._lossy_until_ns
+            self.is_limiting = self.is_paced and now_ns >= self._lossy_until_ns
             self._resize()
 
     def on_ping(self, now_ns: int) -> None:

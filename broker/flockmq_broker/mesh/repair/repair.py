@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from flockmq_broker.mesh.leaves.link_role import SPARE
 from flockmq_broker.mesh.limits import (
     GAP_TIMEOUT_AWAY_MS,
     GAP_TIMEOUT_MS,
@@ -103,11 +104,14 @@ class GapRepair:
     ) -> None:
         """Record the gaps that a digest reveals: streams in which the neighbour is ahead."""
         delay_ns = 0 if at_once else max(REPAIR_DELAY_MS * MS, 3 * (peer.rtt_ns or 0))
+        shows_loss = not at_once
+        if peer.role.use == SPARE:  # the bundles are probably waiting for a shared frame
+            delay_ns, shows_loss = REPAIR_RETRY_MS * MS, False
         for stream in streams:
             mine = self._streams.get(stream)
             if peer.progress.entries[stream][0] > (mine.position if mine else START):
-                self.found += stream not in self._gaps and not at_once
-                self._open_gap(stream, now_ns + delay_ns, graft=not at_once)
+                self.found += stream not in self._gaps and shows_loss
+                self._open_gap(stream, now_ns + delay_ns, graft=shows_loss)
 
     def note_announced(self, peer: Peer, stream: Stream, now_ns: int, *, resent: bool) -> None:
         """Record that a neighbour has announced bundles that are missing here.

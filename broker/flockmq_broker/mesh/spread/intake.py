@@ -55,6 +55,7 @@ from flockmq_broker.mesh.wire.skip import UNCOUNTED, decode_skip
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.muting import Muting
+    from flockmq_broker.mesh.leaves.attachments import Attachments
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.origin import FinishedBundle
     from flockmq_broker.mesh.spread.tree import BroadcastTrees
@@ -68,11 +69,17 @@ __all__ = ["BundleIntake"]
 class BundleIntake:
     """Processes the bundles that neighbours send and those that this device publishes."""
 
-    __slots__ = ("_expected", "_guard", "_muting", "_state", "_tree", "wills")
+    __slots__ = ("_attachments", "_expected", "_guard", "_muting", "_state", "_tree", "wills")
 
     def __init__(
-        self, state: MeshState, tree: BroadcastTrees, guard: BundleGuard, muting: Muting
+        self,
+        state: MeshState,
+        tree: BroadcastTrees,
+        guard: BundleGuard,
+        muting: Muting,
+        attachments: Attachments,
     ) -> None:
+        self._attachments = attachments
         self._muting = muting
         self._state = state
         self._tree = tree
@@ -171,8 +178,12 @@ class BundleIntake:
             self.deliver_in_order(name, now_ns)
             state.waiting_bytes += stream.waiting_bytes - before
 
-    def deliver_early(self, stored: EncodedBundle, topics: list[int], now_ns: int) -> None:
+    def deliver_early(
+        self, stored: EncodedBundle, topics: list[int], now_ns: int, *, follows_loss: bool
+    ) -> None:
         """Deliver the messages on some topics from a best-effort bundle that came as a datagram.
+
+        `follows_loss` says that an earlier datagram of the channel is missing.
 
         Streams and trees do not change. The copy from a link is still forwarded, delivers the other messages in their
         order, and counts the refused ones. `_is_newest` keeps it from repeating these.
@@ -197,6 +208,10 @@ class BundleIntake:
             for m in messages
             if text_hash(m.topic) in topics and not (m.retained or _is_will(header, m))
         ]
+        for message in stored.messages:
+            self._muting.on_datagram(
+                header.origin, message.topic, now_ns, follows_loss=follows_loss
+            )
         self.deliver_bundle(stored, now_ns)
 
     def _prepare_mutes(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
@@ -325,9 +340,17 @@ class BundleIntake:
         stored.messages = self._decode(peer, stored, now_ns)
         if header.lifetime_ms and self._muting.hear(header, now_ns):
             self._muting.learn(header.origin, stored.messages, now_ns)
+        if self._attachments.uplinks:
+            self._muting.expect_next(header, now_ns)
+        self._spread(peer, stored, now_ns)
+        self.deliver_bundle(stored, now_ns)
+
+    def _spread(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
+        """Pass on the first copy of a bundle."""
         self._tree.on_first_copy(peer, stored)
         self._tree.forward(stored, now_ns, exclude=peer)
-        self.deliver_bundle(stored, now_ns)
+        if self._attachments.uplinks:
+            self._attachments.on_new_bundle(stored)
 
     def _is_duplicate(self, peer: Peer, stored: EncodedBundle) -> bool:
         """Record that the neighbour has a bundle. Return whether it is a duplicate, or best-effort and too old.
@@ -379,8 +402,7 @@ class BundleIntake:
                 state.repair.on_resent(name, stored.position, now_ns)
                 state.timers_changed = True
             state.add_to_log(stored)
-            self._tree.on_first_copy(peer, stored)
-            self._tree.forward(stored, now_ns, exclude=peer)
+            self._spread(peer, stored, now_ns)
             if passed:
                 self._deliver_passed(name, passed, now_ns)
             if stream.waiting:

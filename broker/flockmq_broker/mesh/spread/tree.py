@@ -18,6 +18,7 @@ Differences from the paper:
   would seem dead when its tree breaks.
 - A bundle that a timely one of its origin has overtaken changes no tree: the two may prefer different paths, and would
   prune both. While timely bundles arrive, the tree is slow and not broken, so another path is tried only now and then.
+- A leaf's uplink is eager for all origins, and its spares are part of no tree (`leaves/`).
 - Announcements are batched for IHAVE_DELAY_MS, and omitted if the neighbour has meanwhile shown that it has the bundle.
 """
 
@@ -25,6 +26,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.leaves.link_role import SPARE, UPLINK
+from flockmq_broker.mesh.leaves.shared_frames import is_bookkeeping
 from flockmq_broker.mesh.limits import (
     GRAFT_PRUNE_ORIGINS_MAX,
     GRAFT_RETRY_MS,
@@ -119,11 +122,20 @@ class BroadcastTrees:
         if timely:
             self._note_timely(header, now_ns)
         for name, peer in self._state.peers.items():
-            if peer is exclude or peer.hello is None:
+            role = peer.role
+            if peer is exclude or peer.hello is None or role.use == SPARE:
                 continue
             muted = timely and bool(peer.mutes.keys) and peer.mutes.covers(header)
             if not (resent or name in lazy or (peer.suspended and not timely)):
-                if not (muted and narrow):
+                if muted and narrow:
+                    continue
+                if role.received.use == UPLINK and (
+                    muted
+                    or (not role.received.awaited >> header.lane & 1 and is_bookkeeping(stored))
+                ):
+                    if peer.shared_frame.add(stored, now_ns):
+                        self._state.timers_changed = True
+                else:
                     peer.outbox.add(stored)
             elif header.lane & KEPT or not (flooded or muted):
                 ready_ns = now_ns + (0 if resent else self._announce_ms(name, header.lane)) * MS
@@ -151,6 +163,10 @@ class BroadcastTrees:
         """Return whether a neighbour may depend on this device for an origin's bundles."""
         if name == origin or name in self._lazy.get(origin, _NO_PEERS):
             return False
+        asked = self._state.peers[name].role.sent.use
+        if asked:  # only a wired device fetches for a spare, so that it can take over at once
+            path = self._paths.get(origin)
+            return asked == UPLINK and path is not None and path[0] != name
         return origin in self._orphaned or not self._is_parent(origin, name)
 
     def _is_parent(self, origin: str, name: str) -> bool:
@@ -172,7 +188,7 @@ class BroadcastTrees:
     def on_first_copy(self, peer: Peer, stored: EncodedBundle) -> None:
         """Make the neighbour that delivered a new bundle first the parent in its origin's tree."""
         header, hops = stored.header, stored.hops
-        if hops == RESENT:
+        if hops == RESENT or peer.role.use == SPARE:
             return
         if header.origin == self._state.device:
             self._state.suspects_duplicate_name = True
@@ -209,6 +225,8 @@ class BroadcastTrees:
                 del self._lazy[origin]
 
     def _set_lazy(self, origin: str, peer: Peer, *, notify: bool) -> None:
+        if peer.role.use:
+            return
         self._lazy.setdefault(origin, set()).add(peer.name)
         if notify:
             self._state.counters["prunes"] += 1
@@ -216,6 +234,8 @@ class BroadcastTrees:
 
     def graft(self, origin: str, peer: Peer) -> None:
         """Ask a neighbour to push the origin's bundles again."""
+        if peer.role.use:
+            return
         self._state.counters["grafts"] += 1
         self._set_eager(origin, peer.name)
         peer.queue_tree_change(origin, eager=True)
@@ -233,16 +253,29 @@ class BroadcastTrees:
 
     def forget_peer(self, name: str) -> None:
         """Graft all other neighbours to the trees in which a lost neighbour was the parent."""
-        for origin, lazy in list(self._lazy.items()):
-            lazy.discard(name)
-            if not lazy:
-                del self._lazy[origin]
+        self._make_eager(name)
         orphans = [origin for origin, path in self._paths.items() if path[0] == name]
         for origin in orphans:
             del self._paths[origin]
             for peer in self._state.peers.values():
                 if peer.hello is not None and peer.name != origin:
                     self.graft(origin, peer)
+
+    def on_new_role(self, peer: Peer) -> None:
+        """Take a link that has become a spare out of all trees, and put any other one into all."""
+        peer.tree_changes.clear()
+        if peer.role.use == SPARE:
+            self.forget_peer(peer.name)
+            return
+        self._make_eager(peer.name)
+        if peer.role.received.use == UPLINK:
+            self.push_to_all(peer.name)  # the leaf's tree may have hung on a device that has died
+
+    def _make_eager(self, name: str) -> None:
+        for origin, lazy in list(self._lazy.items()):
+            lazy.discard(name)
+            if not lazy:
+                del self._lazy[origin]
 
     def forget_origin(self, origin: str) -> None:
         """Remove the tree of an origin."""

@@ -19,6 +19,7 @@ from flockmq_broker.mesh.limits import (
     GRAFT_PRUNE_ORIGINS_MAX,
     IHAVE_ENTRIES_MAX,
     MUTES_MAX,
+    ORIGIN_BYTES_MAX,
     PROPERTIES_BYTES_MAX,
     RANGE_LIST_MAX,
     RANGES_MAX,
@@ -27,6 +28,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.wire.frame import (
     ACK,
+    ATTACHMENT,
     BOOT_ID,
     BUNDLE_REQUEST,
     CERTIFICATE_REQUEST,
@@ -50,6 +52,7 @@ from flockmq_broker.mesh.wire.frame import (
 
 __all__ = [
     "Ack",
+    "Attachment",
     "BootId",
     "BundleRange",
     "BundleRequest",
@@ -114,6 +117,22 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     """The sender's monotonic time in nanoseconds. Releases up to 0.5.0 send none, and accept no TIMED records."""
     skips: bool = False
     """Whether the sender accepts SKIP records. Releases up to 0.6.0 do not."""
+    medium: Count = 0
+    """How the sender is connected: 1 by cable, 2 by radio. Releases up to 0.6.0 do not say."""
+
+
+class Attachment(msgspec.Struct, array_like=True, frozen=True):
+    """Says which backbone the sender belongs to, and what it uses this link for (`leaves/attachments.py`)."""
+
+    number: Count
+    """Rises with each change on this link."""
+    root: Annotated[str, msgspec.Meta(max_length=ORIGIN_BYTES_MAX)]
+    """The name of the backbone; empty if the sender has none."""
+    hops: Annotated[int, msgspec.Meta(ge=0, le=255)]
+    """The wired links between the sender and the root."""
+    use: Annotated[int, msgspec.Meta(ge=0, le=2)]
+    awaited: Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
+    """A bit for each lane whose bundles must not wait for a shared frame."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):
@@ -278,6 +297,7 @@ class Proofs(msgspec.Struct, array_like=True, frozen=True):
 
 Control = (
     Hello
+    | Attachment
     | BootId
     | Digest
     | BundleRequest
@@ -298,6 +318,7 @@ Control = (
 )
 _KINDS: Final[dict[type, int]] = {
     Hello: HELLO,
+    Attachment: ATTACHMENT,
     BootId: BOOT_ID,
     Digest: DIGEST,
     BundleRequest: BUNDLE_REQUEST,

@@ -14,6 +14,10 @@ are passed in. All known devices form a circle, ordered by name. These rules kee
 - Devices behind a network split are still dialled, in addition to their replacements, so their links return as soon as
   the network does.
 
+In `ring` and `nearest`, wireless devices stay off the circle while two wired ones answer. Each then dials only two
+wired devices, as its uplink and its spare (`mesh/leaves/`), and the repair links that it needs. A repair link that has
+become a spare joins nothing, and is given up.
+
 Ids must be unique. If two devices cannot reach each other at all, the next device on the circle is used instead; if no
 device of one partition can reach any device of another, no choice helps. Sources: Chord (successor lists), HyParView
 (few near links, some random ones), Kleinberg's small worlds (why long links shorten paths).
@@ -23,6 +27,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
 
+from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.mesh.limits import MS
 
 if TYPE_CHECKING:
@@ -39,6 +44,8 @@ FAR_MAX: Final = 8
 FULL_MAX: Final = 32
 """In `full` each device dials this many successors on the circle and is dialled by as many: 64 links, the maximum. Up
 to 33 devices the graph is complete."""
+LEAF_LINKS: Final = 2
+"""The links of a leaf: its uplink and a spare."""
 AWAY_ON_CIRCLE_MAX: Final = 3
 """Maximum successors on the circle that are dialled although they do not answer. The value is an estimate."""
 AWAY_KEPT_MAX: Final = 8
@@ -78,6 +85,10 @@ class Candidate(NamedTuple):
     """Whether the device has not answered for a while, although it was dialled or its address is known."""
     on_mesh: bool = True
     """Whether the device's messages arrive through the mesh, or it has had no time to send any yet."""
+    medium: int = UNKNOWN
+    """WIRED or WIRELESS, if its announcement or its hello has said so."""
+    is_spare: bool = False
+    """Whether there is a link to the device, and it is a leaf's spare."""
 
 
 class Topology:
@@ -110,6 +121,8 @@ class Topology:
         self._randomness = randomness
         self._near = near
         self._far = far
+        self.medium = UNKNOWN
+        """This device's own medium."""
         self._dialled: dict[str, int | None] = {}
         """By dialled device: since when its link is unwanted; None if it is wanted."""
         self._near_names: set[str] = set()
@@ -147,16 +160,33 @@ class Topology:
         return [known[name] for name in (*after, *names[: len(names) - len(after)])]
 
     def _wanted(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
-        wanted = _successors(circle, FULL_MAX if self._kind == "full" else 1)
-        if self._kind == "ring":
-            wanted |= _successors(circle[::-1], 1)
         live = [candidate for candidate in circle if not candidate.away]
-        if self._kind == "nearest":
-            near = self._nearest(live)
-            wanted |= near | self._farther(live, wanted | near)
+        if self._kind == "full":
+            wanted = _successors(circle, FULL_MAX)
+        elif self.medium == WIRELESS and _has_backbone(circle, links):
+            wanted = self._of_leaf(live)
+        elif self.medium == WIRED:
+            wanted = self._on_circle([c for c in circle if c.medium != WIRELESS])
+        else:
+            wanted = self._on_circle(circle)
         return wanted | self._repair_links(live, wanted, links)
 
-    def _nearest(self, live: list[Candidate]) -> set[str]:
+    def _of_leaf(self, live: list[Candidate]) -> set[str]:
+        """Return two wired devices, which stay while they answer: a round trip over a radio says little about them."""
+        wired = [candidate for candidate in live if candidate.medium == WIRED]
+        kept_first = [c._replace(rtt_ms=0.0) if c.name in self._near_names else c for c in wired]
+        return self._nearest(kept_first, LEAF_LINKS)
+
+    def _on_circle(self, circle: list[Candidate]) -> set[str]:
+        """Return the links of `ring` or `nearest` among these devices."""
+        wanted = _successors(circle, 1)
+        if self._kind == "ring":
+            return wanted | _successors(circle[::-1], 1)
+        live = [candidate for candidate in circle if not candidate.away]
+        near = self._nearest(live, self._near)
+        return wanted | near | self._farther(live, wanted | near)
+
+    def _nearest(self, live: list[Candidate], count: int) -> set[str]:
         order = {c.name: self._order.get(c.name) or self._randomness.random() for c in live}
         self._order = order
 
@@ -169,7 +199,7 @@ class Topology:
                 rtt_ms = min(rtt_ms * NEARER_FACTOR, rtt_ms - NEARER_MS)
             return False, rtt_ms, order[name]
 
-        self._near_names = {c.name for c in sorted(live, key=distance)[: self._near]}
+        self._near_names = {c.name for c in sorted(live, key=distance)[:count]}
         return self._near_names
 
     def _farther(self, live: list[Candidate], others: set[str]) -> set[str]:
@@ -187,8 +217,8 @@ class Topology:
         self, live: list[Candidate], wanted: set[str], links: Collection[str]
     ) -> set[str]:
         """Return the repair links. Once all are up, add one more device that is not on the mesh."""
-        live_names = {candidate.name for candidate in live}
-        self._repair_names = [name for name in self._repair_names if name in live_names]
+        useful = {candidate.name for candidate in live if not candidate.is_spare}
+        self._repair_names = [name for name in self._repair_names if name in useful]
         if all(name in links for name in self._repair_names):
             taken = {*wanted, *links}
             missing = [c.name for c in live if not c.on_mesh and c.name not in taken]
@@ -232,6 +262,15 @@ class Topology:
         since_ns, name = min(waiting)
         if now_ns - since_ns >= RELEASE_MS * MS or len(waiting) > UNWANTED_MAX:
             del self._dialled[name]
+
+
+def _has_backbone(circle: list[Candidate], links: Collection[str]) -> bool:
+    """Return whether a leaf can count on enough wired devices. Once one has failed to answer, that takes a link."""
+    wired = [candidate for candidate in circle if candidate.medium == WIRED]
+    live = [candidate.name for candidate in wired if not candidate.away]
+    return len(live) >= LEAF_LINKS and (
+        len(live) == len(wired) or any(name in links for name in live)
+    )
 
 
 def _successors(circle: list[Candidate], count: int) -> set[str]:

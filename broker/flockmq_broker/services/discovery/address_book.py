@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.leaves.link_role import UNKNOWN
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -47,6 +49,8 @@ class KnownDevice:
     """Whether there was a link to the device, or it has answered with its name."""
     gone: bool = False
     """Whether the device is no longer announced. It is then removed as soon as there is no link to it."""
+    medium: int = UNKNOWN
+    """What its last announcement or hello has said."""
     rtt_ms: float | None = None
     measured_s: float | None = None
     """When its round trip was last measured; None: never."""

@@ -1,9 +1,9 @@
 """Finds devices of the same site by mDNS, and announces this device.
 
-Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol and incarnation beside the
-address, and listens for other announcements. It uses only the interfaces that its broker listens on, and IPv4 only: a
-broker on loopback is announced on loopback. Each interface gets only its own addresses. Other sites and this device
-itself are skipped, and malformed announcements are counted. The address book limits how many devices are kept.
+Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol, incarnation and medium
+beside the address, and listens for other announcements. It uses only the interfaces that its broker listens on, and
+IPv4 only: a broker on loopback is announced on loopback. Each interface gets only its own addresses. Other sites and
+this device itself are skipped, and malformed announcements are counted. The address book limits the devices kept.
 `client_names.py` announces the device to MQTT clients, over the same sockets.
 
 Without multicast (in many containers, behind some access points) nothing is announced or found; `problem` has the
@@ -32,6 +32,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.leaves.link_role import MEDIUM_NAMES, UNKNOWN
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.transport.sockets import is_any_ipv6
@@ -63,6 +64,7 @@ REPLACED_MS: Final = 1_000
 """How long zeroconf keeps an address that a newer announcement has replaced (RFC 6762, 10.2)."""
 LABEL_BYTES_MAX: Final = 63
 """Limit of a label in DNS."""
+_MEDIA: Final = {name: medium for medium, name in MEDIUM_NAMES.items()}
 
 
 class OwnService(NamedTuple):
@@ -96,6 +98,11 @@ class Mdns:
         self._service = service
         self._found = found
         self._lost = lost
+        self.medium = UNKNOWN
+        """This device's medium. A change is announced within AGAIN_S."""
+        self.on_medium: Callable[[str, int], None] = lambda _device, _medium: None
+        """Called after `found`, with the device and the medium that it has announced."""
+        self._announced_medium = UNKNOWN
         self._names: dict[str, str] = {}
         """By instance: the device of each announcement that was reported."""
         self._former: dict[str, str] = {}
@@ -125,7 +132,7 @@ class Mdns:
                 await asyncio.sleep(AGAIN_S)
 
     async def _session(self) -> None:
-        """Announce and listen until this machine's addresses change."""
+        """Announce and listen until this machine's addresses or its medium change."""
         self._former |= self._names
         self._names = {}
         zeroconf = AsyncZeroconf(zc=InterfaceZeroconf(self._addresses))
@@ -162,7 +169,8 @@ class Mdns:
         while True:
             await asyncio.sleep(AGAIN_S)
             self._report_departed()
-            if await own_addresses(self._service.host) != self._addresses:
+            addresses = await own_addresses(self._service.host)
+            if addresses != self._addresses or self.medium != self._announced_medium:
                 return
 
     def _report_departed(self) -> None:
@@ -173,6 +181,7 @@ class Mdns:
 
     async def _announce(self, zeroconf: AsyncZeroconf) -> AsyncServiceInfo:
         device, site, incarnation, _, port = self._service
+        self._announced_medium = self.medium
         key = blake2b(f"{site}/{device}/{port}".encode(), digest_size=8).hexdigest()
         info = AsyncServiceInfo(
             SERVICE_TYPE,
@@ -185,6 +194,7 @@ class Mdns:
                 "site": site,
                 "protocol": str(PROTOCOL),
                 "incarnation": str(incarnation),
+                "medium": MEDIUM_NAMES.get(self.medium, ""),
             },
             server=f"flockmq-{key}.local.",
         )
@@ -254,6 +264,7 @@ class Mdns:
             del self._seen_addresses[next(iter(self._seen_addresses))]
         self._seen_addresses[info.name] = info.parsed_addresses(IPVersion.V4Only)
         self._found(found)
+        self.on_medium(found.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN))
 
     def _report(self, problem: str) -> None:
         if problem != self.problem:

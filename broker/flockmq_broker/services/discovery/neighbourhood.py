@@ -20,14 +20,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.leaves.link_role import SPARE, USE_NAMES, WIRED, WIRELESS
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
 from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
+from flockmq_broker.services.discovery.medium import is_wireless
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
+    from flockmq_broker.mesh.peer.peer import PeerStatistics
     from flockmq_broker.node.node import Node
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.server.links.topology import TopologyKind
@@ -59,6 +62,8 @@ MEASURE_S: Final = 1.0
 """Pause when no device without a link needs measuring."""
 MEASURE_AGAIN_S: Final = 300.0
 """How long a measured round trip is valid; measuring it costs a connection and about 1 KB."""
+MEDIUM_S: Final = 10.0
+"""How often the network interface is looked at again: a cable may be plugged in, or Wi-Fi come up after the start."""
 
 
 class NeighbourhoodSettings(NamedTuple):
@@ -76,6 +81,8 @@ class NeighbourhoodSettings(NamedTuple):
     """
     mqtt_name: str | None = None
     """See `ClientEndpoints.name`."""
+    wireless: bool | None = None
+    """Whether this device is wireless; None: its network interface decides."""
 
 
 class Neighbourhood:
@@ -118,6 +125,8 @@ class Neighbourhood:
 
     async def start(self) -> None:
         """Dial the configured neighbours, and start looking for others."""
+        self._find_medium()
+        self._spawn(self._keep_finding_medium(), "medium")
         self._choose()
         if self._settings.kind == "static":
             return
@@ -141,6 +150,8 @@ class Neighbourhood:
         """Return the state for `flockmq status`."""
         settings = self._settings
         topology: dict[str, Any] = {"kind": settings.kind}
+        if self._topology.medium == WIRELESS:
+            topology["wireless"] = True
         if settings.kind == "nearest":
             topology |= {"near": settings.near, "far": settings.far}
         mdns = self._mdns
@@ -184,6 +195,11 @@ class Neighbourhood:
     def _on_found(self, neighbour: Neighbour) -> None:
         self._add(neighbour, AddressSource.MDNS)
 
+    def _on_medium(self, device: str, medium: int) -> None:
+        if (entry := self._book.get(device)) is not None and entry.medium != medium:
+            entry.medium = medium
+            self._changed.set()
+
     def _on_lost(self, device: str) -> None:
         self._book.withdraw(device, AddressSource.MDNS)
         self._changed.set()
@@ -205,6 +221,20 @@ class Neighbourhood:
                 async with asyncio.timeout(CHOOSE_S):
                     await self._changed.wait()
             self._changed.clear()
+
+    async def _keep_finding_medium(self) -> None:
+        while True:
+            await asyncio.sleep(MEDIUM_S)
+            self._find_medium()
+
+    def _find_medium(self) -> None:
+        chosen = self._settings.wireless
+        medium = WIRELESS if (is_wireless(self._host) if chosen is None else chosen) else WIRED
+        if medium != self._topology.medium:
+            self._topology.medium = medium
+            self._node.set_medium(medium)
+            if self._mdns is not None:
+                self._mdns.medium = medium
 
     async def _keep_asking(self, seed: tuple[str, int]) -> None:
         host, port = seed
@@ -252,13 +282,18 @@ class Neighbourhood:
         return answer.rtt_ms if answer.introduction.device == name else None
 
     def _next_to_measure(self) -> KnownDevice | None:
-        """Return the device that was measured longest ago, among those that are due, not linked and not away."""
-        now_s = time.monotonic()
-        linked = self._linked()
+        """Return the device that was measured longest ago, among those that are due, not linked and not away.
+
+        A leaf does not measure, and a wired device measures no wireless one: their choices do not depend on it.
+        """
+        now_s, linked, medium = time.monotonic(), self._linked(), self._topology.medium
+        if medium == WIRELESS and any(peer.use for peer in linked.values()):
+            return None
         due = [
             entry
             for entry in self._book
             if entry.neighbour.name not in linked and entry.away_until_s <= now_s
+            if (medium, entry.medium) != (WIRED, WIRELESS)
             if entry.measured_s is None or now_s - entry.measured_s >= MEASURE_AGAIN_S
         ]
         return min(due, key=lambda entry: entry.measured_s or 0.0, default=None)
@@ -284,6 +319,7 @@ class Neighbourhood:
                 settings.clients_host, node.port, tls_port, settings.mqtt_name
             )
         self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
+        self._mdns.medium, self._mdns.on_medium = self._topology.medium, self._on_medium
         await self._mdns.run()
 
     # Choosing links.
@@ -307,13 +343,16 @@ class Neighbourhood:
             n: s for n, s in self._last_message_s.items() if self._book.get(n) is not None
         }
 
-    def _candidate(self, entry: KnownDevice, links: dict[str, float | None]) -> Candidate:
+    def _candidate(self, entry: KnownDevice, links: dict[str, PeerStatistics]) -> Candidate:
         name = entry.neighbour.name
         now_s = time.monotonic()
         if name in links:
             if not self._node.links.is_steady(name):
-                entry.rtt_ms = links[name] or entry.rtt_ms
-            return Candidate(name, entry.rtt_ms)
+                entry.rtt_ms = links[name].rtt_ms or entry.rtt_ms
+            if links[name].established:
+                entry.medium = links[name].medium
+            is_spare = links[name].use == USE_NAMES[SPARE]
+            return Candidate(name, entry.rtt_ms, medium=entry.medium, is_spare=is_spare)
         absent_s = self._node.links.absent_s(name)
         if absent_s >= AWAY_S:
             entry.away_until_s = now_s + AWAY_FORGET_S
@@ -321,12 +360,15 @@ class Neighbourhood:
             self._book.try_another(entry)
         last_message_s = self._last_message_s.get(name, entry.known_s)
         return Candidate(
-            name, entry.rtt_ms, entry.away_until_s > now_s, now_s - last_message_s < ON_MESH_S
+            name,
+            entry.rtt_ms,
+            entry.away_until_s > now_s,
+            now_s - last_message_s < ON_MESH_S,
+            entry.medium,
         )
 
-    def _linked(self) -> dict[str, float | None]:
-        """Return the round trip in milliseconds of each linked device."""
-        return {peer.name: peer.rtt_ms for peer in self._node.statistics().mesh.peers}
+    def _linked(self) -> dict[str, PeerStatistics]:
+        return {peer.name: peer for peer in self._node.statistics().mesh.peers}
 
     def _spawn(self, coroutine: Coroutine[None, None, None], name: str) -> None:
         self._tasks.append(start_task(coroutine, f"{self._node.device} {name}"))

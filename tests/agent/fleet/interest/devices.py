@@ -17,7 +17,7 @@ class Site:
     def __init__(self, folder):
         self.identities = FleetIdentities(folder, now_ms=time.time_ns() // 10**6)
         self.folder, self.stack = folder, contextlib.AsyncExitStack()
-        for name in ("camera", "relay", "robot"):
+        for name in ("camera", "relay", "robot", "old"):
             self.identities.join(name)
 
     def settings(self, name, relay_port=0, **tls):

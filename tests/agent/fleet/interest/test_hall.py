@@ -11,7 +11,6 @@ import pytest
 from flockmq.testing import LocalFleet, run
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
-from flockmq_agent.fleet.interest import floor_interest
 from flockmq_agent.http.page.topics import TopicTree
 from flockmq_agent.world.agreement import shared_digest
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
@@ -74,15 +73,14 @@ class Hall:
 
 
 @pytest.fixture
-def in_hall(monkeypatch):
-    def play(script, small_site=0, **tables):
+def in_hall():
+    def play(script, **tables):
         async def main():
             async with LocalFleet(links=[("robot", "near"), ("near", "far")]) as fleet:
                 await (hall := Hall(fleet)).start(**tables)
                 await script(hall)
                 assert not [each for each in hall.robot._parts.problems() if each.kind == "part"]
 
-        monkeypatch.setattr(floor_interest, "SMALL_SITE_MAX", small_site)
         run(main(), timeout=600)
 
     return play
@@ -106,14 +104,6 @@ def test_distant_topics_come_as_samples_that_keep_the_world_whole(in_hall):
         assert (await hall.scan())[FAR] == hall.heard[POSE] == 10
 
     in_hall(script)
-
-
-@pytest.mark.slow
-def test_small_site_samples_nothing(in_hall):
-    async def script(hall):
-        assert (await hall.scan())[FAR] == hall.heard[POSE] == 10
-
-    in_hall(script, small_site=3)
 
 
 @pytest.mark.slow

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.fleet.interest import floor_interest
 from tests.agent.actions.commands import robots
 from tests.agent.fleet.history.stopping import CAMERA
 from tests.support.waiting import until
@@ -14,8 +13,7 @@ YARD = {"observers": {"door": {"covers": [[30, -6], [40, -6], [40, 6], [30, 6]]}
 
 
 @pytest.mark.slow
-async def test_model_reads_a_sampled_observer_once_it_has_the_nearest_person(tmp_path, monkeypatch):
-    monkeypatch.setattr(floor_interest, "SMALL_SITE_MAX", 0)
+async def test_model_reads_a_sampled_observer_once_it_has_the_nearest_person(tmp_path):
     config = robots.settings(tmp_path) | {"floor": CAMERA | {"pose": [0, 0, 0]}}
     config["model"]["inputs"] = {"x": ["floor/map/nearest.person.distance_m"]}
     manifest = robots.version(tmp_path, 1)

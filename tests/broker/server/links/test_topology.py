@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.server.links.topology import (
     AWAY_KEPT_MAX,
     AWAY_ON_CIRCLE_MAX,
@@ -389,3 +390,55 @@ def test_device_without_heartbeats_is_dialled_and_its_link_kept():
     assert chosen(topology, "bmz", "bm", 1) == {"b", "m"}
     assert chosen(topology, "bmz", "bm", 1000) == {"b", "m"}
     assert chosen(topology, "bz", "b", 1001) == {"b"}
+
+
+def dialled_as(medium, candidates, kind="nearest"):
+    topology = Topology("m", kind, Random(1))
+    topology.medium = medium
+    return topology.choose(candidates, (), 0)
+
+
+CAMERAS = [Candidate(f"c{number}", 9 - number, medium=WIRED) for number in range(5)]
+ROBOTS = [Candidate(f"r{number}", 1, medium=WIRELESS) for number in range(5)]
+
+
+@pytest.mark.parametrize("kind", ["ring", "nearest"])
+def test_leaf_dials_the_two_nearest_wired_devices_and_no_wired_one_dials_it(kind):
+    assert dialled_as(WIRELESS, CAMERAS + ROBOTS, kind=kind) == {"c3", "c4"}
+    assert dialled_as(WIRED, CAMERAS + ROBOTS, kind=kind) <= {each.name for each in CAMERAS}
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        [],
+        CAMERAS[:1],
+        [each._replace(medium=UNKNOWN) for each in CAMERAS],
+        [CAMERAS[0]._replace(away=True), *CAMERAS[1:]],
+    ],
+)
+def test_wireless_device_that_cannot_count_on_two_wired_ones_dials_like_any_other(others):
+    assert dialled_as(WIRELESS, ROBOTS + others) == dialled_as(UNKNOWN, ROBOTS + others)
+
+
+@pytest.mark.parametrize("medium", [WIRED, WIRELESS])
+def test_wireless_device_that_is_not_heard_gets_a_repair_link(medium):
+    assert "r0" in dialled_as(medium, [*CAMERAS, ROBOTS[0]._replace(on_mesh=False)])
+
+
+def test_leaf_keeps_its_links_when_round_trips_vary():
+    topology = Topology("m", "nearest", Random(1))
+    topology.medium = WIRELESS
+    links = topology.choose(CAMERAS, (), 0)
+    slower = [each._replace(rtt_ms=50) if each.name in links else each for each in CAMERAS]
+    assert topology.choose(slower, links, S) == links
+
+
+@pytest.mark.parametrize("is_spare", [False, True])
+def test_repair_link_is_given_up_if_it_has_become_a_spare(is_spare):
+    topology = Topology("m", "ring", Random(1))
+    topology.medium = WIRED
+    links = topology.choose([*CAMERAS, ROBOTS[0]._replace(on_mesh=False)], (), 0)
+    known = [*CAMERAS, ROBOTS[0]._replace(is_spare=is_spare)]
+    topology.choose(known, links, 0)
+    assert ("r0" in topology.choose(known, links, RELEASE_MS * S // 1_000)) is not is_spare

@@ -33,13 +33,13 @@ from tests.support.ports import closed_port
 from tests.support.waiting import DEADLINE_S, until
 
 
-def config(directory, name, *, site="town", kind=None, neighbours=(), seeds=(), mdns=False):
+def config(directory, name, *, site="town", neighbours=(), seeds=(), mdns=False, **topology):
     return Config(
         device=name,
         site=site,
         state=str(directory / f"{site}-{name}"),
         broker=BrokerConfig(port=0),
-        topology=TopologyConfig(kind=kind),
+        topology=TopologyConfig(**topology),
         discovery=DiscoveryConfig(mdns=mdns, seeds=tuple(seeds)),
         neighbour=tuple(
             NeighbourConfig(name=n.node.device, host="127.0.0.1", port=n.node.port)
@@ -100,6 +100,24 @@ async def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
             assert {known["from"] for known in report["known"].values()} == {"mdns"}
         await until(lambda: links(devices) >= ring("abde"), "a ring without it")
         await until(lambda: "c" not in devices[0].report()["known"], "its goodbye is heard")
+
+
+@pytest.mark.slow
+@needs_multicast
+async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(tmp_path):
+    site = f"town-{uuid.uuid4().hex[:12]}"
+    configs = [config(tmp_path, n, site=site, mdns=True, wireless=n == "r") for n in "abcr"]
+    async with running(configs) as (*wired, robot):
+
+        def uses():
+            return {each["use"] for each in robot.report()["links"]}
+
+        await until(lambda: uses() == {"uplink", "spare"}, "an uplink and a spare")
+        await until(
+            lambda: all("r" in each.report()["known"] for each in wired), "its announcement"
+        )
+        assert not any(each.report()["known"]["r"]["dialled"] for each in wired)
+        assert robot.report()["topology"]["wireless"]
 
 
 async def test_devices_that_know_a_seed_only_are_one_graph(tmp_path):
@@ -263,7 +281,8 @@ def test_delay_of_a_steady_link_makes_no_device_seem_far(steady, rtt_ms):
     finding = Neighbourhood(node, settings, "127.0.0.1")
     finding._set_round_trip("b", 2)
     (entry,) = finding._book
-    assert finding._candidate(entry, {"b": 300}).rtt_ms == rtt_ms
+    link = SimpleNamespace(rtt_ms=300, established=False, use="")
+    assert finding._candidate(entry, {"b": link}).rtt_ms == rtt_ms
 
 
 async def test_device_that_is_no_longer_announced_is_forgotten_unless_it_has_a_link(tmp_path):

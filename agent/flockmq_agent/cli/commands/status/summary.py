@@ -162,6 +162,8 @@ def _link_table(report: DeviceReport) -> Table:
     for link in report.links:
         rtt = "-" if link.rtt_ms is None else f"{link.rtt_ms:.2f} ms"
         state = "[green]up[/green]" if link.established else "[yellow]connecting[/yellow]"
+        if link.use:
+            state += f", {'' if report.topology.wireless else 'its '}{escaped(link.use)}"
         numbers = (link.queued_bundles, link.dropped, link.bad_frames)
         table.add_row(escaped(link.name), state, rtt, *map(str, numbers))
     for name, reason in report.dial_failures.items():

@@ -1,0 +1,59 @@
+"""What the two ends of one link have agreed on: whether it is an ordinary link, a leaf's uplink, or its spare."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flockmq_broker.mesh.wire.control import Attachment
+
+__all__ = [
+    "DETACHED",
+    "HOPS_MAX",
+    "MEDIUM_NAMES",
+    "ORDINARY",
+    "SPARE",
+    "UNKNOWN",
+    "UPLINK",
+    "USE_NAMES",
+    "WIRED",
+    "WIRELESS",
+    "LinkRole",
+]
+
+UNKNOWN: Final = 0
+"""The medium of a node without an agent, and of releases up to 0.6.0. All its links are ordinary."""
+WIRED: Final = 1
+WIRELESS: Final = 2
+MEDIUM_NAMES: Final = {WIRED: "wired", WIRELESS: "wireless"}
+
+ORDINARY: Final = 0
+"""The link takes part in the broadcast trees."""
+UPLINK: Final = 1
+"""Both ends push every bundle, so the link needs no announcements, grafts or prunes."""
+SPARE: Final = 2
+"""Neither end pushes or announces. Pings, digests, requests and unicast go on."""
+USE_NAMES: Final = {UPLINK: "uplink", SPARE: "spare"}
+
+HOPS_MAX: Final = 16
+"""A root that is this many links away counts as unreachable, as in RIP. A longer chain falls into several backbones."""
+DETACHED: Final = Attachment(0, "", HOPS_MAX, ORDINARY, 0)
+"""What holds for an end that has said nothing."""
+
+
+class LinkRole:
+    """The role of one link, and the last ATTACHMENT record of each end."""
+
+    __slots__ = ("asked_ns", "is_overdue", "medium", "probed_ns", "received", "sent", "use")
+
+    def __init__(self) -> None:
+        self.medium = UNKNOWN
+        """The neighbour's medium."""
+        self.sent = self.received = DETACHED
+        self.use = ORDINARY
+        """The greater of the uses that the two ends have asked for."""
+        self.probed_ns = 0
+        """When this device last probed the neighbour."""
+        self.asked_ns: int | None = None
+        """Since when a probe is unanswered. Any frame is an answer."""
+        self.is_overdue = False
+        """Whether that has lasted too long for an uplink."""

@@ -1,0 +1,109 @@
+"""Lets the bundles that nobody waits for reach a leaf in shared frames, since a radio pays for each packet.
+
+They stay in the uplink's outbox until the next tick, or until anything else is sent. These are the samples of muted
+topics, and the devices' own bookkeeping on the lanes of which the leaf reads nothing. Users' messages never wait.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.narrow import is_narrow
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.mesh.peer.outbox import Outbox
+    from flockmq_broker.mesh.spread.log import EncodedBundle
+
+__all__ = ["AwaitedLanes", "SharedFrame", "is_bookkeeping"]
+
+HELD_BYTES_MAX: Final = 16_384
+"""A frame of this size is sent at once: about a tick's worth in a hall of 100 observers."""
+_URGENT: Final = 1
+_NORMAL: Final = 2
+_TELEMETRY: Final = 3
+
+
+def is_bookkeeping(stored: EncodedBundle) -> bool:
+    """Return whether a bundle has only events of tracked obstacles, telemetry, or retained values of devices."""
+    header = stored.header
+    priority = header.lane >> 1
+    if priority == _URGENT:
+        return is_narrow(header)
+    if priority == _TELEMETRY:
+        return not is_narrow(header)
+    if priority != _NORMAL or not header.lane & KEPT or not stored.messages:
+        return False
+    return all(each.retained and each.topic.startswith("flock/v1/") for each in stored.messages)
+
+
+class SharedFrame:
+    """The bundles that a wired device holds for one leaf."""
+
+    __slots__ = ("_count", "_outbox", "_sent_ns", "due_ns")
+
+    def __init__(self, outbox: Outbox) -> None:
+        self._outbox = outbox
+        self._count = self._sent_ns = 0
+        self.due_ns: int | None = None
+        """When the held bundles are sent; None if there are none."""
+
+    def add(self, stored: EncodedBundle, now_ns: int) -> bool:
+        """Queue a bundle, and hold it unless the link was idle for a tick. Return whether `due_ns` is new."""
+        outbox, tick_ns = self._outbox, TICK_MS * MS
+        outbox.add(stored)
+        if self.due_ns is not None:
+            self._count += 1
+            return False
+        if now_ns - self._sent_ns >= tick_ns:
+            return False
+        self._count, self.due_ns = 1, now_ns - now_ns % tick_ns + tick_ns
+        return True
+
+    def holds_all(self) -> bool:
+        """Return whether everything in the outbox may still wait."""
+        return self._outbox.count <= self._count and self._outbox.size_bytes < HELD_BYTES_MAX
+
+    def release(self, now_ns: int) -> None:
+        """Hold nothing any more, because the tick has come or a frame is sent anyway."""
+        self._count, self._sent_ns, self.due_ns = 0, now_ns, None
+
+
+class AwaitedLanes:
+    """The lanes on which a leaf reads some bookkeeping. Each of `readers` says whether a topic is read."""
+
+    def __init__(self, readers: list[Callable[[str], bool]]) -> None:
+        self._readers = readers
+        self._topics: dict[int, str] = {}
+        """By lane: a topic that is read."""
+        self.lanes = 0
+        """A bit for each of these lanes."""
+
+    def hear(self, stored: EncodedBundle) -> bool:
+        """Note a new bundle from an uplink. Return whether `lanes` has changed."""
+        lane = stored.header.lane
+        if lane in self._topics or not is_bookkeeping(stored):
+            return False
+        for message in stored.messages or ():
+            if self._is_read(message.topic):
+                self._topics[lane] = message.topic
+                self.lanes |= 1 << lane
+                return True
+        return False
+
+    def forget_unread(self) -> bool:
+        """Remove the lanes whose reader has gone. Return whether `lanes` has changed."""
+        unread = [lane for lane, topic in self._topics.items() if not self._is_read(topic)]
+        for lane in unread:
+            del self._topics[lane]
+            self.lanes &= ~(1 << lane)
+        return bool(unread)
+
+    def _is_read(self, topic: str) -> bool:
+        for reads in self._readers:  # noqa: SIM110 - a generator costs more, for each message
+            if reads(topic):
+                return True
+        return False

@@ -1,0 +1,199 @@
+"""A wireless device uses one uplink wherever the mesh stays connected without it, and values reach it once."""
+
+import pytest
+
+from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
+from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.wire.control import Attachment, encode_control
+from flockmq_broker.mesh.wire.frame import encode_frame
+from sim import graphs
+from sim.faults.plants import planted
+from sim.leaves import PLANTS, LeafRun
+from sim.network import Network
+
+TRIANGLE = [("a", "b"), ("a", "r"), ("b", "r")]
+
+
+def hall(edges=TRIANGLE, **media):
+    """Return a settled network in which r and s are wireless."""
+    names = sorted({name for edge in edges for name in edge})
+    media = {name: WIRELESS if name in {"r", "s"} else WIRED for name in names} | media
+    network = Network(names, edges, media=media, latency_ms=(1, 1))
+    network.run(1_000)
+    return network
+
+
+def uses(network, name="r"):
+    return {peer.name: peer.use for peer in network.devices[name].running.statistics().peers}
+
+
+def sent(network, name):
+    return {
+        each.name: each.bundles_out for each in network.devices[name].running.statistics().peers
+    }
+
+
+def test_leaf_gets_each_bundle_once_and_neither_relays_nor_announces():
+    network = hall()
+    for name in "abr" * 3:
+        network.publish(name, "t", name.encode(), qos=1, priority=1)
+        network.run(200)
+    assert uses(network) == {"a": "uplink", "b": "spare"}
+    assert (sent(network, "r"), sent(network, "b")["r"]) == ({"a": 3, "b": 0}, 0)
+    assert not network.devices["r"].running.statistics().counters.get("announced")
+    assert [len(network.payloads(name)) for name in "abr"] == [9, 9, 9]
+
+
+@pytest.mark.parametrize("medium", [WIRELESS, UNKNOWN])
+def test_links_stay_ordinary_without_a_wired_neighbour(medium):
+    assert set(uses(hall(a=medium, b=medium)).values()) == {""}
+
+
+@pytest.mark.parametrize("other", [WIRED, WIRELESS, UNKNOWN])
+def test_leaf_relays_for_a_device_that_has_no_other_way(other):
+    network = hall([*TRIANGLE, ("r", "x")], x=other)
+    for name in "bx":
+        network.publish(name, "t", name.encode())
+    network.run(20)
+    assert sorted(network.payloads("b")) == sorted(network.payloads("x")) == [b"b", b"x"]
+
+
+def test_leaf_joins_a_split_backbone_and_retires_when_it_has_healed():
+    network = hall([*TRIANGLE, ("b", "c"), ("b", "d"), ("c", "d")])
+    network.partition([("a", "b")])
+    network.run(100)
+    network.publish("a", "t", b"across")
+    network.run(20)
+    assert network.payloads("d") == [b"across"]
+    network.heal()
+    network.run(100)
+    assert sorted(uses(network).values()) == ["spare", "uplink"]
+
+
+def test_link_between_leaves_wakes_when_one_loses_its_only_uplink():
+    network = hall([("a", "r"), ("a", "s"), ("r", "s")])
+    assert uses(network) == {"a": "uplink", "s": "spare"}
+    network.partition([("a", "r")])
+    network.run(10)
+    network.publish("a", "t", b"around")
+    network.run(10)
+    assert network.payloads("r") == [b"around"]
+
+
+def test_chain_beyond_the_hop_limit_settles_and_stays_connected():
+    names = [f"n{number:02}" for number in range(40)]
+    network = hall([*graphs.line(names), (names[0], "r"), (names[-1], "r")])
+    network.partition([(names[19], names[20])])
+    network.run(200)
+    network.publish(names[0], "t", b"far")
+    network.run(100)
+    assert all(network.payloads(name) == [b"far"] for name in names)
+
+
+def test_device_that_is_plugged_in_stops_being_a_leaf():
+    network = hall()
+    network.devices["r"].running.set_medium(WIRED, network.now_ns)
+    network.turn("r")
+    network.run(10)
+    assert {*uses(network).values(), *uses(network, "b").values()} == {""}
+
+
+def test_messages_that_a_dead_uplink_has_swallowed_arrive_once():
+    network = hall()
+    network.kill("a", silent=True)
+    for name in "br":
+        network.publish(name, "t", name.encode(), qos=1)
+    network.run(1_500)
+    assert sorted(network.payloads("b")) == sorted(network.payloads("r")) == [b"b", b"r"]
+
+
+def test_lost_attachment_is_repeated():
+    network = hall()
+    network.loss = 1
+    network.partition([("a", "r")])
+    network.run(10)
+    network.loss = 0
+    assert uses(network, "b")["r"] == "spare"
+    network.run(6_000)
+    assert uses(network, "b")["r"] == "uplink"
+
+
+@pytest.mark.parametrize(
+    "record",
+    [Attachment(9, "x" * 33, 0, 0, 0), Attachment(9, "a", -1, 0, 0), Attachment(9, "a", 0, 3, 0)],
+)
+def test_invalid_attachment_is_a_bad_frame(record):
+    network = hall()
+    network.devices["r"].running.receive(
+        "a", encode_frame([encode_control(record)]), network.now_ns
+    )
+    network.turn("r")
+    assert (len(network.devices["r"].violations), uses(network)["a"]) == (1, "uplink")
+
+
+def delays_ms(network, topic, **options):
+    """Publish at b every 10 ms for a second. Return the longest delay at r, and the number of frames."""
+    before, longest_ms = network.path("a", "r").sent_frames, 0
+    network.devices["r"].received.clear()
+    for number in range(100):
+        network.publish("b", topic, b"%d" % number, **options)
+        network.run(10)
+        longest_ms = max(longest_ms, 10 * (number + 1 - len(network.payloads("r"))))
+    network.run(TICK_MS)
+    assert network.payloads("r") == [b"%d" % number for number in range(100)]
+    return longest_ms, network.path("a", "r").sent_frames - before
+
+
+BOOKKEEPING = {
+    "flock/v1/home/heartbeat/a": {"priority": 3, "lifetime_ms": 3_000},
+    "flock/v1/home/obstacle/a/1": {"priority": 1, "qos": 1, "lifetime_ms": 3_000, "floods": False},
+    "flock/v1/home/count/a/people": {"qos": 1, "retained": True},
+}
+
+
+@pytest.mark.parametrize("topic", BOOKKEEPING)
+def test_bookkeeping_shares_frames_unless_it_has_a_reader(topic):
+    network, read = hall(), set()
+    network.devices["r"].running.muting.readers.append(read.__contains__)
+    longest_ms, frames = delays_ms(network, topic, **BOOKKEEPING[topic])
+    assert 0 < longest_ms <= TICK_MS
+    assert frames <= 15
+    read.add(topic)
+    delays_ms(network, topic, **BOOKKEEPING[topic])
+    assert delays_ms(network, topic, **BOOKKEEPING[topic])[0] == 0
+    read.clear()
+    network.run(1_000)
+    assert delays_ms(network, topic, **BOOKKEEPING[topic])[1] <= 15
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"qos": 1, "retained": True}, {"priority": 1, "qos": 1}, {"lifetime_ms": 499}]
+)
+def test_messages_of_users_alarms_and_commands_never_wait(options):
+    assert delays_ms(hall(), "home/lamp", **options)[0] == 0
+
+
+def test_single_message_on_an_idle_uplink_does_not_wait():
+    network = hall()
+    network.run(TICK_MS + 10 - network.now_ns // MS % TICK_MS + TICK_MS)
+    network.publish("a", "flock/v1/home/heartbeat/a", b"1", priority=3, lifetime_ms=3_000)
+    network.run(2)
+    assert network.payloads("r") == [b"1"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
+def test_no_fault_costs_a_fallback_and_values_travel_once(seed):
+    assert list(LeafRun(seed).violations()) == []
+    faults = ("uplink dies", "roam", "backbone splits")
+    assert list(LeafRun(seed, has_datagrams=False).violations(faults)) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", PLANTS)
+def test_planted_bug_is_found(name):
+    has_datagrams = name != "no-probes"
+    with planted(PLANTS[name]):
+        assert any(
+            any(LeafRun(seed, has_datagrams=has_datagrams).violations()) for seed in range(9)
+        )
