@@ -169,6 +169,7 @@ def test_impossible_skip_is_a_bad_frame(lane, bundles, messages):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1_800)  # it takes three minutes of CPU time
 def test_robot_gets_every_order_after_eight_hours_away_from_a_busy_hall():
     scene = Scene(0)
     stay_away(scene, orders=8 * 60, order_s=60, events_per_s=6, ttl_ms=10_000)

@@ -31,7 +31,7 @@ async def test_message_of_a_client_is_delivered_as_it_was_published(topic, recor
         got, other = heard(fleet["r1"]._node, topic), fleet["b"]._node
         for message in [(b"go", 0, False), (b'{"speed":1}', 2, False), (b"park", 1, True)]:
             other.client_publish(topic, message[0], message[1], retained=message[2])
-            await until(lambda: message in got, "the message")  # noqa: B023
+            await until(lambda sent=message: sent in got, "the message")
         assert origin_may_publish("b", topic, b"go", 0)
         assert not origin_may_publish("b", topic, record, 0)
 
