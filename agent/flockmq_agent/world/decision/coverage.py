@@ -21,7 +21,16 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.raster import Window
 
-__all__ = ["Views", "distance_m", "hides", "may_hide", "may_see", "survey", "watched_cells"]
+__all__ = [
+    "Views",
+    "distance_m",
+    "hides",
+    "is_within",
+    "may_hide",
+    "may_see",
+    "survey",
+    "watched_cells",
+]
 
 MASKS_MAX: Final = 256
 """Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
@@ -106,6 +115,14 @@ def distance_m(coverage: Coverage, place: Point) -> float:
         return 0.0
     in_spots = (depth_in(spot, *place) for spot in coverage.blind)
     return max([-depth_in(coverage.outline, *place), *in_spots])
+
+
+def is_within(coverage: Coverage, place: Point, margin_m: float) -> bool:
+    """Return whether a place is covered, or nearly. Most are far away, which the bounds show."""
+    (left, bottom, right, top), (x, y) = bounds_of(coverage.outline), place
+    if max(left - x, bottom - y, x - right, y - top) > margin_m:
+        return False
+    return distance_m(coverage, place) <= margin_m if margin_m else covers_point(coverage, x, y)
 
 
 def hides(unplaced: Unplaced, place: Point, kind: str) -> bool:

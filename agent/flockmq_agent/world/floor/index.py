@@ -106,6 +106,12 @@ class Patch:
         members = self.observer.members() if self.observer else ()
         return {each.track.object: each for each in members}
 
+    @cached_property
+    def extent(self) -> Circle:
+        """Contains `view` and `bounds`."""
+        small, (centre, radius_m) = sorted((self.view, self.bounds), key=itemgetter(1))
+        return Circle(centre, max(radius_m, math.dist(centre, small.centre) + small.radius_m))
+
     def concerns(self, circle: Circle) -> bool:
         """Return whether the patch may have a place in a circle, or cover a part of it."""
         return self.bounds.touches(*circle) or self.view.touches(*circle)

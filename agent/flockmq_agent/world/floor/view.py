@@ -19,7 +19,7 @@ import msgspec
 
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.world.decision.coverage import Views, hides, survey
-from flockmq_agent.world.floor.cautious import cautious_objects, reach_m
+from flockmq_agent.world.floor.cautious import cautious_objects
 from flockmq_agent.world.floor.geometry import covers_point
 from flockmq_agent.world.floor.ground import zone_ground
 from flockmq_agent.world.floor.hall import NO_HALL, Hall
@@ -68,7 +68,8 @@ class FloorInputs(NamedTuple):
     fusions: FusionCache | None = None
     """The cache of fused objects, which the successive views of the frame share."""
     layouts: Layouts = Layouts({})
-    lost: Sequence[CautiousObject] = ()
+    lost: Sequence[tuple[Circle, CautiousObject]] = ()
+    """The objects that are held, each with a circle around its places."""
     doubts: Sequence[Doubt] = ()
     dark: Sequence[Observing] = ()
     """The last usable reports of fixed observers that have failed, on a device that keeps lost objects."""
@@ -170,7 +171,7 @@ class Floor:
         for each in {**self.landmarks, **self.tracks}:
             members, shown = self.tracks.get(each, []), self.objects.get(each)
             found += cautious_objects(self.frame, members, shown, self._period_ms)
-        return [*found, *self._inputs.lost]
+        return [*found, *(each for _, each in self._inputs.lost)]
 
     def without_body(self, objects: Sequence[CautiousObject]) -> Sequence[CautiousObject]:
         """Return objects without the body of the device whose view this is."""
@@ -203,10 +204,11 @@ class Floor:
         yield found, math.inf
 
     def _lost_in(self, circle: Circle) -> list[CautiousObject]:
+        (centre, radius_m), dist = circle, math.dist
         return [
             each
-            for each in self._inputs.lost
-            if any(circle.touches(m.track.position, reach_m(m.track)) for m in each.members)
+            for (at, reach_m), each in self._inputs.lost
+            if dist(centre, at) <= radius_m + reach_m
         ]
 
     def mapped(self, object_id: str) -> FloorObject | None:
@@ -262,7 +264,7 @@ class Floor:
     @property
     def kinds(self) -> set[str]:
         """The kinds of all tracks, landmarks and lost objects."""
-        lost = {each.object.kind for each in self._inputs.lost}
+        lost = {each.object.kind for _, each in self._inputs.lost}
         return lost | self.track_index.kinds | self.landmark_index.kinds
 
     def count_ids(self) -> int:

@@ -173,6 +173,12 @@ class FloorMoment:
         ]
         return min((each for each in ways_m if each <= where.range_m), default=None)
 
+    def surroundings(self, where: Sector | str) -> Circle:
+        """Return a circle that contains a zone, or a sector with a range at all poses and the ground beside these."""
+        if isinstance(where, str):
+            return self.floor.layouts.circles[where]
+        return Circle.around([each[:2] for each in self._poses], where.range_m + 1)
+
     def circle(self, where: Sector | str) -> Circle | None:
         """Return a circle around the ground of a sector or a zone; None without a pose, or without such a zone."""
         if isinstance(where, str):

@@ -119,7 +119,7 @@ def test_who_is_believed_while_the_observer_has_failed(name, has_missed, detecti
 def test_walker_of_a_failed_observer_is_held_until_anybody_sees_the_place_empty():
     memory = Memory().lose(track=WALKER)
     assert memory.wait(3_600) == HELD
-    assert (X + 1, Y) in memory.by_frame()["hall"].held[0].places(memory.now_ns)
+    assert (X + 1, Y) in memory.by_frame()["hall"].held[0][1].places(memory.now_ns)
     assert memory.hear("robot", times=12, covers=NOMINAL) == GONE
 
 
@@ -144,7 +144,7 @@ def test_fixed_camera_that_has_overlooked_somebody_only_ends_the_hold():
 @pytest.mark.parametrize(("miss_ns", "later"), [(0, GONE), (MISS_NS, DOUBTED)])
 def test_walker_who_has_left_the_view_holds_no_robot_for_ever(miss_ns, later):
     memory = Memory(miss_ns).drive_past(WALKER)
-    assert memory.by_frame()["hall"].held[0].places(memory.now_ns) == [(X, Y)]
+    assert memory.by_frame()["hall"].held[0][1].places(memory.now_ns) == [(X, Y)]
     assert [memory.wait(each) for each in (4.5, 1, 7, 2)] == [HELD, later, later, GONE]
 
 
@@ -280,7 +280,7 @@ def test_standing_object_is_restored_until_the_release():
     before.hear("camera", PERSON, thing(2, 0, 0, vx=1), thing(3, 100, 0), times=4)
     after.restore([each for each in before.nearby() if each.has_stood], after.now_ns)
     assert after.wait(3_600) == HELD
-    (each,) = after.by_frame()["hall"].held
+    ((_, each),) = after.by_frame()["hall"].held
     assert (each.is_lost, each.places(after.now_ns)) == (True, [(X, Y)])
     after.release()
     assert after.state == GONE

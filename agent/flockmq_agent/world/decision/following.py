@@ -1,0 +1,179 @@
+"""Follows the tracks of all observers, so that `lost.py` knows which have ended, who else had them, and who goes on."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.decision.coverage import is_within
+from flockmq_agent.world.floor.cautious import (
+    SAME_PLACE_M,
+    detected_ns,
+    detected_place,
+    gap_m,
+    is_recent,
+)
+from flockmq_agent.world.floor.observing import POSE_REPORT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from flockmq_agent.contract.payloads.floor import Point
+    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.index import Patch
+    from flockmq_agent.world.floor.observing import Observing
+
+__all__ = ["EDGE_M", "SAME_ID_M", "Followed", "Following", "Others"]
+
+SUSTAINED_NS: Final = 300_000_000
+"""For how long a track must be detected to be no glitch: three scans of a camera."""
+JITTER_NS: Final = 30_000_000
+"""By how much the time of one detection may differ between two reports, from rounding and the network."""
+SAME_ID_M: Final = 1.0
+"""How far two observers may disagree about an object that they follow under one id."""
+EDGE_M: Final = 0.2
+"""The jitter of a coverage's edge, from the noise of poses and ranges."""
+
+
+class Others(NamedTuple):
+    """What the other observers made of a track at its last detection."""
+
+    seen_by: frozenset[str]
+    missed_by: frozenset[str]
+    """The observers that covered its place, and did not have it."""
+    ids: frozenset[str] = frozenset()
+    """The ids under which the others had it."""
+    beside: frozenset[str] = frozenset()
+    """The ids of the other objects that its own observer had."""
+
+
+@dataclass(slots=True)
+class Followed:
+    """One observer's track, from its first report to its last."""
+
+    first: Member
+    last: Member
+    detected_ns: int
+    patches: Mapping[str, Patch]
+    """The reports of all observers at its last detection."""
+
+    @property
+    def is_sustained(self) -> bool:
+        """Whether it was more than a glimpse."""
+        return self.detected_ns - detected_ns(self.first) >= SUSTAINED_NS - JITTER_NS
+
+    @property
+    def observer(self) -> Observing:
+        """Its observer, with the report of its last detection."""
+        observer = self.patches[self.last.observer].observer
+        assert observer is not None
+        return observer
+
+    def others(self) -> Others:
+        """Return what the other observers made of it."""
+        last, own, place = self.last, self.observer, detected_place(self.last.track)
+        beside = self.patches[last.observer].members.keys() - {last.track.object}
+        seen_by, missed_by, ids = set(), set(), set()
+        for name, patch in self.patches.items():
+            other, (centre, radius_m) = patch.observer, patch.extent
+            if math.dist(centre, place) > radius_m + SAME_ID_M or other is None or other is own:
+                continue
+            if other.report.frame != own.report.frame:
+                continue
+            twins = {
+                i for i, each in patch.members.items() if i not in beside and _is_twin(last, each)
+            }
+            if twins:
+                seen_by.add(name)
+                ids |= twins
+            elif other.report.covers and is_within(other.report.covers, place, EDGE_M):
+                missed_by.add(name)
+        return Others(*map(frozenset, (seen_by, missed_by, ids, beside)))
+
+
+class Following:
+    """The tracks that the living observers report."""
+
+    def __init__(self) -> None:
+        self.patches: Mapping[str, Patch] = {}
+        """By observer: its report. Each change makes a new mapping."""
+        self._tracks: dict[str, dict[str, Followed]] = {}
+        """By observer and object id."""
+
+    def __iter__(self) -> Iterator[Followed]:
+        """Yield all tracks."""
+        return (each for tracks in self._tracks.values() for each in tracks.values())
+
+    def on_silence(self, name: str) -> Iterable[Followed]:
+        """Note that an observer's report has expired, and return its tracks."""
+        self.patches = {other: each for other, each in self.patches.items() if other != name}
+        return self._tracks.pop(name, {}).values()
+
+    def on_report(self, observer: Observing, patch: Patch) -> Iterable[Followed]:
+        """Note a report, and return the observer's tracks that have ended."""
+        name, report = observer.name, observer.report
+        before = self.patches.get(name)
+        left: list[Followed] = []
+        if before and before.observer and before.observer.report.frame != report.frame:
+            left += self.on_silence(name)
+        self.patches = patches = {**self.patches, name: patch}
+        ended, tracks = self._tracks.pop(name, {}), {}
+        for object_id, member in patch.members.items():
+            if member.track.age_ms and not is_recent(member.track, report.period_ms):
+                continue
+            at_ns = detected_ns(member)
+            known = ended.pop(object_id, None) or _renamed(member, ended, patch)
+            if known is None:
+                known = Followed(member, member, at_ns, patches)
+            elif at_ns > known.detected_ns + JITTER_NS:
+                known.detected_ns, known.patches = at_ns, patches
+            known.last, tracks[object_id] = member, known
+        if tracks:
+            self._tracks[name] = tracks
+        return [*left, *ended.values()]
+
+    def continues(self, name: str, lost: Member, others: Others) -> bool:
+        """Return whether an observer follows the object of an ended track. A passer-by or a companion is another."""
+        old, lost_ns = lost.track, detected_ns(lost)
+        for each in self._tracks.get(name, {}).values():
+            new = each.last.track
+            if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
+                continue
+            has_id = new.object == old.object
+            is_same_tag = old.is_held and new.obstacle == old.obstacle
+            if name == lost.observer and (has_id or is_same_tag):
+                return True
+            if name in others.seen_by and (has_id or new.object in others.ids):
+                return True
+            has_begun_since = detected_ns(each.first) > lost_ns and new.object not in others.beside
+            if has_begun_since and gap_m(lost, each.first) <= (
+                SAME_ID_M if has_id else SAME_PLACE_M
+            ):
+                return True
+        return False
+
+    def has_track_at(self, name: str, place: Point, kind: str) -> bool:
+        """Return whether an observer has any object of a kind at a place."""
+        tracks = (each.last.track for each in self._tracks.get(name, {}).values())
+        return any(
+            each.kind == kind and math.dist(detected_place(each), place) <= SAME_PLACE_M
+            for each in tracks
+        )
+
+    def is_on_robot(self, observer: Observing) -> bool:
+        """Return whether an observer's device reports a pose that moves."""
+        return f"{observer.device}/{POSE_REPORT}" in self.patches
+
+
+def _is_twin(one: Member, other: Member) -> bool:
+    limit_m = SAME_ID_M if one.track.object == other.track.object else SAME_PLACE_M
+    return one.track.kind == other.track.kind and gap_m(one, other) <= limit_m
+
+
+def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Followed | None:
+    """Take the track that a merge has given a new id out of `ended`."""
+    for object_id, each in ended.items():
+        if object_id not in patch.members and _is_twin(each.last, member):
+            return ended.pop(object_id)
+    return None
