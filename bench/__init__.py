@@ -4,3 +4,10 @@
 `systems/` for `chain` and `tags`, `brokers/` for `mosquitto`, `fleets/` for `fleet`, `overhead`, `heal` and `slow`,
 `models/` for `models`, `inference/` for `infer`, and `attackers/` for `attacks`.
 """
+
+import sys
+
+from bench.common.checkouts import import_path
+
+# An installed flockmq may be that of another checkout.
+sys.path[:0] = [folder for folder in map(str, import_path()) if folder not in sys.path]

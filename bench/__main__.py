@@ -1,4 +1,4 @@
-"""`python -m bench NAME [--json] [--quick] [--data FOLDER]`: run a benchmark and show its figures.
+"""`python -m bench NAME [--json] [--quick] [--data FOLDER] [--against FOLDER]`: run a benchmark and show its figures.
 
 The exit status is 1 if the benchmark found a problem and 2 if it could not run. Ctrl-C ends every process it started.
 """
@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from rich.console import Console
 
+from bench.common.comparison import compare
 from bench.common.processes import BenchFailed
 from bench.common.progress import show_steps
 from bench.common.result import BenchResult, show
@@ -58,15 +59,16 @@ NAMES: Final = (
     "loop",
     "radio",
     "warehouse",
+    "board",
     "shift",
 )
 REPLAYS: Final = ("tracker", "floor", "calibration", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""
 SPECIAL_OPTIONS: Final = {
     "data": (*REPLAYS, "shift"),
-    "out": ("floor",),
+    "out": ("floor", "warehouse"),
     "seed": ("floor", "shift"),
-    "seconds": ("shift",),
+    "seconds": ("shift", "warehouse", "board"),
 }
 """By option: the benchmarks that take it."""
 SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
@@ -76,7 +78,9 @@ CONCLUDED: Final = {
 """Finished experiments, with their conclusions."""
 
 
-async def _run(name: str, options: dict[str, Any]) -> BenchResult:
+async def _run(
+    name: str, options: dict[str, Any], against: Path | None, rounds: int
+) -> BenchResult:
     """Run a benchmark; the first signal cancels it, so that it ends its processes in bounded time."""
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
@@ -89,6 +93,8 @@ async def _run(name: str, options: dict[str, Any]) -> BenchResult:
 
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop)
+    if against:
+        return await compare(name, _as_arguments(options), against, rounds)
     if name in SUITES_OF_MOSQUITTO:
         name, options = "mosquitto", options | {"suite": name}
     benchmark = importlib.import_module(f"bench.benchmarks.{name}")
@@ -96,6 +102,14 @@ async def _run(name: str, options: dict[str, Any]) -> BenchResult:
     result: BenchResult = await benchmark.run(**options)
     showing.cancel()
     return result
+
+
+def _as_arguments(options: dict[str, Any]) -> list[str]:
+    """Return the command line that gives these options."""
+    arguments = ["--quick"] * options["quick"] + [
+        f"--only={each}" for each in options["only"] or ()
+    ]
+    return arguments + [f"--{key}={options[key]}" for key in SPECIAL_OPTIONS if key in options]
 
 
 def main() -> int:
@@ -111,10 +125,22 @@ def main() -> int:
     parser.add_argument("--only", action="append", help="measure only this system; may be repeated")
     parser.add_argument("--data", type=Path, metavar="FOLDER", help="the recordings to replay")
     parser.add_argument(
-        "--out", type=Path, metavar="FILE", help="for floor: write the objects there"
+        "--out",
+        type=Path,
+        metavar="FILE",
+        help="for floor: a file for the objects; for warehouse: for the bytecodes",
     )
     parser.add_argument("--seed", type=int, help="for floor and shift: decides noise; default 0")
-    parser.add_argument("--seconds", type=float, help="for shift: the length of each row")
+    parser.add_argument(
+        "--seconds", type=float, help="for shift, warehouse and board: the length of each row"
+    )
+    comparing = parser.add_argument_group("comparison with another checkout")
+    comparing.add_argument(
+        "--against", type=Path, metavar="FOLDER", help="measure its flockmq too, in turns"
+    )
+    comparing.add_argument(
+        "--rounds", type=int, default=1, help="runs of each; the medians are shown"
+    )
     arguments = parser.parse_args()
     if conclusion := CONCLUDED.get(arguments.name):
         parser.exit(0, f"{arguments.name} is a finished experiment: {conclusion}\n")
@@ -128,7 +154,7 @@ def main() -> int:
                 parser.error(f"--{key} is only for {', '.join(names)}")
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:  # as devices run
-            result = runner.run(_run(arguments.name, options))
+            result = runner.run(_run(arguments.name, options, arguments.against, arguments.rounds))
     except BenchFailed as error:
         sys.stderr.write(f"{arguments.name}: {error}\n")
         return 2

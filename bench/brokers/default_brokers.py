@@ -13,12 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import aiomqtt
 
 from bench.brokers.brokers import start_mosquitto
-from bench.common.compiled import COMPILED, ROOT, missing
+from bench.common.compiled import missing
 from bench.common.processes import BenchFailed, Processes, free_port, program
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-    from pathlib import Path
 
 __all__ = ["Ends", "Setup", "start_brokers", "wait_until_joined"]
 
@@ -69,8 +68,8 @@ async def start_brokers(processes: Processes, system: str, setup: Setup) -> Ends
             port = (await processes.start_role(system, "bench.brokers.brokers:AmqttBroker")).opened
             return Ends(port, port, 0, 0)
         case "flockmq, compiled":
-            return missing() or await _flockmq(processes, setup, COMPILED)
-    return await _flockmq(processes, setup, ROOT)
+            return missing() or await _flockmq(processes, setup, compiled=True)
+    return await _flockmq(processes, setup)
 
 
 async def _row(length: int, start: Callable[[str, int, int, int], Awaitable[None]]) -> Ends:
@@ -114,7 +113,7 @@ async def _mosquitto(processes: Processes, setup: Setup) -> Ends:
     return await _row(setup.length, start)
 
 
-async def _flockmq(processes: Processes, setup: Setup, source: Path) -> Ends:
+async def _flockmq(processes: Processes, setup: Setup, *, compiled: bool = False) -> Ends:
     async def start(name: str, port: int, websocket_port: int, to: int) -> None:
         config = processes.directory(f"flockmq-{name}") / "device.toml"
         text = _DEVICE.format(
@@ -123,6 +122,6 @@ async def _flockmq(processes: Processes, setup: Setup, source: Path) -> Ends:
         before = _NAMES[_NAMES.index(name) - 1]
         config.write_text(text + (_NEIGHBOUR.format(name=before, to=to) if to else ""))
         command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]
-        await processes.start_program(f"flockmq-{name}", command, port, source=source)
+        await processes.start_program(f"flockmq-{name}", command, port, compiled=compiled)
 
     return await _row(setup.length, start)

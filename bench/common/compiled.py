@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import filecmp
 import sysconfig
-from pathlib import Path
 from typing import Final
 
-__all__ = ["COMPILED", "ROOT", "missing"]
+from bench.common.checkouts import MEASURED
 
-ROOT: Final = Path(__file__).parents[2]
-COMPILED: Final = ROOT / ".compiled"
+__all__ = ["COMPILED", "missing"]
+
+COMPILED: Final = MEASURED / ".compiled"
 
 
 def missing() -> str | None:
@@ -21,7 +21,7 @@ def missing() -> str | None:
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
     if not any(COMPILED.glob(f"flockmq_broker/mesh/*{suffix}")):
         return "not built for this Python: run make compiled"
-    for folder in (ROOT / "agent", ROOT / "broker"):
+    for folder in (MEASURED / "agent", MEASURED / "broker"):
         for source in folder.rglob("*.py"):
             copy = COMPILED / source.relative_to(folder)
             if not copy.exists() or not filecmp.cmp(source, copy, shallow=False):

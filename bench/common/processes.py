@@ -21,14 +21,12 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
-from bench.common.compiled import COMPILED, ROOT
+from bench.common.checkouts import import_path
+from bench.common.compiled import COMPILED
 from bench.common.progress import note_step
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 __all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program", "run_flockmq"]
 
@@ -68,11 +66,17 @@ def program(name: str) -> str | None:
     return shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
 
 
+def _environment(*, compiled: bool = False) -> dict[str, str]:
+    """Return the environment in which Python imports the measured checkout, and orders its sets alike in each run."""
+    path = os.pathsep.join(map(str, [COMPILED] * compiled + import_path()))
+    return os.environ | {"PYTHONPATH": path, "PYTHONSAFEPATH": "1", "PYTHONHASHSEED": "0"}
+
+
 async def run_flockmq(*arguments: str) -> None:
     """Run the command `flockmq`, and raise BenchFailed with its output if it fails."""
     pipe, merged = asyncio.subprocess.PIPE, asyncio.subprocess.STDOUT
     command = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "flockmq", *arguments, stdout=pipe, stderr=merged
+        sys.executable, "-m", "flockmq", *arguments, stdout=pipe, stderr=merged, env=_environment()
     )
     output, _ = await command.communicate()
     if command.returncode:
@@ -181,25 +185,25 @@ class Processes:
         """
         log = self.directory(name) / "log"
         process = await self._spawn(
-            [sys.executable, "-P", "-m", "bench.common.role", module],
+            [sys.executable, "-m", "bench.common.role", module],
             log,
             asyncio.subprocess.PIPE,
-            [COMPILED, ROOT] if compiled else [ROOT],
+            compiled=compiled,
         )
         role = RoleProcess(name, process, log, timed=self._timed)
         role.opened = await role.ask("open", **settings)
         return role
 
     async def start_program(
-        self, name: str, command: list[str], port: int, *, source: Path = ROOT
+        self, name: str, command: list[str], port: int, *, compiled: bool = False
     ) -> int:
-        """Start a program and return its process id when it listens on `port`; Python imports from `source`.
+        """Start a program and return its process id when it listens on `port`; `compiled` is as for roles.
 
         Raises:
             BenchFailed: It does not listen in time.
         """
         log = self.directory(name) / "log"
-        process = await self._spawn(command, log, asyncio.subprocess.DEVNULL, [source])
+        process = await self._spawn(command, log, asyncio.subprocess.DEVNULL, compiled=compiled)
         deadline = asyncio.get_running_loop().time() + LISTEN_S
         while True:
             with contextlib.suppress(OSError):
@@ -209,6 +213,25 @@ class Processes:
             if process.returncode is not None or asyncio.get_running_loop().time() > deadline:
                 raise BenchFailed(f"{name} does not listen: {_last_line(log)}")
             await asyncio.sleep(0.02)
+
+    async def run_module(self, module: str, /, **settings: Any) -> Any:
+        """Run a module with its settings as a JSON argument, and return the line of JSON that it prints.
+
+        Raises:
+            BenchFailed: It printed nothing.
+        """
+        log = self.directory("module") / "log"
+        command = [sys.executable, "-m", module, json.dumps(settings)]
+        process = await self._spawn(command, log, asyncio.subprocess.PIPE)
+        assert process.stdout is not None
+        try:
+            line = await process.stdout.readline()
+        except asyncio.CancelledError:
+            process.terminate()
+            raise
+        if not line:
+            raise BenchFailed(f"{module} ended: {_last_line(log)}")
+        return json.loads(line)
 
     def cpu_s(self) -> float:
         """Return the CPU time of all processes and their children, user and system."""
@@ -232,7 +255,7 @@ class Processes:
             await process.wait()
 
     async def _spawn(
-        self, command: list[str], log: Path, stdin: int, path: Sequence[Path] = (ROOT,)
+        self, command: list[str], log: Path, stdin: int, *, compiled: bool = False
     ) -> asyncio.subprocess.Process:
         with log.open("ab") as errors:
             process = await asyncio.create_subprocess_exec(
@@ -242,7 +265,7 @@ class Processes:
                 stderr=errors,
                 start_new_session=True,
                 limit=LINE_BYTES_MAX,
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(map(str, path))},
+                env=_environment(compiled=compiled),
             )
         self._processes.append(process)
         return process

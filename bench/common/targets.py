@@ -40,18 +40,17 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "dead_spot_recovery_ms": RatioTarget("recovery from 6 s with a backlog of 3 MB", 300),
     },
     "warehouse": {
-        "cpu_5_percent": RatioTarget("a robot among 5 observers: per cent of a core", 12),
-        "cpu_100_percent": RatioTarget("the same among 100", 30),
+        "packets_in_100_s": RatioTarget("packets a second into a robot among 100 observers", 170),
+        "packets_out_100_s": RatioTarget("the same out of it", 65),
+        "robots_per_access_point": RatioTarget(
+            "such robots that fit on an access point, by a model", 10, at_least=True
+        ),
+        "disk_gb_day": RatioTarget("GB a day written with one new person a second", 0.5),
+        "uplink_gap_ms": RatioTarget("longest gap in deciding reports when the uplink dies", 500),
+        "udp_gap_ms": RatioTarget("the same when UDP is suddenly blocked", 500),
+    },
+    "board": {
         "p50_100_vs_5": RatioTarget("report to command: median among 100 over that among 5", 2),
-        "in_100_kb_s": RatioTarget("kB/s into a robot among 100, datagrams included", 100),
-        "cpu_200_vs_100": RatioTarget("its CPU time among 200 over that among 100", 1.25),
-        "in_200_vs_100": RatioTarget("the same for its bytes", 1.25),
-        "camera_cpu_100_percent": RatioTarget(
-            "a camera among 100, without its detector: per cent of a core", 15
-        ),
-        "memory_hour_8_vs_2": RatioTarget(
-            "a camera's memory after eight hours over that after two", 1.02
-        ),
     },
     "loop": {
         "p50_vs_hand_written": RatioTarget(

@@ -1,6 +1,4 @@
-"""The real devices of the warehouse: their settings, their sensor, the robot's model, and the measured process."""
-
-# ruff: noqa: SLF001 - `known_datagram_keys` replaces a method
+"""The whole devices of the warehouse: their settings, their sensor, and the robot's model."""
 
 from __future__ import annotations
 
@@ -8,27 +6,43 @@ import asyncio
 import random
 import time
 from typing import TYPE_CHECKING, Any, Final
-from unittest.mock import patch
 
 import numpy as np
+from ai_edge_litert import schema_py_generated as schema
 
-from bench.common.processes import run_flockmq
-from bench.common.role import BenchRole
-from bench.warehouse.hall import COVARIANCE, FRAME, LIDAR_M, ROBOT, SENSOR_TTL_MS, Hall, is_robot
-from bench.warehouse.player import secret_of
+from bench.warehouse.graph import HAS_LEAVES
+from bench.warehouse.hall import (
+    COVARIANCE,
+    FRAME,
+    LIDAR_M,
+    ROBOT,
+    SCANS_PER_S,
+    SENSOR_TTL_MS,
+    Hall,
+    is_robot,
+)
 from bench.warehouse.stand_ins import LEASE_MS, Topics
-from flockmq import Device, FloorScan, Observation, Sighting
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq import FloorScan, Observation, Sighting
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
+from flockmq_agent.core.config.tables.commands import WatchedConfig
 from flockmq_agent.core.interfaces.sensor import FloorDetection
-from flockmq_broker.services.datagrams import client
-from flockmq_broker.services.datagrams.keys import make_channel
-from flockmq_broker.services.datagrams.sockets import DatagramSocket
+from flockmq_agent.inference.models.manifest import (
+    RolloutPolicy,
+    encode_manifest,
+    manifest_from_draft,
+)
+from flockmq_agent.inference.models.packages.package import write_package
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import DAY_MS, ModelKey
+from tools.tflite_builder import Builder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
-    from contextlib import AbstractContextManager
     from pathlib import Path
 
+MODEL: Final = "speed"
+RECOMMENDED_FALLBACK: Final = 0.2
 INPUTS: Final = {
     "near": {"nearest": 4, "kinds": ["person"], "of": ["distance", "x", "y", "vx", "vy"]},
     "around": {"grid": [32, 32], "cell_m": 0.25},
@@ -50,15 +64,15 @@ class Eyes:
         """Yield a robot's pose and sightings without ids, or what a camera's detector and tracker would find."""
         began_ns, phase_s = await self.began_ns, random.Random(self._name).random()
         while True:
-            await asyncio.sleep(
-                (phase_s - time.monotonic() - 0.002) % (1 / self._hall.scans_per_s) + 0.002
-            )
+            await asyncio.sleep((phase_s - time.monotonic() - 0.002) % (1 / SCANS_PER_S) + 0.002)
             now_ns = time.monotonic_ns()
             scan = self._hall.scan(self._name, (now_ns - began_ns) / 1e9)
             self.scans += 1
             if is_robot(self._name):
                 seen = tuple(
-                    Sighting("", kind, "", 5.0, x, y, frame=FRAME) for _, kind, x, y in scan.seen
+                    Sighting("", kind, "", 5.0, x, y, frame=FRAME)
+                    for _, kind, x, y in scan.seen
+                    if kind == "person" or not self._hall.has_shelves
                 )
                 yield Observation(now_ns, scan.pose_reading, seen, name="pose")
             else:
@@ -73,60 +87,52 @@ class Eyes:
                 yield Observation(now_ns, None, seen, floor=floor)
 
 
-def config_of(hall: Hall, name: str, models: Path | None = None) -> dict[str, Any]:
-    """Return a device's settings. Without `models`, a robot's speed follows a curve, as virtual time needs."""
-    floor: dict[str, Any] = {"zones": {name: hall.zones[name]} if name in hall.zones else {}}
-    config: dict[str, Any] = {"device": name, "floor": floor}
-    if is_robot(name):
-        floor |= {
-            "pose": "pose",
-            "remember": ["pallet"],
-            "observers": {"sensor": {"range_m": LIDAR_M}},
-        }
-        command: dict[str, Any] = {
-            "topic": Topics.of(name).command,
-            "min": 0,
-            "max": 100,
-            "fallback": 0,
-            "safe": "low",
-            "watched": {"range_m": 3},
-            "age_max_ms": max(LEASE_MS, 3_000 // hall.scans_per_s),
-        }
-        config["command"] = [command]
-        if models:
-            config["model"] = {"name": "speed", "inputs": INPUTS, "directory": str(models)}
-        else:
-            command |= {"input": {"nearest": ["person"]}, "curve": [[1, 0], [6, 1.5]]}
-    return config
-
-
-def listeners_of(name: str, fleet: Path, state: Path) -> dict[str, Any]:
-    """Return the settings with which stand-ins can link to a device."""
+def node_config(name: str, fleet: Path, state: Path) -> dict[str, Any]:
+    """Return the settings that whole devices and stand-ins share. `fleet` is the folder with the identities."""
     tls = {"identity": str(identity_of(fleet, name)), "host": "127.0.0.1", "port": 0}
-    return {"state": str(state), "broker": {"port": 0}, "tls": tls}
+    config = {"device": name, "state": str(state), "broker": {"port": 0}, "tls": tls}
+    return config | ({"topology": {"wireless": is_robot(name)}} if HAS_LEAVES else {})
 
 
-def known_datagram_keys(port: int) -> AbstractContextManager[object]:
-    """Let the devices of this process open channels to the stand-ins' UDP port without asking for keys."""
+def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str, Any]:
+    """Return the other settings of a whole device. Without `models`, a robot's speed follows a curve."""
+    floor: dict[str, Any] = {"zones": {name: hall.zones[name]} if name in hall.zones else {}}
+    if hall.has_shelves:
+        floor["solid"] = hall.shelves()
+    if not is_robot(name):
+        return {"floor": floor}
+    command = {"topic": Topics.of(name).command, "safe": "low", "age_max_ms": LEASE_MS}
+    if hall.has_shelves:
+        return _recommended(floor, command)
+    floor |= {"pose": "pose", "remember": ["pallet"], "observers": {"sensor": {"range_m": LIDAR_M}}}
+    command |= {"min": 0, "max": 100, "fallback": 0, "watched": {"range_m": 3}}
+    if models is None:
+        command |= {"input": {"nearest": ["person"]}, "curve": [[1, 0], [6, 1.5]]}
+        return {"floor": floor, "command": [command]}
+    model = {"name": MODEL, "inputs": INPUTS, "directory": str(models)}
+    return {"floor": floor, "command": [command], "model": model}
 
-    async def connect(feed: client._Feed) -> str:
-        feed._close()
-        channel = make_channel(feed._origin, secret_of(feed._origin), is_origin=False)
-        channel.address = "127.0.0.1", port
-        feed._socket = DatagramSocket("127.0.0.1", 0, feed._receive)
-        feed._certificate = feed._trust.certificate
-        feed._node.datagram_receiver.add(channel)
-        return "the stand-in does not answer"
 
-    return patch.object(client._Feed, "_connect", connect)
+def _recommended(floor: dict[str, Any], command: dict[str, Any]) -> dict[str, Any]:
+    """Return the robot's file of `docs/guards.md`, without the key that earlier releases refuse."""
+    floor |= {
+        "pose": "pose",
+        "body": {"kind": "robot", "radius_m": 0.4},
+        "observers": {"sensor": {"range_m": LIDAR_M, "kinds": ["person"]}},
+    }
+    reach = {"reach": True} if "reach" in WatchedConfig.__struct_fields__ else {}
+    command |= {
+        "input": {"nearest": ["person", "robot"], "view_deg": 180},
+        "curve": [[1, 0.0], [4, 1.5]],
+        "fallback": RECOMMENDED_FALLBACK,
+        "rise_per_s": 1.0,
+        "watched": {"range_m": 4, "view_deg": 120, "kinds": ["person"], **reach},
+    }
+    return {"floor": floor, "command": [command]}
 
 
-async def pack_model(folder: Path) -> None:
-    """Pack a model whose output is its first input: the distance of the nearest person."""
-    from ai_edge_litert import schema_py_generated as schema  # noqa: PLC0415 - not in the measured process
-
-    from tools.tflite_builder import Builder  # noqa: PLC0415 - not in the measured process
-
+def pack_model(models: Path, fleet: Path) -> bytes:
+    """Pack a model whose output is its first input, the distance of the nearest person. Return its signed manifest."""
     graph = Builder()
     inputs = [
         graph.tensor(name, (1, size), np.float32)
@@ -138,35 +144,13 @@ async def pack_model(folder: Path) -> None:
     graph.operator(
         schema.BuiltinOperator.FULLY_CONNECTED, [inputs[0], weights, -1], [speed], options=dense
     )
-    (file := folder / "speed.tflite").write_bytes(graph.finish(inputs, [speed]))
-    about = "--name", "speed", "--version", "1", "--task", "the distance of the nearest person"
-    await run_flockmq("model", "pack", str(file), *about, "-o", str(folder / "speed-1"))
-
-
-class MeasuredDevice(BenchRole):
-    """The one real device among stand-ins."""
-
-    async def open(self, *, config: dict[str, Any], size: int, udp_port: int) -> tuple[int, int]:
-        """Start, and return the ports for plain clients and for TLS."""
-        known_datagram_keys(udp_port).__enter__()
-        self._eyes = Eyes(Hall(size), config["device"])
-        self._device = Device(config, sensor=self._eyes)
-        await self._device.start()
-        return self._device.port, self._device.node.link_port
-
-    async def begin(self, at_ns: int) -> None:
-        """Start to scan."""
-        self._eyes.began_ns.set_result(at_ns)
-
-    async def scans(self) -> int:
-        """Return the number of scans so far."""
-        return self._eyes.scans
-
-    async def known(self) -> dict[str, int]:
-        """Return how much of the hall the device knows. From then on it reads every report."""
-        floor = self._device.world.floor(FRAME)
-        return {"observers": len(floor.observers), "objects": len(floor.objects)}
-
-    async def close(self) -> None:
-        """Stop."""
-        await self._device.stop()
+    described = VersionDescription(
+        MODEL, "1", "a benchmark", RolloutPolicy(), 0.0, 1.0, 1, tolerance=None
+    )
+    draft, contents = pack(described, [("speed.tflite", graph.finish(inputs, [speed]))])
+    write_package(models / f"{MODEL}-1", draft, contents)
+    now_ms = wall_ms()
+    manifest = manifest_from_draft(
+        draft, site="home", counter=1, made_ms=now_ms, expires_ms=now_ms + DAY_MS
+    )
+    return ModelKey(identity_of(fleet, DESK), now_ms).sign(encode_manifest(manifest))

@@ -1,19 +1,30 @@
-"""Makes what the hall's other devices publish, without running them. This module does no I/O.
+"""A stand-in: the checkout's real node, with an imitation of the agent above it.
 
-A stand-in knows the true ids, so it needs no tracker and reads nothing. Its filter, pacers, obstacle events and samples
-are flockmq's own. Times and clocks count from the start, so that a tape can be made first and played later.
+It knows the true ids, so it needs no tracker and has no world. Its filter, pacers, obstacle events and samples are
+flockmq's own.
 """
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import random
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from bench.warehouse.hall import COVARIANCE, FRAME, SENSOR_TTL_MS, is_robot, pallet_id, square
+from bench.warehouse.hall import (
+    COVARIANCE,
+    FRAME,
+    PROBE,
+    SCANS_PER_S,
+    SENSOR_TTL_MS,
+    is_robot,
+    pallet_id,
+    square,
+)
 from flockmq import Sighting
 from flockmq_agent.contract.messages import Heartbeat, Inference, Resources, Status
 from flockmq_agent.contract.payloads.floor import (
@@ -23,8 +34,10 @@ from flockmq_agent.contract.payloads.floor import (
     Track,
     TrackReport,
 )
+from flockmq_agent.core.config.device_config import load
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
 from flockmq_agent.fleet.interest.news import SAMPLE_MS, ReportNews, sample_interval_ms
+from flockmq_agent.fleet.network.node_factory import identity_from, make_node
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.report_pacer import ReportPacer
 from flockmq_agent.sensors.floor.scan_placer import PlacedScan
@@ -33,10 +46,7 @@ from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
-from flockmq_broker.mesh.interest.sampler import Sampler
-from flockmq_broker.mesh.wire.bundle import QOS_SHIFT, Message, lane_of, message_of
-from flockmq_broker.mesh.wire.expiry import Lease, with_lease
-from flockmq_broker.topics.contract import place
+from flockmq_broker.api.node import Calls, DatagramClient, DatagramServer, Store
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,20 +54,13 @@ if TYPE_CHECKING:
     from bench.warehouse.hall import Hall, Scan
 
 HOME: Final = "flock/v1/home/"
-PROBE: Final = "probe"
-"""A further camera. In each scan it sees somebody new, who is nearer to the robot than anybody before."""
-PROBE_STEP_M: Final = 0.002
+PROBE_STEP_M: Final = 0.0002
 LEASE_MS: Final = 500
-
-
-class Published(NamedTuple):
-    """The messages of one bundle."""
-
-    at_s: float
-    origin: str
-    lane: int
-    is_narrow: bool
-    messages: list[Message]
+UNREAD_SCANS_PER_S: Final = 2
+"""The rate of a stand-in of which the measured device and its neighbours get only samples. It saves CPU time."""
+SLOW_S: Final = 5
+"""The interval of a device's resources message."""
+FOR_EVER_NS: Final = 2**62
 
 
 class Topics(NamedTuple):
@@ -82,93 +85,129 @@ class Topics(NamedTuple):
 
 
 def probe_m(number: int) -> float:
-    """Return the distance of the person in one of the probe's first 500 scans."""
-    return round(1.2 - number * PROBE_STEP_M, 3)
+    """Return the distance of the person in one of the probe's first 5,000 scans."""
+    return round(1.2 - number * PROBE_STEP_M, 4)
 
 
-def tape(hall: Hall, real: str, seconds: float, *, has_probe: bool = False) -> Iterator[Published]:
-    """Yield, in order, all that the devices other than `real` publish."""
-    chance, probe = random.Random(1), _StandIn(PROBE, hall)
-    others = [(chance.random(), _StandIn(name, hall)) for name in hall.homes if name != real]
-    for _, each in others:
-        yield from each.start()
-    yield from others[0][1].remember_pallets()
-    for number in range(round(seconds * hall.scans_per_s)):
-        turns = [*others, (0.8 * chance.random(), probe)] if has_probe else others
-        for phase, each in sorted(turns, key=lambda turn: turn[0]):
-            each.now_ns = round((number + phase) / hall.scans_per_s * 1e9)
-            yield from each.see_newcomer(number) if each is probe else each.scan()
+class StandIn:
+    """An observer of the hall, or the probe. `config` has its device.toml."""
 
-
-class _StandIn:
-    def __init__(self, name: str, hall: Hall) -> None:
-        self.now_ns = self._clock = 0
+    def __init__(self, hall: Hall, config: dict[str, Any]) -> None:
+        loaded = load(config)
+        name, tls = loaded.device, identity_from(loaded)
+        assert tls is not None
+        self.tls, self.node = tls, make_node(loaded, Store(Path(loaded.state)), tls, None)
+        self._calls = Calls(self.node, loaded.site)
         self._name, self._hall, self._topics = name, hall, Topics.of(name)
-        self._began_ms, self._random = time.time_ns() // 10**6, random.Random(name)
-        self._scans = itertools.count(self._random.randrange(1_000))
+        self._random, self._scans_per_s = random.Random(name), SCANS_PER_S
         self._filters: dict[str, ConstantVelocityFilter] = {}
         self._pacer, self._poses = ReportPacer(SENSOR_TTL_MS), PoseReporter(name, None)
-        self._events = ObstacleTracker(SENSOR_TTL_MS, lambda: 1, lambda: self.now_ns)
-        self._sampler, self._news = Sampler(), ReportNews(slack_m(is_robot=is_robot(name)))
-        near = (
-            each
+        self._events = ObstacleTracker(SENSOR_TTL_MS, lambda: 1, time.monotonic_ns)
+        self._news = ReportNews(slack_m(is_robot=is_robot(name)))
+        self._zones = [
+            (Box.around(each), each)
             for of, each in hall.zones.items()
             if abs(hall.homes[of] - hall.homes.get(name, 0)) < 25
-        )
-        self._zones = [(Box.around(each), each) for each in near]
-        self._open: dict[tuple[int, bool], list[Message]] = {}
+        ]
+        self.probes_ns: list[int] = []
+        """When each report of the probe was due."""
 
-    def start(self) -> list[Published]:
+    async def start(self) -> None:
+        """Start the node, and offer datagrams."""
+        if is_robot(self._name):
+            self.node.own_topic(self._topics.command, is_exclusive=True)
+            for topic in (self._topics.pose, self._topics.result, self._topics.command):
+                self.node.sample(topic, SAMPLE_MS)
+        await self.node.start()
+        DatagramServer(self.node, self._calls, self.tls)
+
+    def announce(self) -> None:
+        """Publish the status and the zone."""
         name = self._name
-        self._add(f"{HOME}status/{name}", Status("up", 1, 0, self._began_ms, name))
+        self._publish(f"{HOME}status/{name}", Status("up", 1, 0, _now_ms(), name))
         if zone := self._hall.zones.get(name):
-            self._add(f"{HOME}floor/{name}/{FRAME}", FloorLayout(FRAME, {name: zone}))
-        return self._finish()
+            self._publish(f"{HOME}floor/{name}/{FRAME}", FloorLayout(FRAME, {name: zone}))
 
-    def remember_pallets(self) -> Iterator[Published]:
+    def remember_pallets(self) -> None:
+        """Publish the landmarks of the whole hall."""
         for number, at in enumerate(self._hall.pallets.round(2).tolist()):
             pallet = Landmark(FRAME, "pallet", (at.real, at.imag), 0.1)
-            self._add(f"{HOME}landmark/{pallet_id(number)}", pallet)
-            if number % 10 == 9:
-                yield from self._finish()
+            self._publish(f"{HOME}landmark/{pallet_id(number)}", pallet)
 
-    def see_newcomer(self, number: int) -> list[Published]:
+    async def wish(self, origin: str) -> None:
+        """Fetch an origin's track reports as datagrams, until cancelled."""
+        self.node.wishes.add(origin, Topics.of(origin).report, FOR_EVER_NS)
+        await DatagramClient(self.node, self._calls, self.tls).run()
+
+    async def observe(self, began_ns: int, *, is_read: bool) -> None:
+        """Scan and publish, until cancelled."""
+        self._scans_per_s = rate = SCANS_PER_S if is_read else UNREAD_SCANS_PER_S
+        phase = self._random.random()
+        for number in itertools.count():
+            if self._name == PROBE:  # so that it meets the device in every state
+                phase = 0.8 * self._random.random()
+            due_ns = began_ns + round((number + phase) / rate * 1e9)
+            await asyncio.sleep((due_ns - time.monotonic_ns()) / 1e9)
+            if self._name == PROBE:
+                self.probes_ns.append(due_ns)
+                self._see_newcomer(number)
+            else:
+                await self._scan((due_ns - began_ns) / 1e9)
+
+    async def send_telemetry(self) -> None:
+        """Publish heartbeats, resources and the count of obstacles, until cancelled."""
+        name, counted = self._name, 0
+        await asyncio.sleep(self._random.random())
+        for second in itertools.count(self._random.randrange(60)):
+            if second % heartbeat_seconds(self._hall.size - 1) == 0:
+                self._publish(f"{HOME}heartbeat/{name}", Heartbeat(_now_ms(), 1, second, 9, second))
+            if second % SLOW_S == 0:
+                self._publish(
+                    f"{HOME}resources/{name}",
+                    Resources(20.0, 80.0, 1.0, 55.0, _now_ms(), release="bench"),
+                )
+            if counted < self._events.appeared:
+                counted = self._events.appeared
+                self._publish(
+                    f"{HOME}count/{name}/obstacles", {"p": {f"{name}:1": counted}, "n": {}}
+                )
+            await asyncio.sleep(1)
+
+    def _see_newcomer(self, number: int) -> None:
         track = Track(f"1-n{number}", "person", (probe_m(number), 0), (0, 0), (*COVARIANCE, 0.1))
         covers = Coverage(square(0, 2), kinds=("person",))
-        self._add(self._topics.report, TrackReport(FRAME, 2_500, 200, (track,), covers=covers))
-        return self._finish()
+        self._publish(self._topics.report, TrackReport(FRAME, 2_500, 200, (track,), covers=covers))
+        self.node.send_now()
 
-    def scan(self) -> list[Published]:
-        name, now_ns = self._name, self.now_ns
-        scan, at_ms = self._hall.scan(name, now_ns / 1e9), self._began_ms + now_ns // 10**6
+    async def _scan(self, at_s: float) -> None:
+        name, now_ns = self._name, time.monotonic_ns()
+        scan = self._hall.scan(name, at_s)
         tracks = tuple(self._tracks(scan))
-        self._report(scan, tracks)
+        self._report(scan, tracks, now_ns)
         if is_robot(name):
-            self._add(self._topics.pose, scan.pose_reading, SAMPLE_MS)
             if report := self._poses.report(OwnPose(FRAME, now_ns, scan.pose), now_ns):
-                self._add(self._topics.pose_report, report, sample_interval_ms(report))
-        published = self._finish()
+                self._publish(self._topics.pose_report, report)
+                self.node.sample(self._topics.pose_report, sample_interval_ms(report))
+            self._publish(self._topics.pose, scan.pose_reading)
+        self.node.send_now()
+        await asyncio.sleep(0.005)
         if is_robot(name):
-            self._decide(at_ms)
+            self._decide(at_s)
         sightings = (
             Sighting(
                 f"t-{each.object}", each.kind, "", 5.0, *each.position, frame=FRAME, tracked=True
             )
             for each in tracks
         )
-        for key, event in self._events.update(sightings, at_ms):
-            self._add(f"{HOME}obstacle/{name}/{key}", event)
-        for each in self._sampler.take_due(now_ns):
-            self._open.setdefault((each.lane, False), []).append(each.message)
-        self._add_telemetry(at_ms)
-        return published + self._finish()
+        for key, event in self._events.update(sightings, _now_ms()):
+            self._publish(f"{HOME}obstacle/{name}/{key}", event)
 
     def _tracks(self, scan: Scan) -> Iterator[Track]:
         before, self._filters = self._filters, {}
         for key, kind, x, y in scan.seen:
             noise = 0.25 if kind == "person" else 0.04
             own = before.get(key) or ConstantVelocityFilter(x, y, COVARIANCE, 0.0, 0.0, 4 * noise)
-            own.predict(1 / self._hall.scans_per_s, noise)
+            own.predict(1 / self._scans_per_s, noise)
             own.update(x, y, COVARIANCE)
             self._filters[key] = own
             spread = round(own.covariance[0] + 0.01, 4)
@@ -177,52 +216,36 @@ class _StandIn:
             velocity = round(own.vx, 2), round(own.vy, 2)
             yield Track(key, kind, position, velocity, variance, obstacle=f"t-{key}")
 
-    def _report(self, scan: Scan, tracks: tuple[Track, ...]) -> None:
-        is_camera, now_ns = not is_robot(self._name), self.now_ns
+    def _report(self, scan: Scan, tracks: tuple[Track, ...], now_ns: int) -> None:
+        is_camera = not is_robot(self._name)
         covers = Coverage(scan.outline, kinds=("person",) if is_camera else ())
         placed = PlacedScan(FRAME, now_ns, scan.pose, covers, (), [], is_camera, is_partial=False)
         if report := self._pacer.report(placed, tracks, now_ns):
-            self._add(self._topics.report, report, sample_interval_ms(report))
-            if self._news.is_news(Observing(self._name, "sensor", report, now_ns), self._zones):
-                self._sampler.hurry(self._topics.report)
+            self._publish(self._topics.report, report)
+            is_news = self._news.is_news(
+                Observing(self._name, "sensor", report, now_ns), self._zones
+            )
+            self.node.sample(self._topics.report, sample_interval_ms(report), is_news=is_news)
 
-    def _decide(self, at_ms: int) -> None:
+    def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)
-        lease = with_lease(Lease(LEASE_MS, at_ms, b"0"))
-        self._add(self._topics.command, speed, SAMPLE_MS, lease)
+        lease_ms = max(LEASE_MS, 3_000 // self._scans_per_s)
+        self.node.publish_leased(self._topics.command, str(speed).encode(), lease_ms, b"0")
         result = Inference(
             name="speed",
             version="1",
-            tick_s=self.now_ns / 1e9,
+            tick_s=at_s,
             horizon_s=0.0,
             forecast=(speed,),
             latency_ms=speed * 9,
             state_age_ms=speed * 99,
-            at_ms=at_ms,
+            at_ms=_now_ms(),
         )
-        self._add(self._topics.result, result, SAMPLE_MS)
+        self._publish(self._topics.result, result)
 
-    def _add_telemetry(self, at_ms: int) -> None:
-        second, rest = divmod(next(self._scans), self._hall.scans_per_s)
-        if rest == 0 and second % heartbeat_seconds(self._hall.size - 1) == 0:
-            self._add(f"{HOME}heartbeat/{self._name}", Heartbeat(at_ms, 1, second, 10, second))
-        if rest == 0 and second % 5 == 0:
-            self._add(f"{HOME}resources/{self._name}", Resources(20.0, 80.0, 1.0, 55.0, at_ms))
+    def _publish(self, topic: str, value: object) -> None:
+        self.node.publish_nowait(topic, msgspec.json.encode(value))
 
-    def _add(self, topic: str, value: object, sample_ms: int = 0, lease: bytes = b"") -> None:
-        payload = msgspec.json.encode(value)
-        qos, retained, _, priority, lifetime_ms, rank = place(topic, payload, 0, retained=False)
-        self._clock = max(self._clock + 1, self.now_ns // 10**6 << 16)
-        flags, lifetime_ms = qos << QOS_SHIFT | retained, LEASE_MS if lease else lifetime_ms
-        message = message_of(self._clock, flags, lifetime_ms, rank, topic, payload, lease)
-        lane, is_narrow = lane_of(priority, kept=qos > 0), "/obstacle/" in topic
-        if sample_ms:
-            self._sampler.set_interval(topic, sample_ms)
-            is_narrow = self._sampler.may_skip(lane, message, self.now_ns)
-        self._open.setdefault((lane, is_narrow), []).append(message)
 
-    def _finish(self) -> list[Published]:
-        bundles, self._open = self._open, {}
-        return [
-            Published(self.now_ns / 1e9, self._name, *key, each) for key, each in bundles.items()
-        ]
+def _now_ms() -> int:
+    return time.time_ns() // 10**6

@@ -1,42 +1,78 @@
-"""The benchmark of one device in a growing warehouse."""
-
-import asyncio
+"""The benchmarks of one device in a warehouse."""
 
 import pytest
 
-from bench.benchmarks import warehouse
+from bench.benchmarks import board, warehouse
 from bench.common.processes import BenchFailed
-from bench.warehouse.hall import ROBOT, Hall
+from bench.warehouse.airtime import robots_that_fit
+from bench.warehouse.bytecodes import BytecodeCounter
+from bench.warehouse.motor import Motor
+from bench.warehouse.packets import Packet, PacketLog
 from bench.warehouse.stand_ins import probe_m
-from bench.warehouse.virtual import among_stand_ins
+from flockmq_agent.fleet.interest.footprints import Box
+
+MS = 10**6
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("row", ["robot", "robot-4", "camera-9999", "forklift-25"])
+@pytest.mark.parametrize("row", ["robot", "robot-4", "camera-9999", "forklift-25", "disk-5"])
 async def test_unknown_row_is_refused_before_anything_is_measured(row):
     with pytest.raises(BenchFailed, match=f"no row {row};"):
         await warehouse.run(only=["robot-5", row])
 
 
 def test_neither_an_old_command_nor_a_fallback_answers_a_report():
-    ms = 10**6
-    commands = [(0, probe_m(0)), (101 * ms, probe_m(0)), (102 * ms, 0), (109 * ms, probe_m(1))]
-    row = warehouse._score(commands, [0, 100 * ms], range(50 * ms, 200 * ms))
-    assert (row["p50_ms"], row["fallback_ms"], row["unanswered"]) == (9, 7, 0)
+    motor, window = Motor(), range(200 * MS)
+    motor.commands = [
+        (0, probe_m(0)),
+        (101 * MS, probe_m(0)),
+        (102 * MS, 0),
+        (109 * MS, probe_m(1)),
+    ]
+    row = motor.answers([0, 100 * MS], window)
+    assert (row["p99_ms"], row["gap_ms"], row["unanswered"]) == (9, 109, 0)
+    assert motor.fallback_ms(window, 0) == 7
 
 
-@pytest.mark.slow
-@pytest.mark.virtual_time
-async def test_real_robot_takes_stand_ins_for_devices():
-    async with among_stand_ins(Hall(10), ROBOT, 5, links_max=3) as robot:
-        await asyncio.sleep(5)
-        assert robot.node.muted_topics
-        assert len(robot.node._mesh._tree._lazy) == 9, "it relays each origin to one neighbour only"
-        assert len(robot.world.floor("map").observers) == 10
+def test_bytecodes_grow_with_the_work_and_leave_out_the_caller():
+    def count(times):
+        with (counter := BytecodeCounter()):
+            for _ in range(times):
+                Box(0, 0, 1, 1).widened(1)
+        return counter.by_cause()
+
+    assert list(count(1)) == ["interest"]
+    assert count(3).total() == 3 * count(1).total() > 0
+
+
+def test_datagram_above_the_mtu_counts_as_two_packets():
+    log = PacketLog()
+    log.is_on = True
+    log.note_datagram(2_000, is_in=True)
+    rates = log.rates(1)
+    assert (rates["packets_in_s"], rates["in_kb_s"], rates["packets_out_s"]) == (2, 2.056, 0)
+
+
+def test_packets_that_wait_together_share_their_airtime():
+    def fit(times_s, *, is_tcp=False):
+        return robots_that_fit([Packet(at, "a", True, is_tcp, 400, "") for at in times_s], 1)
+
+    apart, in_pairs = [n / 100 for n in range(100)], [n // 2 / 50 for n in range(100)]
+    assert fit(apart) == pytest.approx(0.5 / (100 * 244e-6), rel=0.05)
+    assert fit(apart, is_tcp=True) < 0.8 * fit(apart) < 0.6 * fit(in_pairs)
 
 
 @pytest.mark.long
-async def test_each_kind_of_row_gives_figures():
-    result = await warehouse.run(quick=True)
-    assert result.systems["robot-10"]["cpu_percent"] > 0
-    assert result.ratios.keys() >= {"real_kb_vs_stand_ins", "memory_hour_8_vs_2"}
+async def test_counts_among_stand_ins_repeat_exactly():
+    first, second = [await warehouse.run(quick=True) for _ in range(2)]
+    row = first.systems["robot-11"]
+    assert not first.problems
+    assert row["packets out: reports in datagrams"] > 0, "somebody wants the robot's reports"
+    for figure in ("k_bytecodes_s", "packets_in_s", "packets_out_s"):
+        assert row[figure] == second.systems["robot-11"][figure] > 0
+
+
+@pytest.mark.long
+async def test_board_times_a_robot_among_whole_devices():
+    result = await board.run(quick=True)
+    assert result.systems["robot-5"]["cpu_percent"] > 0
+    assert "observers_carried" in result.ratios

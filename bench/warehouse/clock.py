@@ -1,0 +1,121 @@
+"""Virtual time on which a run repeats exactly, and which tells the measured device's work from all other.
+
+The other devices take no time, however slow this machine is. The measured device takes none either, unless it is
+`timed`. Then the clock advances by the CPU time of each of its callbacks, as if it had a core of its own.
+"""
+
+# ruff: noqa: SLF001 - the event loop has no public way to watch its callbacks or to hold its clock
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import random
+import time
+from contextvars import ContextVar, copy_context
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from unittest.mock import patch
+
+from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
+from flockmq_agent.inference.loop import InferenceLoop
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+T = TypeVar("T")
+IS_MEASURED: Final = ContextVar("is_measured", default=False)
+"""True in the tasks and callbacks of the measured device."""
+_thread_time_ns: Final = time.thread_time_ns
+
+
+class HallLoop(VirtualLoop):
+    """The event loop of a hall.
+
+    Attributes:
+        meter: Entered around each callback of the measured device.
+        cpu_ns: The CPU time of these callbacks, if the loop is `timed`.
+        callbacks: Their number.
+    """
+
+    def __init__(self, *, timed: bool) -> None:
+        super().__init__()
+        self._timed = timed
+        self.meter: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        self.cpu_ns = self.callbacks = self._decisions = 0
+
+    def run_in_executor(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
+        self, _executor: Any, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:
+        """Run a function at once, so that no thread's speed decides anything."""
+        future: asyncio.Future[T] = self.create_future()
+        try:
+            future.set_result(func(*args))
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            future.set_exception(error)
+        return future
+
+    def as_measured(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a coroutine as part of the measured device, together with all that it starts."""
+        context = copy_context()
+        context.run(IS_MEASURED.set, True)  # noqa: FBT003
+        return self.create_task(coroutine, context=context)
+
+    @contextlib.contextmanager
+    def real_time(self) -> Iterator[None]:
+        """Let time pass no faster than real time, as other processes need."""
+        self._virtual.threads += 1
+        try:
+            yield
+        finally:
+            self._virtual.threads -= 1
+
+    @contextlib.contextmanager
+    def installed(self) -> Iterator[None]:
+        """Replace the clocks and the randomness of the whole process."""
+        chance, seed = random.Random(1), random.Random.seed
+        run, decide, select = asyncio.Handle._run, InferenceLoop._decide, self._virtual.select
+
+        def run_callback(handle: Any) -> None:
+            if not handle._context.get(IS_MEASURED):
+                return run(handle)
+            self.callbacks += 1
+            began_ns = _thread_time_ns()
+            with self.meter:
+                run(handle)
+            if self._timed:
+                spent_ns = _thread_time_ns() - began_ns
+                self.cpu_ns += spent_ns
+                self._virtual.passed_ns += spent_ns
+            return None
+
+        async def decide_in_no_time(inference: InferenceLoop[Any]) -> None:
+            self._decisions += 1
+            try:
+                await decide(inference)
+            finally:
+                self._decisions -= 1
+
+        def select_or_wait(timeout: float | None = None) -> Any:
+            return select(None if self._decisions and timeout else timeout)
+
+        def thread_time_ns() -> int:
+            return _thread_time_ns() if self._timed and IS_MEASURED.get() else 0
+
+        with (
+            virtual_clocks(self),
+            patch.object(asyncio.Handle, "_run", run_callback),
+            patch.object(InferenceLoop, "_decide", decide_in_no_time),
+            patch.object(self._virtual, "select", select_or_wait),
+            patch.multiple(
+                time, thread_time_ns=thread_time_ns, thread_time=lambda: thread_time_ns() / 1e9
+            ),
+            patch.object(os, "sched_yield", lambda: None),
+            patch.object(random, "_urandom", chance.randbytes),
+            patch.object(
+                random.Random,
+                "seed",
+                lambda it, by=None: seed(it, chance.random() if by is None else by),
+            ),
+        ):
+            yield
