@@ -28,7 +28,7 @@ async def compare(name: str, arguments: list[str], other: Path, rounds: int) -> 
         raise BenchFailed(f"{other} is not a checkout of flockmq: it has no broker/flockmq_broker")
     if rounds < 1:
         raise BenchFailed("--rounds must be at least 1")
-    checkouts = {"this": ROOT, "other": other.absolute()}
+    checkouts = {"this": ROOT, "other": Path.cwd() / other}
     runs: dict[str, list[dict[str, Any]]] = {side: [] for side in checkouts}
     for number in range(rounds):
         for side in list(checkouts)[:: -1 if number % 2 else 1]:

@@ -25,7 +25,15 @@ WISH_BYTES_MAX: Final = 120
 """A datagram of up to this size is too short for a report. So it is a wish, or the answer to one."""
 _SAMPLED: Final = {"tracks", "sensor", "inference", "command"}
 _CLASSES: Final = {"obstacle": "obstacle events", "count": "counts", "landmark": "landmarks"}
-_RECORDS: Final = {frame.IHAVE: "announcements", frame.PING: "pings", frame.PONG: "pings"}
+_RECORDS: Final = {
+    frame.IHAVE: "announcements",
+    frame.PING: "pings",
+    frame.PONG: "pings",
+    frame.MUTES: "mutes",
+    frame.GRAFT_PRUNE: "grafts, prunes",
+    frame.DIGEST: "digests",
+    frame.CREDIT: "credit",
+}
 
 
 class Packet(NamedTuple):
