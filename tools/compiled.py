@@ -28,6 +28,7 @@ MESSAGE_PATH: Final = (
     "mqtt/packets.py",
     "mqtt/properties.py",
     "node/fast_path.py",
+    "node/tick.py",
     "node/publisher.py",
     "node/subscribers.py",
     "node/turn.py",

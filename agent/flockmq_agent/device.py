@@ -203,7 +203,7 @@ class Device(Startable):
                 parts.add(name, part(self._context))
         # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
         node.subscribe(parts.deliver, waits_for_disk=False, takes_samples=True)
-        node.add_reader(parts.reads, can_wait=not (config.model or config.command or config.rule))
+        node.add_reader(parts.reads)
         node.show_current(self._current_values, self._world.newest_clock)
 
     async def start(self) -> None:

@@ -1,4 +1,4 @@
-"""A simulated network whose devices batch telemetry and tag their bundles, as real devices do."""
+"""A simulated network whose devices tag their bundles, as real devices do."""
 
 from __future__ import annotations
 
@@ -6,10 +6,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.events import UndeliveredMessage
-from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wire.frame import is_telemetry
 from flockmq_broker.security.signing.bundle_tags import MAC
-from flockmq_broker.server.links.telemetry_frames import WAIT_S
 from sim.network import Network
 
 if TYPE_CHECKING:
@@ -17,7 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.wire.bundle import Header, Message
     from sim.device import Device
-    from sim.path import Path
 
 __all__ = ["FRAME_BYTES", "CityNetwork"]
 
@@ -74,9 +70,6 @@ class CityNetwork(Network):
     """The devices of all sites that are simulated in full. There are no links between sites."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
-        self._held: dict[str, list[tuple[Path, int, bytes]]] = {}
-        """The frames that each device holds back, as in `TelemetryFrames`."""
-        self._passed_ns: dict[str, int] = {}
         self.on_undelivered: Callable[[str, UndeliveredMessage], None] = lambda *_: None
         tags: Any = _Tags()
         super().__init__(
@@ -92,27 +85,6 @@ class CityNetwork(Network):
             for each in (back, paths.values())
         )
         return received, sent
-
-    def _receive(self, path: Path, frame: bytes) -> None:
-        device = path.target
-        held = self._held.setdefault(device, [])
-        if is_telemetry(frame):
-            if not held:
-                due_ns = self._passed_ns.get(device, 0) + int(WAIT_S * 1000 * MS)
-                self.at(due_ns, self._pass_on, device)
-            held.append((path, path.session, frame))
-            return
-        for each in [each for each in held if each[0] is path]:
-            held.remove(each)
-            super()._receive(path, each[2])
-        super()._receive(path, frame)
-
-    def _pass_on(self, device: str) -> None:
-        self._passed_ns[device] = self.now_ns
-        held, self._held[device] = self._held[device], []
-        for path, session, frame in held:
-            if session == path.session:
-                super()._receive(path, frame)
 
     def _event(self, device: Device, event: object) -> None:
         super()._event(device, event)

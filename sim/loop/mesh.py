@@ -157,9 +157,6 @@ class StandInNode:
     async def committed(self) -> None:
         """Return at once, since disks take no time."""
 
-    def deliver_postponed(self) -> None:
-        """Do nothing, since no message is postponed."""
-
     def send_now(self) -> None:
         """Do nothing, since each message is sent at once."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from functools import lru_cache, partial
+from functools import lru_cache
 from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,7 +27,7 @@ from flockmq_agent.sensors.mqtt.client_messages import DatedSubscriber
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.node import POSTPONE_S, with_expiry
+from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import report_defect
 from flockmq_broker.api.topics import topic_names
 
@@ -96,16 +96,11 @@ class PublishingSensor:
         self._floor = context.parts.require(FloorPart)
         self._observer: FloorObserver | None = None
         """Created at the first scan that belongs on a floor."""
-        self._postponed: tuple[asyncio.TimerHandle, Callable[[], object]] | None = None
-        """The follow-up of the last scan, while it waits."""
         self._has_defect = False
 
     async def run(self) -> None:
         """Publish the sensor's observations until it ends."""
-        try:
-            await self.runner.run()
-        finally:
-            self._catch_up()
+        await self.runner.run()
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield that the sensor detects something that it cannot place, which keeps robots off its ground."""
@@ -133,18 +128,18 @@ class PublishingSensor:
         observation = self._observations.with_valid_counts(observation)
         if observation.reading is not None:
             self._floor.take_reading(observation.name, observation.reading, observation.captured_ns)
-        if observation.sightings is not None or observation.floor is not None:
-            self._catch_up()
         parts, refused = self._context.parts, self.runner.sightings_rejected
         scan = await self._put_on_floor(observation)
         self._publish_reading(observation)
-        follow_up = partial(self._follow_up, observation, scan, refused)
-        if scan and not any(map(parts.has_listeners, (ObservationEvent, ObstaclePublishedEvent))):
-            # Commands wait for the track report, so it has the CPU and the links to itself for a moment.
-            timer = asyncio.get_running_loop().call_later(POSTPONE_S, self._catch_up)
-            self._postponed = timer, follow_up
+        try:
+            published = self._follow_up(observation, scan, refused)
+        except Exception as error:
+            if scan is None:
+                raise
+            if not self._has_defect:  # track reports go on, and each scan would log it
+                report_defect(f"{self._context.here.device} following up a scan", error)
+            self._has_defect = True
             return
-        published = follow_up()
         if published and parts.has_listeners(ObstaclePublishedEvent):
             await self._context.node.committed()
             for key, published_ns in published:
@@ -157,18 +152,6 @@ class PublishingSensor:
             self._observations.publish_reading(observation.name, observation.reading, since_ns)
             if self.runner.readings_rejected == rejected:
                 self.runner.silence.hear(str(observation.name), time.monotonic())
-
-    def _catch_up(self) -> None:
-        """Run the postponed follow-up, if there is one."""
-        if self._postponed is not None:
-            (timer, follow_up), self._postponed = self._postponed, None
-            timer.cancel()
-            try:
-                follow_up()
-            except Exception as error:  # noqa: BLE001 - track reports go on
-                if not self._has_defect:  # or each scan would log it
-                    report_defect(f"{self._context.here.device} following up a scan", error)
-                self._has_defect = True
 
     def _follow_up(
         self, observation: Observation, scan: TrackedScan | None, refused: int
@@ -209,7 +192,6 @@ class PublishingSensor:
             self._observer = FloorObserver(
                 self._context, self._name, self.sensor.ttl_ms, self._floor.poses, self.runner.reject
             )
-        self._context.node.deliver_postponed()  # the tracker adopts ids from the newest reports
         scan = self._observer.see(
             observation.sightings or (), observation.floor, observation.captured_ns
         )
@@ -272,7 +254,7 @@ class ObservationPublisher:
             observation.floor,
         )
         if sightings is not None:
-            sightings = tuple(self._with_topic_ids(map(_without_lists, sightings)))
+            sightings = tuple(self._with_topic_ids(sightings))
         if sensor and scan is not None and scan.detections:
             named = (each._replace(id=_prefixed(sensor, each.id)) for each in scan.detections)
             scan = scan._replace(detections=tuple(named))
@@ -368,15 +350,6 @@ class ObservationPublisher:
             return True
         self._reject(kind, f"its {what} {text!r} is not text of 1 to 32 of a-z, 0-9 and -")
         return False
-
-
-def _without_lists(sighting: Sighting) -> Sighting:
-    """Return a sighting with copies of its lists, which the sensor may reuse before the scan's follow-up."""
-    for name in ("zones", "velocity_mps"):
-        if isinstance(value := getattr(sighting, name, None), list):
-            copy: dict[str, Any] = {name: tuple(value)}
-            sighting = sighting._replace(**copy)
-    return sighting
 
 
 def _not_finite(event: Obstacle) -> str:

@@ -1,100 +1,144 @@
-"""The fast path of latest values, such as track reports and commands: they are sent before the turn's commit.
+"""The fast path of a turn: what somebody waits for goes ahead of the flush, and the rest waits for the tick.
 
-A latest value is never stored, so nothing about it depends on the end of its turn (`turn.py`). A turn that begins with
-one is therefore split. First its frames are sent, without a batching pause. What follows depends on the readers:
+A turn is split if it has only latest values, such as reports and commands, a tracker's events and counts, or the mesh's
+own records. Nobody waits for the commit of these. First its frames are sent, without a batching pause. Then:
 
-- If somebody waits for the value, it is delivered now. A model that this wakes starts before the commit.
-- Otherwise the rest of the turn is postponed, so that a relay does the bookkeeping of several values together.
-
-Messages keep their order, and any other reason for a flush ends a postponement.
+- Reports and commands are delivered now, as are own values and the telemetry that is read here. They are never stored,
+  so a model that they wake starts at once. Even the sample of a distant observer may be news for a decision.
+- Unread telemetry, tracked obstacles and counts are held for the tick (`tick.py`). Only latest values overtake them,
+  and none a value of its own origin.
+- Any other event ends the turn with a flush, as does every other reason for one. A flush delivers all that is held.
 """
 
 from __future__ import annotations
 
 import asyncio
-from itertools import islice, takewhile
+import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.runtime.tasks import report_defect
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.peer.traffic_classes import is_timely
+from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, KEPT
 from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.topics.contract import Priority, classify
 
 if TYPE_CHECKING:
-    from collections import deque
-    from collections.abc import Callable
-
     from flockmq_broker.mesh.events import Event
+    from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.node.turn import Turn
     from flockmq_broker.node.turn_schedule import TurnSchedule
 
-__all__ = ["POSTPONE_S", "FastPath"]
+__all__ = ["FastPath"]
 
-POSTPONE_S: Final = 0.005
-"""How long bookkeeping waits: about the time from a report to its command, and a twentieth of a usual scan period."""
+_TELEMETRY: Final = int(Priority.TELEMETRY)
+
+_OTHER: Final = 0
+_LATEST_VALUES: Final = 1
+_TRACKER_OUTPUT: Final = 2
 
 
 class FastPath:
-    """Decides which turns of one node are split. `events` is the mesh's queue."""
+    """Splits the turns of one node."""
 
-    def __init__(
-        self, device: str, events: deque[Event], schedule: TurnSchedule, turn: Turn
-    ) -> None:
-        self._device, self._events = device, events
-        self._schedule, self._turn = schedule, turn
-        self.readers: list[Callable[[str], bool]] = []
-        """Each predicate returns whether a client or a part needs a topic's messages without delay."""
+    def __init__(self, device: str, mesh: Mesh, schedule: TurnSchedule, turn: Turn) -> None:
+        self._device, self._events, self._readers = device, mesh.events, mesh.muting.readers
+        self._schedule, self._turn, self._tick = schedule, turn, turn.tick
         self._is_scheduled = False
-        self._postponed = 0
-        """The number of events that wait, while the turn is postponed."""
+        turn.after_timers = self.run
 
-    def on_received(self) -> None:
-        """Schedule the next step after a frame or a datagram. All sockets that are readable now share it."""
+    def on_frame(self) -> None:
+        """Schedule the next step after a frame. All sockets that are readable now share it."""
         if self._is_scheduled:
             return
-        if self._events and _is_eligible(self._events[0]) and not self._schedule.ends_at_once():
-            self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self.run)
-        else:
+        if self._schedule.ends_at_once() or (self._events and not _kind_of(self._events[0])):
             self._schedule.request()
+        else:
+            self._run_soon()
+
+    def on_published(self) -> None:
+        """Schedule the next step after an own message whose commit nobody waits for."""
+        if self._is_scheduled:
+            return
+        schedule = self._schedule
+        if (
+            schedule.due is not None
+            or schedule.pauses
+            or self._tick.is_flooded(time.monotonic_ns())
+        ):
+            schedule.request()
+        else:
+            self._run_soon()
+
+    def on_datagram(self) -> None:
+        """Deliver the values of a datagram. Nothing is relayed, so there is nothing to send first."""
+        if self._is_scheduled or not self._turn.may_split():
+            self.on_frame()
+        else:
+            self._deliver()
 
     def run(self) -> None:
-        """Send now, and deliver or postpone. Must not be called during a flush."""
+        """Send now, and deliver or hold. Must not be called during a flush."""
         self._is_scheduled = False
-        if self._schedule.closed or not self._turn.send_early():
-            return
-        checked = self._postponed if self._schedule.is_postponed else 0
-        if all(map(self._can_wait, islice(self._events, checked, None))):
-            self._postponed = len(self._events)
-            self._schedule.postpone(POSTPONE_S)
-        else:
-            self._turn.deliver_early(len(list(takewhile(_needs_no_commit, self._events))))
+        if not self._schedule.closed and self._turn.send_early():
+            self._deliver()
+
+    def _run_soon(self) -> None:
+        self._is_scheduled = True
+        asyncio.get_running_loop().call_soon(self._run_if_scheduled)
+
+    def _run_if_scheduled(self) -> None:
+        if self._is_scheduled:
+            self.run()
+
+    def _deliver(self) -> None:
+        events, tick = self._events, self._tick
+        awaited: list[DeliveryEvent] = []
+        while events:
+            event = events[0]
+            if not (isinstance(event, DeliveryEvent) and (kind := _kind_of(event))):
+                break
+            if kind == _LATEST_VALUES and self._is_awaited(event):
+                awaited += tick.take_values(event.origin)
+                awaited.append(event)
+            elif kind == _TRACKER_OUTPUT and self._is_read(event):
+                break
+            else:
+                tick.hold(event)
+            events.popleft()
+        if awaited:
+            self._turn.deliver_early(awaited)
+        if events or not self._turn.wait_for_tick():
             self._schedule.request_after_others()
 
-    def _can_wait(self, event: Event) -> bool:
-        if not (isinstance(event, DeliveryEvent) and _is_eligible(event)):
-            return False
+    def _is_awaited(self, values: DeliveryEvent) -> bool:
+        header = values.header
+        is_telemetry = header is not None and header.lane >> 1 == _TELEMETRY
+        return not is_telemetry or values.origin == self._device or self._is_read(values)
+
+    def _is_read(self, event: DeliveryEvent) -> bool:
         try:
             for message in event.messages:
-                for reads in self.readers:
+                for reads in self._readers:
                     if reads(message.topic):
-                        return False
+                        return True
         except Exception as error:  # noqa: BLE001 - the turn must still end
             report_defect(f"{self._device} asking readers", error)
-            return False
-        return True
+            return True
+        return False
 
 
-def _is_eligible(event: Event) -> bool:
-    """Return whether an event has latest values, or the obstacle events that follow a track report."""
-    header = event.header if isinstance(event, DeliveryEvent) else None
-    return header is not None and (is_timely(header) or is_narrow(header))
-
-
-def _needs_no_commit(event: Event) -> bool:
-    return (
-        isinstance(event, DeliveryEvent)
-        and event.header is not None
-        and is_timely(event.header)
-        and not any(each.retained for each in event.messages)
-    )
+def _kind_of(event: Event) -> int:
+    """Return whether an event has only latest values, or only events of tracked obstacles and counts."""
+    if not isinstance(event, DeliveryEvent) or (header := event.header) is None or event.rebuild:
+        return _OTHER
+    if header.lane & KEPT:
+        if not is_narrow(header):
+            for message in event.messages:
+                if classify(message.topic).name != "count":
+                    return _OTHER
+        return _TRACKER_OUTPUT
+    for message in event.messages:
+        if message.flags & FLAG_RETAINED:
+            return _OTHER
+    return _LATEST_VALUES if is_timely(header) else _OTHER

@@ -24,7 +24,7 @@ from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.node.fast_path import FastPath
 from flockmq_broker.node.missed_messages import GapSubscribers
 from flockmq_broker.node.problems import NodeProblems
-from flockmq_broker.node.publisher import Publisher, is_sent_reliably
+from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX, Publisher, is_sent_reliably
 from flockmq_broker.node.site_filter import SiteFilter
 from flockmq_broker.node.statistics import NodeProgress, NodeStatistics, RetainedStatistics
 from flockmq_broker.node.turn import Turn
@@ -171,8 +171,9 @@ class Node:
             self._commits,
             self._problems,
         )
-        self._fast_path = FastPath(device, self._mesh.events, self._schedule, self._turn)
-        self.links.on_received = self._fast_path.on_received
+        self._fast_path = FastPath(device, self._mesh, self._schedule, self._turn)
+        self.links.on_received = self._fast_path.on_frame
+        self._publisher.request_send = self._fast_path.on_published
         self.add_reader(self.has_subscribers)
         self._broker.filters.on_added = self.review_interest
         self._gaps = GapSubscribers(self._mesh, self._broker.router, store.log.values)
@@ -280,6 +281,10 @@ class Node:
         self._mesh.set_medium(medium, time.monotonic_ns())
         self.request_flush()
 
+    def set_fleet_size(self, devices: int) -> None:
+        """Say how many devices the mesh has. In a small one, events of tracked obstacles are flooded like others."""
+        self._publisher.floods_tracked = devices <= FLOODED_DEVICES_MAX
+
     def disable_replicas(self) -> None:
         """Stop holding replicas of neighbours' sessions. Meant for a node that joins the mesh only briefly."""
         self._moving.accepts_replicas = False
@@ -311,7 +316,8 @@ class Node:
 
         With `prefixes`, only messages whose topics begin with one of them are passed. The rest cost next to nothing.
         Without `waits_for_disk`, messages at QoS 2 are also passed while a write is stalled. They come again if the
-        process is killed during the stall. With `takes_samples`, the callback is no reader (`add_reader`).
+        process is killed during the stall. With `takes_samples`, the callback is no reader (`add_reader`),
+        and gets others' telemetry, tracked obstacles and counts up to a tick later.
         """
         if not takes_samples:
             self.add_reader(lambda topic: topic.startswith(prefixes or ""))
@@ -574,13 +580,11 @@ class Node:
         """
         self._mesh.sample(topic, interval_ms, is_news=is_news)
         if is_news:
-            self.request_flush()
+            self._fast_path.on_published()
 
-    def add_reader(self, reads: Callable[[str], bool], *, can_wait: bool = False) -> None:
-        """Fetch every message of the topics for which `reads` is true. With `can_wait`, they may come 5 ms later."""
+    def add_reader(self, reads: Callable[[str], bool]) -> None:
+        """Fetch every message of the topics for which `reads` is true, and let none of them wait for the tick."""
         self._mesh.muting.readers.append(reads)
-        if not can_wait:
-            self._fast_path.readers.append(reads)
         self.review_interest()
 
     def review_interest(self) -> None:
@@ -610,7 +614,7 @@ class Node:
         """Pass a datagram to `datagram_receiver`, and deliver its messages like all others."""
         self.datagram_receiver.receive(origin, data, address, time.monotonic_ns())
         if self._mesh.events:
-            self._fast_path.on_received()
+            self._fast_path.on_datagram()
 
     # For bridges, and other parts that act like a client.
 
@@ -639,11 +643,6 @@ class Node:
     def request_flush(self) -> None:
         """End this turn with a flush."""
         self._schedule.request()
-
-    def deliver_postponed(self) -> None:
-        """Deliver the postponed latest values now. A subscriber's callback must not call this."""
-        if self._schedule.is_postponed and not self._schedule.closed:
-            self._turn.flush()
 
     def send_now(self) -> None:
         """Send published latest values before the turn ends. A subscriber's callback must not call this."""

@@ -66,10 +66,14 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.ingress import KnownWills
 
-__all__ = ["FindCurrent", "Publisher", "is_sent_reliably"]
+__all__ = ["FLOODED_DEVICES_MAX", "FindCurrent", "Publisher", "is_sent_reliably"]
 
 FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
 """Returns topic, payload and QoS of the values that match a filter."""
+
+FLOODED_DEVICES_MAX: Final = 8
+"""Up to this many devices, events of tracked obstacles take every link. A tree needs about 120 ms to get around a link
+that has fallen silent. Floods grow with the number of devices times their links, so only small fleets flood."""
 
 _LOCAL: Final = Route.LOCAL
 _FLOOD: Final = Route.FLOOD
@@ -106,6 +110,8 @@ class Publisher:
         self._device = device
         self._mesh = mesh
         self.request_flush = request_flush
+        self.request_send = request_flush
+        """Called instead of `request_flush` for a message whose commit nobody waits for."""
         self._problems = problems
         self._authenticator = authenticator
         self._routed: set[int] = set()
@@ -124,6 +130,8 @@ class Publisher:
         """Returns when such a value was published, if it may be old; otherwise 0."""
         self.on_compared: Callable[[str, int], None] = lambda *_: None
         """Called with topic and clock of a retained value that arrived by anti-entropy, before it is delivered."""
+        self.floods_tracked = False
+        """Whether the mesh has at most FLOODED_DEVICES_MAX devices."""
         self.links = 0
         """How many neighbours are linked."""
         self.listeners = 0
@@ -186,6 +194,8 @@ class Publisher:
         if retained:
             retained = self._has_room(topic, payload, properties, qos, via, local=route is _LOCAL)
         unicast = route is _UNICAST
+        is_of_program = not (is_of_client or via)
+        may_sync_later = is_of_program and qos > 0 and classify(topic).name in _TRACKER_OUTPUT
         try:
             clock = self._mesh.publish(
                 topic,
@@ -201,11 +211,9 @@ class Publisher:
                 via=via,
                 properties=properties,
                 will=will,
-                floods=route is _FLOOD,
+                floods=route is _FLOOD or self.floods_tracked,
                 made_ns=made_ns,
-                may_sync_later=qos > 0
-                and not (is_of_client or via)
-                and classify(topic).name in _TRACKER_OUTPUT,
+                may_sync_later=may_sync_later,
             )
         except MeshFullError as error:
             refusal = TooLong if isinstance(error, MessageTooLongError) else Refused
@@ -228,7 +236,10 @@ class Publisher:
             self._routed.add(clock)
             source = self._device, clock, False
             self._broker.route(topic, payload, qos, properties=properties, source=source, via=via)
-        self.request_flush()
+        if may_sync_later or (is_of_program and lifetime_ms and not (qos or properties)):
+            self.request_send()
+        else:
+            self.request_flush()
         return clock
 
     def _is_for_record(self, topic: str, payload: bytes, *, is_of_client: bool) -> bool:
@@ -352,7 +363,7 @@ class Publisher:
             source = self._device, clock, False
             self._broker.route(topic, payload, 0, properties=properties, source=source)
         self._broker.router.writes.write_early()
-        self.request_flush()
+        self.request_send()
 
     def _check_signed(self, topic: str, payload: bytes, rank: int) -> None:
         """Raise `NotBelieved` if other devices would reject this control-priority message."""

@@ -2,7 +2,8 @@
 
 Everything that arrives during a turn is flushed together, in the order that the mesh's guarantees depend on: finish
 bundles, send, store, deliver, acknowledge (`Turn`). Bridges send at the same point as links, before the store.
-`turn_schedule.py` decides when to flush, and `fast_path.py` lets latest values go ahead of the flush.
+`turn_schedule.py` decides when to flush, `fast_path.py` lets latest values go ahead of the flush, and `tick.py` holds
+what nobody waits for.
 
 All code that changes state must call `TurnSchedule.request`. When the disk cannot be written, everything except
 acknowledging continues, and the next turn retries (`store/commits.py`). An exception in a subscriber is logged, and
@@ -38,6 +39,7 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import KEPT
 from flockmq_broker.mqtt.user_properties.alert import read_mark
 from flockmq_broker.node.subscribers import Subscribers
+from flockmq_broker.node.tick import Tick
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.topics.contract import classify
 
@@ -107,6 +109,9 @@ class Turn:
         self._commits = commits
         self._problems = problems
         schedule.end_turn, schedule.on_timer = self.flush, self._on_timer
+        self.tick = Tick()
+        self.after_timers: Callable[[], None] = self.flush
+        """Sends and delivers what the mesh's timers have caused. `FastPath` sets this."""
         commits.on_durable = broker.on_synced
         commits.is_turn_due = schedule.ends_at_once
         self._barrier = mesh.barrier
@@ -126,6 +131,8 @@ class Turn:
         self.on_loss: Callable[[Loss], None] = lambda _: None
         """Called when these messages are given up."""
         self._congestion_ended = asyncio.Event()
+        self._needs_flushes = False
+        """Whether the last flush has left publishers waiting, or pieces of a large message. No turn is split then."""
         self._messages = self._last_messages = 0
         """Number of messages delivered in this turn and in the previous turn."""
         self._to_clients = 0
@@ -202,9 +209,12 @@ class Turn:
     def settle(self) -> bool:
         """Flush pending messages. Return whether sessions now have exactly the messages that the mesh has delivered."""
         for _ in range(2):  # programs may publish in reaction to the first flush
-            if self._publisher.has_published or self._mesh.events:
+            if self._has_undelivered():
                 self.flush()
-        return not (self._publisher.has_published or self._mesh.events)
+        return not self._has_undelivered()
+
+    def _has_undelivered(self) -> bool:
+        return bool(self._publisher.has_published or self._mesh.events or self.tick.held)
 
     def flush(self) -> None:
         """End the turn now."""
@@ -213,20 +223,41 @@ class Turn:
         self._finish_bundles(now_ns)
         self._end(now_ns, began_ns)
 
+    def may_split(self) -> bool:
+        """Return whether messages may be sent and delivered ahead of the flush."""
+        mesh, commits = self._mesh, self._commits
+        return not (
+            self._needs_flushes
+            or mesh.must_store_before_sending
+            or mesh.is_congested
+            or commits.is_stalled
+            or commits.unfinished_turn
+            or self._barrier.turn
+        )
+
     def send_early(self) -> bool:
-        """Take the steps of a flush up to sending. If sending depends on the disk, take all steps and return False."""
+        """Take the steps of a flush up to sending. If the turn cannot be split, take all steps and return False."""
         now_ns = time.monotonic_ns()
         self._finish_bundles(now_ns)
-        if self._mesh.must_store_before_sending or self._commits.is_stalled or self._barrier.turn:
+        if not self.may_split():
             self._end(now_ns, time.thread_time_ns())
             return False
         self._send(now_ns)
         return True
 
-    def deliver_early(self, count: int) -> None:
-        """Deliver the mesh's first events to clients and programs. They must not depend on the commit."""
-        for _ in range(count):
-            self._route_next()
+    def wait_for_tick(self) -> bool:
+        """Let the next tick end this turn. Return False if it is to end now instead."""
+        now_ns = time.monotonic_ns()
+        if not self.tick.try_wait(now_ns):
+            return False
+        self._last_messages = 0  # those of a tick are no burst
+        self._schedule.wake_by(self._next_wake_ns(), now_ns)
+        return True
+
+    def deliver_early(self, events: list[DeliveryEvent]) -> None:
+        """Deliver to clients and programs what does not depend on the commit."""
+        for event in events:
+            self._try_route(event)
         try:
             self._broker.router.writes.write_early()
         except Exception as error:  # noqa: BLE001 - programs still get the events
@@ -244,6 +275,7 @@ class Turn:
         """Take the steps of a flush that follow the finishing of bundles. `began_ns` is this thread's CPU time."""
         mesh, commits, schedule = self._mesh, self._commits, self._schedule
         schedule.cancel()
+        self.tick.release(mesh.events)
         barrier = self._barrier
         stores_first = mesh.must_store_before_sending or commits.is_stalled
         committed = not stores_first or self._store()
@@ -253,6 +285,7 @@ class Turn:
             # A failed sync is reported only once, so keep the first result.
             committed = self._store() and committed
         congested = mesh.is_congested
+        self._needs_flushes = congested or commits.unfinished_turn > 0 or not committed
         result = TurnResult(
             committed and not commits.is_unsafe,
             congested,
@@ -279,9 +312,7 @@ class Turn:
         else:
             self._congestion_ended.set()
         spent_ns = time.thread_time_ns() - began_ns
-        schedule.on_turn_end(
-            now_ns, spent_ns, messages, max(mesh.next_timer(), self._rest_until_ns)
-        )
+        schedule.on_turn_end(now_ns, spent_ns, messages, self._next_wake_ns())
 
     def let_clients_run(self) -> None:
         """Yield the CPU if clients were sent messages since it was last yielded."""
@@ -307,9 +338,10 @@ class Turn:
                 self._mesh.datagram_sender.outgoing = []
                 for datagram in datagrams:
                     self.send_datagram(datagram)
-            if self._links.send_frames(now_ns):
-                if self._broker.log.group:  # so that a bridge sends now, too
-                    self._broker.log.log_group()
+            has_frames = self._links.send_frames(now_ns)
+            if has_frames and self._broker.log.group:  # so that a bridge sends now, too
+                self._broker.log.log_group()
+            if has_frames or datagrams:
                 self._let_receivers_run()
         except Exception as error:  # noqa: BLE001 - the other steps go on
             self._on_defect("sending to neighbours", error)
@@ -335,7 +367,7 @@ class Turn:
         Returns False if that fails, or if a sync has failed since the last commit.
         """
         while self._mesh.events:
-            self._route_next()
+            self._try_route(self._mesh.events.popleft())
         if self._publisher.has_published:
             self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
         commits = self._commits
@@ -413,9 +445,9 @@ class Turn:
             self.flush()
         self._is_block_due = self._blocks = False
 
-    def _route_next(self) -> None:
+    def _try_route(self, event: Event) -> None:
         try:
-            self._route(self._mesh.events.popleft())
+            self._route(event)
         except Exception as error:  # noqa: BLE001 - the other events go on
             self._on_defect("routing messages", error)
 
@@ -484,13 +516,22 @@ class Turn:
             case ProtocolViolation(peer, reason):
                 self._problems.report(f"bad frame from {peer}: {reason}")
 
+    def _next_wake_ns(self) -> int:
+        """Return when the mesh's next timer or the awaited tick is due."""
+        timer_ns, tick_ns = max(self._mesh.next_timer(), self._rest_until_ns), self.tick.due_ns
+        return tick_ns if 0 < tick_ns < timer_ns else timer_ns
+
     def _on_timer(self) -> None:
         now_ns = time.monotonic_ns()
-        if (due_ns := self._mesh.next_timer()) > now_ns:
-            self._schedule.wake_at(due_ns, now_ns)  # the timer was postponed, so no turn is needed
-        else:
+        has_timers = self._mesh.next_timer() <= now_ns
+        if has_timers:
             try:
                 self._mesh.handle_timer(now_ns)
-            except Exception as error:  # noqa: BLE001 - the flush sets the next timer
+            except Exception as error:  # noqa: BLE001 - the end of the turn sets the next timer
                 self._on_defect("timers of the mesh", error)
+        if 0 < self.tick.due_ns <= now_ns:
             self.flush()
+        elif has_timers:
+            self.after_timers()
+        else:  # the timer was postponed, so no turn is needed
+            self._schedule.wake_at(self._next_wake_ns(), now_ns)

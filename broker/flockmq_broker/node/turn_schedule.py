@@ -58,7 +58,6 @@ class TurnSchedule:
         """Whether the next turn is to wait for PAUSE_S."""
         self._due_has_pause = False
         """Whether `due` includes a pause. uvloop's handles do not reveal this."""
-        self._postponed: asyncio.TimerHandle | None = None
         self._has_yielded = False
         """Whether this turn has let other tasks go first. Without this limit, two sensors could starve the flush."""
         self._timer: asyncio.TimerHandle | None = None
@@ -89,23 +88,11 @@ class TurnSchedule:
         self._has_yielded = True
         self.request()
 
-    def postpone(self, delay_s: float) -> None:
-        """End this turn after a delay, unless it is requested or postponed already. A later request ends it sooner."""
-        if self.due is None and self._postponed is None:
-            self._postponed = asyncio.get_running_loop().call_later(delay_s, self.request)
-
-    @property
-    def is_postponed(self) -> bool:
-        """Whether `postpone` has taken effect in this turn."""
-        return self._postponed is not None
-
     def cancel(self) -> None:
         """Cancel the scheduled end of this turn."""
         if self.due is not None:
             self.due.cancel()
-        if self._postponed is not None:
-            self._postponed.cancel()
-        self.due = self._postponed = None
+        self.due = None
         self._has_yielded = False
 
     def ends_at_once(self) -> bool:
@@ -119,6 +106,11 @@ class TurnSchedule:
         if not self.closed:
             self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
+
+    def wake_by(self, due_ns: int, now_ns: int) -> None:
+        """Call `on_timer` at `due_ns` at the latest. An earlier timer stays, since setting it again costs more."""
+        if self._timer is None or due_ns < self._timer_ns:
+            self.wake_at(due_ns, now_ns)
 
     def _wake(self) -> None:
         self._timer = None
@@ -139,9 +131,7 @@ class TurnSchedule:
             messages: Messages delivered on this device. Unicast that is only sent or relayed never causes pauses.
             timer_ns: When the next timer of the mesh is due.
         """
-        # A postponed timer is only re-armed when the current timer fires, which is cheaper.
-        if self._timer is None or timer_ns < self._timer_ns:
-            self.wake_at(timer_ns, now_ns)
+        self.wake_by(timer_ns, now_ns)
         self._turns += 1
         self._messages += messages
         self._spent_ns += spent_ns

@@ -1,11 +1,14 @@
-"""Latest values are sent before the books are kept."""
+"""What somebody waits for goes ahead of the flush, and the rest waits for the tick."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 
 import pytest
 
-from flockmq_broker.node import fast_path
+from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
+from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, TICK_NS, seconds_to_tick
+from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
@@ -13,6 +16,16 @@ pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
 
 REPORT = "flock/v1/home/tracks/a/camera"
 SCAN = b'{"frame":"map","ttl_ms":2500,"period_ms":100}'
+UNREAD = "flock/v1/home/sensor/a/unread"
+OBSTACLE = "flock/v1/home/obstacle/a/person"
+TRACKED = b'{"ttl_ms":2000,"tracked":true}'
+KINDS = {
+    OBSTACLE: TRACKED,
+    "flock/v1/home/sensor/a/door": b"1",
+    "flock/v1/home/heartbeat/a": b"{}",
+    "flock/v1/home/count/a/obstacles": b"{}",
+}
+"""One message of each kind that may wait."""
 
 
 @pytest.fixture
@@ -31,44 +44,109 @@ async def row(tmp_path):
         yield SimpleNamespace(a=a, b=b, c=c, steps=steps)
 
 
-async def relay_report(row):
-    arrived = asyncio.Event()
-    row.c.subscribe(lambda _: arrived.set(), prefixes=(REPORT,))
-    row.a.publish_nowait(REPORT, SCAN)
-    await arrived.wait()
+@pytest.fixture
+async def busy(row):
+    """The row just after a tick, before which all three nodes were busy."""
+    await asyncio.sleep(seconds_to_tick(0.2, time.monotonic_ns()))
+    for _ in range(2 * BUSY_TURNS):
+        await relay(row, UNREAD, b"0")
+    await asyncio.sleep((-time.monotonic_ns() % TICK_NS) / 1e9 + 0.001)
+    row.steps.clear()
+    return row
+
+
+async def relay(row, topic=REPORT, payload=SCAN, **options):
+    """Publish at one end, and let far less than a tick pass."""
+    row.a.publish_nowait(topic, payload, **options)
+    await asyncio.sleep(0.005)
 
 
 async def test_reader_and_the_task_that_it_wakes_run_before_the_commit(row):
-    row.b.add_reader(REPORT.__eq__)
-    await relay_report(row)
+    row.b.add_reader(UNREAD.__eq__)
+    await relay(row, UNREAD)
     await until(lambda: "commit" in row.steps, "the commit")
-    assert row.steps[:3] == [REPORT, "woken", "commit"]
+    assert row.steps[:3] == [UNREAD, "woken", "commit"]
 
 
 async def test_own_report_is_delivered_before_the_commit_too(row):
-    row.b.add_reader(lambda _: True)
     row.b.publish_nowait(own := REPORT.replace("/a/", "/b/"), SCAN)
     row.b.send_now()
     await until(lambda: "commit" in row.steps, "the commit")
     assert row.steps[:3] == [own, "woken", "commit"]
 
 
-async def test_relay_forwards_each_report_at_once_and_keeps_its_books_later(row, monkeypatch):
-    monkeypatch.setattr(fast_path, "POSTPONE_S", 0.05)
-    row.b.add_reader(REPORT.__eq__, can_wait=True)
-    await relay_report(row)
-    await relay_report(row)
-    assert not row.steps
-    await asyncio.sleep(0.05)
-    assert row.steps[:3] == ["commit", REPORT, REPORT]
+async def test_idle_node_needs_no_tick(row):
+    await relay(row, UNREAD)
+    assert row.steps[:2] == ["commit", UNREAD]
+    assert not row.b._turn.tick.due_ns
 
 
-async def test_reliable_message_ends_a_postponement_and_follows_its_commit(row, monkeypatch):
-    monkeypatch.setattr(fast_path, "POSTPONE_S", 3_600)
-    await relay_report(row)
-    row.a.publish_nowait("order", b"1", qos=1)
-    await asyncio.sleep(0.02)
-    assert row.steps[:4] == [REPORT, "woken", "commit", "order"]
+@pytest.mark.parametrize("topic", KINDS)
+async def test_busy_relay_forwards_at_once_and_keeps_its_books_with_the_tick(busy, topic):
+    arrived = []
+    busy.c.subscribe(arrived.extend, prefixes=(topic,))
+    await relay(busy, topic, KINDS[topic])
+    await relay(busy, topic, KINDS[topic])
+    assert (len(arrived), busy.steps) == (2, [])
+    await asyncio.sleep(TICK_NS / 1e9)
+    assert busy.steps[:3] == ["commit", topic, topic]
+
+
+@pytest.mark.parametrize(
+    ("topic", "payload"),
+    [("order", b"1"), (OBSTACLE, b'{"ttl_ms":2000}'), ("flock/v1/home/landmark/pallet", b"{}")],
+)
+async def test_other_messages_never_wait_and_follow_their_commit(busy, topic, payload):
+    await relay(busy, UNREAD)
+    await relay(busy, topic, payload, qos=1)
+    assert busy.steps[:3] == ["commit", UNREAD, topic]
+
+
+async def test_report_overtakes_held_events_but_no_value_of_its_origin(busy):
+    await relay(busy, OBSTACLE, TRACKED)
+    await relay(busy, UNREAD, b"1")
+    busy.c.publish_nowait(UNREAD.replace("/a/", "/c/"), b"1")
+    await relay(busy)
+    assert busy.steps == [UNREAD, REPORT, "woken", "woken"]
+
+
+async def test_tick_comes_early_when_too_much_is_held(busy):
+    for number in range(HELD_MAX - 1):
+        busy.a.publish_nowait(f"{UNREAD}-{number}", b"1")
+    await relay(busy, "local/nothing", b"1")
+    assert not busy.steps
+    await relay(busy, UNREAD, b"1")
+    assert len([each for each in busy.steps if each.startswith(UNREAD)]) == HELD_MAX
+
+
+async def test_busy_node_acknowledges_only_after_the_commit(busy):
+    await busy.b.publish(OBSTACLE.replace("/a/", "/b/"), TRACKED)
+    assert busy.steps[0] == "commit"
+
+
+async def test_held_event_is_delivered_when_the_node_stops(busy):
+    await relay(busy, OBSTACLE, TRACKED)
+    busy.b._turn.finish()
+    assert busy.steps == ["commit", OBSTACLE]
+
+
+@pytest.mark.parametrize(("devices", "is_prompt"), [(3, True), (FLOODED_DEVICES_MAX + 1, False)])
+async def test_small_fleet_gets_tracked_events_around_a_silent_link_at_once(
+    row, devices, is_prompt
+):
+    row.a.dial(Neighbour("c", "127.0.0.1", row.c.port))
+    for _ in range(300):  # a tree forms, in which b or c depends on one link
+        await relay(row)
+    row.a.set_fleet_size(devices)
+    waits_ns, arrived = [], asyncio.Queue()
+    row.c.subscribe(lambda _: arrived.put_nowait(time.monotonic_ns()), prefixes=(OBSTACLE,))
+    for neighbour in ("a", "b"):
+        row.c.fault_switch.silenced.add(neighbour)
+        published_ns = time.monotonic_ns()
+        row.a.publish_nowait(OBSTACLE, TRACKED)
+        waits_ns.append(await arrived.get() - published_ns)
+        row.c.fault_switch.silenced.clear()
+    assert (max(waits_ns) < TICK_NS / 10) is is_prompt, waits_ns
 
 
 async def test_report_does_not_take_a_message_at_qos_2_past_the_disk(row):
@@ -80,11 +158,10 @@ async def test_report_does_not_take_a_message_at_qos_2_past_the_disk(row):
     assert row.steps[:2] == ["commit", "send"]
 
 
-async def test_sensors_that_take_turns_cannot_put_the_commit_off(row):
-    Listener(row.b)
-
+async def test_sensors_that_take_turns_cannot_put_an_awaited_commit_off(row):
     async def scan(sensor):
         for _ in range(10):
+            row.b.publish_nowait("order", b"1", qos=1)
             row.b.publish_nowait(f"flock/v1/home/tracks/b/{sensor}", SCAN)
             row.b.send_now()
             await asyncio.sleep(0)
@@ -93,7 +170,7 @@ async def test_sensors_that_take_turns_cannot_put_the_commit_off(row):
     assert row.steps.count("commit") >= 5
 
 
-async def test_busy_device_delivers_at_once_and_still_batches_its_commits(row):
+async def test_pausing_device_delivers_at_once_and_still_batches_its_commits(row):
     Listener(row.b)
     row.b._schedule.pauses = True
     for _ in range(3):
@@ -101,3 +178,8 @@ async def test_busy_device_delivers_at_once_and_still_batches_its_commits(row):
         row.b.send_now()
         await asyncio.sleep(0)
     assert row.steps == [own, "woken"] * 3
+
+
+@pytest.mark.parametrize(("now_ms", "sleep_ms"), [(0, 1_000), (3, 997), (99, 1_001)])
+async def test_periodic_task_stays_on_the_tick(now_ms, sleep_ms):
+    assert seconds_to_tick(1.0, now_ms * 1_000_000) == sleep_ms / 1_000

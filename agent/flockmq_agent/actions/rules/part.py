@@ -141,8 +141,6 @@ class RulesPart(Part):
             self._evaluate()
             next_s = time.monotonic() + FLOOD_S
             self._spend(EVALUATION_CHECKS)
-            if "sensor" in self._kinds:
-                self._here.node.links.hurry_telemetry(is_hurried=not self._is_flooded)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._wait_s()):
                     await self._woken.wait()

@@ -58,6 +58,9 @@ class ObserverPart(Part):
             ),
         }
 
+    def reads(self, topic: str) -> bool:
+        return "/obstacle/" in topic
+
     def drills(self) -> Drills:
         return {name: partial(self._observer.request_drill, name) for name in self._observer.drills}
 

@@ -16,6 +16,7 @@ from flockmq_agent.core.parts.events import ReportEvent
 from flockmq_agent.core.problems.device_problems import DeviceProblems, free_share
 from flockmq_agent.core.reports.builder import device_report
 from flockmq_agent.core.reports.process_usage import LoopMeter
+from flockmq_broker.api.node import seconds_to_tick
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
@@ -86,4 +87,4 @@ class StatusPart(Part):
             report = self.collect()
             self._context.here.publish_local(STATUS_TOPIC, report)
             self._context.parts.emit(ReportEvent(report))
-            await asyncio.sleep(STATUS_S)
+            await asyncio.sleep(seconds_to_tick(STATUS_S, time.monotonic_ns()))

@@ -25,6 +25,7 @@ from flockmq_agent.fleet.telemetry.removal import (
 )
 from flockmq_agent.world.agreement import shared_digest
 from flockmq_agent.world.liveness import heartbeat_seconds
+from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -136,13 +137,13 @@ class TelemetryPart(Part):
         """Publish until cancelled."""
         slow_at = 0.0
         while True:
-            before = time.monotonic()
+            before, period_s = time.monotonic(), seconds_to_tick(HEARTBEAT_S, time.monotonic_ns())
             self._publish_often()
             if before >= slow_at:
-                slow_at = before + SLOW_S
+                slow_at = before + SLOW_S - HEARTBEAT_S / 2
                 self._publish_slow()
-            await asyncio.sleep(HEARTBEAT_S)
-            lag_s = max(0.0, time.monotonic() - before - HEARTBEAT_S)
+            await asyncio.sleep(before + period_s - time.monotonic())
+            lag_s = max(0.0, time.monotonic() - before - period_s)
             self._loop_lag_ms = lag_s * 1000
             self._world.liveness.loop_lag(int(lag_s * 1e9))
             if lag_s > HEARTBEAT_S:
@@ -151,6 +152,7 @@ class TelemetryPart(Part):
     def _publish_often(self) -> None:
         now_ms = self._here.now_ms()
         self._world.expire_until(time.monotonic_ns())
+        self._node.set_fleet_size(len(self._world.liveness.peers.frozen()) + 1)
         self._seconds_silent += 1
         if self._seconds_silent >= self._heartbeat_seconds():
             self._seconds_silent = 0

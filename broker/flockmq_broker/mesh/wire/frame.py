@@ -76,8 +76,6 @@ RESENT: Final = 255
 NO_EXPIRY: Final = 0xFFFFFFFF
 """Value of `remaining_ms` in a bundle that does not expire."""
 
-DEFERRABLE_LIFETIME_MS: Final = 3_000
-"""Minimum lifetime of telemetry that may be deferred: the lifetime of a heartbeat."""
 _HEAD: Final = struct.Struct(">BI")
 _RECORD: Final = struct.Struct(">BI")
 BUNDLE_FIELDS: Final = struct.Struct(">IBH")
@@ -86,11 +84,8 @@ _BUNDLE_RECORD: Final = struct.Struct(">BIIBH")
 _TIMING: Final = struct.Struct(">B?Q")
 _CREDIT: Final = struct.Struct(">Q")
 _LANE_AT: Final = BUNDLE_FIELDS.size + 1
-_LIFETIME_AT: Final = BUNDLE_FIELDS.size + 24
-"""Offsets of header fields within such records; see bundle.py."""
-_TELEMETRY: Final = bytes((3 * 2,))
+"""The offset of the header's lane within such records; see bundle.py."""
 _BULK_PRIORITY: Final = 4
-_LONG: Final = DEFERRABLE_LIFETIME_MS.to_bytes(4, "big")
 HEAD_BYTES: Final = _HEAD.size
 RECORD_BYTES: Final = _RECORD.size
 LINK_MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - HEAD_BYTES - RECORD_BYTES
@@ -198,27 +193,6 @@ def decode_timed(data: bytes) -> tuple[int, bytes, int, bool]:
         raise InvalidFrameError("timed record without a bundle")
     kind, is_untimed, sent_ns = _TIMING.unpack_from(data, at)
     return kind, data[:at], sent_ns, is_untimed
-
-
-def is_telemetry(frame: bytes) -> bool:
-    """Return whether a frame may be deferred: it holds only announcements and long-lived best-effort telemetry.
-
-    Reads a few fields in place, since this runs for every frame. The checksum is not checked.
-    """
-    at, end = HEAD_BYTES, len(frame)
-    while at + RECORD_BYTES <= end:
-        kind, body = frame[at], at + RECORD_BYTES
-        if kind in (BUNDLE, PACKED, TIMED):
-            # mypyc does not support named slices of bytes.
-            if frame[body + _LANE_AT : body + _LANE_AT + 1] != _TELEMETRY:
-                return False
-            lifetime = frame[body + _LIFETIME_AT : body + _LIFETIME_AT + 4]
-            if any(lifetime) and lifetime < _LONG:
-                return False
-        elif kind != IHAVE:
-            return False
-        at = body + _RECORD.unpack_from(frame, at)[1]
-    return at == end
 
 
 def is_bulk(record: bytes) -> bool:

@@ -31,13 +31,11 @@ from flockmq_broker.mesh.wire.frame import (
     WILLS,
     decode_link_message,
     encode_link_message,
-    is_telemetry,
 )
 from flockmq_broker.server.links.dialler import Dialler, LinkPresence
 from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError
 from flockmq_broker.server.links.name_check import NameCheck
 from flockmq_broker.server.links.padding import ConstantRatePacer
-from flockmq_broker.server.links.telemetry_frames import TelemetryFrames
 from flockmq_broker.topics.topic_names import is_id
 
 if TYPE_CHECKING:
@@ -124,7 +122,6 @@ class Links:
         """Called when a pipe has room again."""
         self.on_received = request_flush
         """Called instead of `request_flush` when the mesh has received a frame."""
-        self._telemetry = TelemetryFrames(self._receive, request_flush)
         self.name_check = NameCheck(mesh, self)
 
     def __contains__(self, peer: str) -> bool:
@@ -133,10 +130,6 @@ class Links:
     def watch(self, callback: Callable[[str, bool], None]) -> None:
         """Call back with the neighbour and True when a link comes up, and False when it goes down."""
         self._watchers.append(callback)
-
-    def hurry_telemetry(self, *, is_hurried: bool) -> None:
-        """Choose whether readings from neighbours are passed on at once, up to a rate, instead of in batches."""
-        self._telemetry.is_hurried = is_hurried
 
     def reachable(self) -> list[str]:
         """Return the neighbours that can be sent to."""
@@ -315,10 +308,6 @@ class Links:
             for callback in receivers:
                 callback(peer, link_message[1])
             return
-        if is_telemetry(frame) and self._telemetry.hold(peer, frame):
-            return
-        if peer in self._telemetry.waiting:
-            self._telemetry.pass_on(peer)  # so that this frame does not overtake held telemetry
         self._receive(peer, frame)
         self.on_received()
 
@@ -402,7 +391,6 @@ class Links:
             report_defect(f"{self._device} receiving from neighbours", error)
 
     def _remove(self, peer: str) -> None:
-        self._telemetry.pass_on(peer)
         self._padded.discard(peer)
         del self._links[peer]
         self._link_down.set()

@@ -19,7 +19,7 @@ def heartbeats(others, *, releases=()):
     here = SimpleNamespace(
         device="a",
         site="s",
-        node=SimpleNamespace(incarnation=1, joining=False, rise_above=None),
+        node=SimpleNamespace(incarnation=1, joining=False, rise_above=None, set_fleet_size=bool),
         now_ms=lambda: 0,
         publish=lambda topic, _: topics.append(topic),
     )

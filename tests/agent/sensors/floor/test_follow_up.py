@@ -1,4 +1,4 @@
-"""A scan's report goes out first. Its obstacle events follow a moment later, without holding the sensor up."""
+"""A scan's report goes out first. Its obstacle events follow at once."""
 
 import asyncio
 import time
@@ -49,14 +49,14 @@ async def pair():
 
 
 async def test_events_follow_the_report_and_hold_what_the_sensor_gave(pair):
-    a, _, camera, _ = pair
+    _, b, camera, _ = pair
+    arrived = []
+    b.node.subscribe(arrived.extend, prefixes=("flock/v1/home/tracks/", "flock/v1/home/obstacle/"))
     await camera.see(person("ada", zones=(zones := ["door"])))
     zones.clear()
-    await a.node.committed()
-    assert a.world.floor("map").objects
-    assert not obstacles(a)
-    await asyncio.sleep(0.01)
-    assert obstacles(a)["ada"].zones == ("door",)
+    await asyncio.sleep(0.003)
+    assert [each.topic.split("/")[3] for each in arrived] == ["tracks", "obstacle"]
+    assert obstacles(b)["ada"].zones == ("door",)
 
 
 async def test_neither_the_next_scan_nor_a_stop_loses_an_event(pair):
