@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = ["run"]
 
-ROWS: Final = ("robot-5", "robot-100", "camera-100", "shelves-100", "uplink-10", "udp-10", "disk")
+ROWS: Final = ("robot-5", "robot-100", "camera-100", "shelves-25", "uplink-10", "udp-10", "disk")
 QUICK_ROWS: Final = ("robot-11",)
 RATIOS: Final = {
     "packets_in_100_s": ("robot-100", "packets_in_s"),

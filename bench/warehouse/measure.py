@@ -26,9 +26,9 @@ from bench.warehouse.motor import Motor
 from bench.warehouse.rows import Row
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 
-WARM_S: Final = 7
+WARM_S: Final = 8
 """Time for trees, mutes, channels and ids to settle."""
-WHOLE_WARM_S: Final = 3
+WHOLE_WARM_S: Final = 2
 """Further time in a whole fleet, where mutes spread by one hop a second."""
 ANSWER_S: Final = 0.3
 """Time for the commands of the window's last reports."""

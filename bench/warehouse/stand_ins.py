@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from bench.warehouse.graph import HAS_LEAVES
 from bench.warehouse.hall import (
     COVARIANCE,
     FRAME,
@@ -118,6 +119,10 @@ class StandIn:
             self.node.own_topic(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
+        if HAS_LEAVES:
+            from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS  # noqa: PLC0415 - earlier releases lack it
+
+            self.node.set_medium(WIRELESS if is_robot(self._name) else WIRED)
         await self.node.start()
         DatagramServer(self.node, self._calls, self.tls)
 
@@ -143,7 +148,9 @@ class StandIn:
         """Scan and publish, until cancelled."""
         self._scans_per_s = rate = SCANS_PER_S if is_read else UNREAD_SCANS_PER_S
         phase = self._random.random()
-        for number in itertools.count():
+        # Observers that began together would send their samples together.
+        first = 0 if self._name == PROBE else self._random.randrange(rate * SAMPLE_MS // 1_000)
+        for number in itertools.count(first):
             if self._name == PROBE:  # so that it meets the device in every state
                 phase = 0.8 * self._random.random()
             due_ns = began_ns + round((number + phase) / rate * 1e9)
