@@ -57,8 +57,11 @@ if TYPE_CHECKING:
 HOME: Final = "flock/v1/home/"
 PROBE_STEP_M: Final = 0.0002
 LEASE_MS: Final = 500
-UNREAD_SCANS_PER_S: Final = 2
-"""The rate of a stand-in of which the measured device and its neighbours get only samples. It saves CPU time."""
+UNREAD_SCANS_PER_S: Final = 5
+"""The rate of a stand-in of which the measured device and its neighbours get only samples. It saves CPU time.
+
+At a lower rate, its topics would seem to pause, and each message would be a sample.
+"""
 SLOW_S: Final = 5
 """The interval of a device's resources message."""
 FOR_EVER_NS: Final = 2**62
@@ -115,6 +118,7 @@ class StandIn:
 
     async def start(self) -> None:
         """Start the node, and offer datagrams."""
+        self.node.sample(self._topics.report, SAMPLE_MS)
         if is_robot(self._name):
             self.node.own_topic(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
@@ -123,6 +127,7 @@ class StandIn:
             from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS  # noqa: PLC0415 - earlier releases lack it
 
             self.node.set_medium(WIRELESS if is_robot(self._name) else WIRED)
+            self.node.set_fleet_size(self._hall.size)
         await self.node.start()
         DatagramServer(self.node, self._calls, self.tls)
 
@@ -236,8 +241,7 @@ class StandIn:
 
     def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)
-        lease_ms = max(LEASE_MS, 3_000 // self._scans_per_s)
-        self.node.publish_leased(self._topics.command, str(speed).encode(), lease_ms, b"0")
+        self.node.publish_leased(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
         result = Inference(
             name="speed",
             version="1",
