@@ -140,7 +140,6 @@ class HandWritten(_Observers):
                     f"tracks/{self._device}/{scanner.name}", msgspec.json.encode(report)
                 )
                 self._take((self._device, scanner.name), report)
-                tracker.settle(floor)
 
     def _receive(self, topic: str, payload: bytes) -> None:
         _, device, sensor = topic.split("/")

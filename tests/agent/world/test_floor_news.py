@@ -93,7 +93,8 @@ def test_scan_is_news_if_a_command_rests_on_one_that_will_soon_be_too_old():
 
 
 @pytest.mark.virtual_time
-async def test_steady_decisions_follow_near_scans_and_no_distant_ones():
+@pytest.mark.parametrize(("hurried", "expected_ms"), [((), [30, 210]), (["speed"], [30, 120, 210])])
+async def test_steady_decisions_follow_near_scans_and_no_distant_ones(hurried, expected_ms):
     world, decided_ms = world_of(layout("reader", (0, 0, 0)), scan(0, at=0), scan(30, at=0)), []
 
     def decide():
@@ -101,9 +102,26 @@ async def test_steady_decisions_follow_near_scans_and_no_distant_ones():
         trigger.decided(FloorBasis(world.floors(), "reader", None, NOW_NS, [PEOPLE]))
 
     trigger = FloorTrigger(world, decide)
+    world.floor_state.required.hurried.update(hurried)
     for at_ms in range(30, 600, 30):
         await asyncio.sleep(0.03)
         world.apply(scan(0 if at_ms < 300 else 30, at=at_ms), NOW_NS)
         trigger.hear()
 
-    assert decided_ms == [30, 120, 210]
+    assert decided_ms == expected_ms
+
+
+@pytest.mark.virtual_time
+async def test_timer_quickens_at_once_for_a_command_in_a_hurry():
+    world, decided_ms, loop = world_of(), [], asyncio.get_running_loop()
+    began_s = loop.time()
+    trigger = FloorTrigger(
+        world, lambda: decided_ms.append(round((loop.time() - began_s) * 1e3, -1))
+    )
+    running = asyncio.create_task(trigger.run())
+    await asyncio.sleep(0.45)
+    world.floor_state.required.hurried.add("speed")
+    await asyncio.sleep(0.2)
+    running.cancel()
+
+    assert decided_ms == [0, 200, 400, 500, 600]

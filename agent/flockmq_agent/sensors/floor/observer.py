@@ -156,9 +156,7 @@ class FloorObserver:
             for each in tracks
             if not own[each.object].detection.id and each.age_ms <= KEEP_S * 1e3
         )
-        sightings = self._events.of(placed, tracks, numbered, floor)
-        self._tracker.settle(floor)
-        return sightings
+        return self._events.of(placed, tracks, numbered, floor)
 
     def _new_tracker(self, *, is_camera: bool) -> FloorTracker:
         accelerations = dict.fromkeys(self._standing, STANDING_ACCELERATION_MPS2)

@@ -29,6 +29,8 @@ DETECTION_OFF_M: Final = 0.15
 """A track states its last detection if the filter is further from it than this, which is less than a body's radius."""
 SURPRISE_M: Final = 0.3
 """A detection this far from the course of the one before may be of a neighbour, while the object itself was missed."""
+COURSE_GATE: Final = 9.0
+"""The squared number of standard deviations within which a detection is on a track's course."""
 BESIDE_M: Final = 0.5
 """Two detections that are further apart than this may be two people."""
 SPRINT_MPS: Final = 10.0
@@ -95,11 +97,19 @@ class OwnTrack:
         """Return where the filter expects the object after some time."""
         return self.filter.x + self.filter.vx * seconds, self.filter.y + self.filter.vy * seconds
 
-    def is_on_course(self, detection: FloorDetection, seconds: float) -> bool:
-        """Return whether the track is established, and the next scan's detection is where it was expected."""
-        is_steady = self.is_confirmed and self.hits >= VELOCITY_HITS and not self.misses
-        off_m = math.dist(self.place_after(seconds), (detection.x_m, detection.y_m))
-        return is_steady and off_m <= SURPRISE_M
+    @property
+    def is_established(self) -> bool:
+        """Whether the track counts, has a velocity, was in the last scan, and agrees with the others of its object."""
+        return (
+            self.is_confirmed
+            and self.hits >= VELOCITY_HITS
+            and not (self.misses or self.apart_scans)
+        )
+
+    def is_on_course(self, detection: FloorDetection, off_m: float) -> bool:
+        """Return whether a detection `off_m` from the predicted place is no surprise, even for an exact sensor."""
+        (xx, _, yy), (a, _, c) = self.filter.covariance, detection.covariance
+        return off_m <= SURPRISE_M and off_m * off_m <= COURSE_GATE * min(xx + a, yy + c)
 
     def is_over(self, at_ns: int) -> bool:
         """Return whether the track is to be dropped.

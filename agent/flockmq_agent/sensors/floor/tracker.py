@@ -8,8 +8,8 @@ For each scan, the observer
 3. assigns its detections to objects (global nearest neighbour), and starts a new object for each that is left;
 4. updates its own tracks. A track filters only this observer's detections, so readers count nothing twice.
 
-A quick sensor with ids of its own has done step 3 for the objects that are on course. Only the surroundings of its
-other detections are predicted before its report, and the splits and merges follow in `settle`.
+Most detections of a quick sensor simply continue a track (`steady.py`), and skip step 3. Steps 1 and 2 then take only
+the surroundings of the other detections, and all tracks after each `REGROUP_NS`.
 
 Each detection that is not weak ends in a track, or is counted in `skipped`.
 
@@ -52,6 +52,7 @@ from flockmq_agent.sensors.floor.own_track import (
     VELOCITY_HITS,
     OwnTrack,
 )
+from flockmq_agent.sensors.floor.steady import steady_tracks
 from flockmq_agent.sensors.tracking.assignment import assign
 from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.fusion import Member, clusters
@@ -98,7 +99,9 @@ ENDED_MAX: Final = 64
 GAP_S_MAX: Final = 1.0
 """The longest time for which the uncertainty of an object in sight is assumed to have grown."""
 QUICK_S: Final = 0.25
-"""The longest time between scans at which merges wait until after the report, and so show one scan later."""
+"""The longest time between scans at which a detection on a track's course is taken for its object without more ado."""
+REGROUP_NS: Final = 450_000_000
+"""The time after which steady tracks are split and merged again: every fifth of ten scans a second, with jitter."""
 NUMBER_MAX: Final = 10**12 - 1
 """The highest number of an id. Only a faulty observer gets there; hashes still tell ids apart."""
 ACCELERATION_MPS2: Final = 0.5
@@ -150,7 +153,8 @@ class FloorTracker:
         """The highest number in any id that this observer has known."""
         self._at_ns = 0
         """The time of the last scan, for which the tracks hold."""
-        self._is_settled = True
+        self._regrouped_ns = 0
+        """When all tracks were last split and merged."""
         self._gap_s = 0.0
         """The time between the last two scans."""
 
@@ -166,23 +170,28 @@ class FloorTracker:
         at_ns = max(at_ns, self._at_ns)
         elapsed_s = (at_ns - self._at_ns) / 1e9
         self._gap_s = min(elapsed_s, GAP_S_MAX) if self._at_ns else GAP_S_MAX / 2
-        if (
-            self._is_settled
-            and elapsed_s <= QUICK_S
-            and all(each.is_tracked for each in detections)
-        ):
-            expected = self._predict_surprises(detections, at_ns, floor)
-            self._is_settled = False
-        else:
-            expected = self._regroup(detections, at_ns, floor)
+        steady = (
+            steady_tracks(detections, self.tracks.values(), elapsed_s)
+            if elapsed_s <= QUICK_S
+            else {}
+        )
+        expected = self._regroup(
+            [each for i, each in enumerate(detections) if i not in steady], at_ns, floor
+        )
         detections = resolved(detections, expected.values())
         for track in self.tracks.values():
             track.filter.predict(elapsed_s, self._process_noise(track.kind))
             track.misses += 1
         self._at_ns, self.skipped = at_ns, 0
-        chosen = self._assign(detections, expected)
-        chosen |= self._continue_own(detections, chosen)
-        self._hand_back(detections, chosen)
+        # A merge may have ended a steady track.
+        chosen = {
+            i: each.object for i, each in steady.items() if self.tracks.get(each.object) is each
+        }
+        self.jumped = []
+        if len(chosen) < len(detections):
+            self._assign(detections, expected, chosen)
+            chosen |= self._continue_own(detections, chosen)
+            self._hand_back(detections, chosen)
         for index, detection in enumerate(detections):
             if index in chosen:
                 self._follow(detection, chosen[index], expected.get(chosen[index]))
@@ -197,11 +206,6 @@ class FloorTracker:
         if self._settings.needs_witness:
             places = [(each.filter.x, each.filter.y) for each in self.tracks.values()]
             self._witnesses = floor.observers_near(Circle.around(places))
-
-    def settle(self, floor: Floor) -> None:
-        """Split and merge objects if the last scan has put that off. Otherwise the next scan does it first."""
-        if not self._is_settled:
-            self._regroup((), self._at_ns, floor)
 
     def reported(self, track: OwnTrack, floor: Floor, obstacle: str | None) -> Track:
         """Return a track as it is published."""
@@ -261,34 +265,25 @@ class FloorTracker:
     # Step 1: prediction
 
     def _regroup(
-        self, detections: Sequence[FloorDetection], at_ns: int, floor: Floor
+        self, surprises: Sequence[FloorDetection], at_ns: int, floor: Floor
     ) -> dict[str, Expected]:
-        """Return the objects within reach of this observer's detections and tracks, after splits and merges."""
-        places = [(each.x_m, each.y_m) for each in detections]
-        places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
-        expected = self._predict(places, self.tracks, at_ns, floor)
-        for object_id in [
-            each for each in self.tracks if self._must_split(each, expected[each], at_ns)
-        ]:
+        """Split, merge and return the objects within reach of some detections, and if it is time of all tracks."""
+        places = [(each.x_m, each.y_m) for each in surprises]
+        if at_ns - self._regrouped_ns >= REGROUP_NS or at_ns - self._at_ns > QUICK_S * 1e9:
+            self._regrouped_ns, own_ids = at_ns, list(self.tracks)
+        else:
+            # A sensor's own id may lead to a track from any distance.
+            ids = {each.id for each in surprises if each.is_tracked}
+            own_ids = [key for key, each in self.tracks.items() if each.detection.id in ids]
+        places += [self.tracks[each].place_after(0) for each in own_ids]
+        expected = self._predict(places, own_ids, at_ns, floor) if places else {}
+        own = [each for each in self.tracks if each in expected]
+        for object_id in [each for each in own if self._must_split(each, expected[each], at_ns)]:
             # Others follow something else under this id, so the track becomes an object of its own.
             expected[object_id] = self._expect(expected[object_id].members[:-1], at_ns)
             self._set_apart(self.tracks.pop(object_id), expected, at_ns)
         self._merge(expected, at_ns)
-        self._is_settled = True
         return expected
-
-    def _predict_surprises(
-        self, detections: Sequence[FloorDetection], at_ns: int, floor: Floor
-    ) -> dict[str, Expected]:
-        """Return the objects within reach of the detections that do not simply continue the track with their id."""
-        by_id = {(each.detection.id, each.kind): each for each in self.tracks.values()}
-        seconds, places, ids = (at_ns - self._at_ns) / 1e9, [], []
-        for each in detections:
-            track = by_id.pop((each.id, each.kind), None)
-            if track is None or not track.is_on_course(each, seconds):
-                places.append((each.x_m, each.y_m))
-                ids += [track.object] if track else []
-        return self._predict(places, ids, at_ns, floor) if places else {}
 
     def _predict(
         self, places: Sequence[Point], own_ids: Iterable[str], at_ns: int, floor: Floor
@@ -438,10 +433,13 @@ class FloorTracker:
     # Step 3: assignment
 
     def _assign(
-        self, detections: Sequence[FloorDetection], expected: dict[str, Expected]
-    ) -> dict[int, str]:
-        """Return the object id of each detection that belongs to a known object, by the detection's index."""
-        chosen = self._assign_by_id(detections)
+        self,
+        detections: Sequence[FloorDetection],
+        expected: dict[str, Expected],
+        chosen: dict[int, str],
+    ) -> None:
+        """Add to `chosen` the object id of each further detection that belongs to a known object, by its index."""
+        self._assign_by_id(detections, chosen)
         # Weak detections get only the objects that the others leave.
         for is_weak in (False, True):
             taken = set(chosen.values())
@@ -476,18 +474,17 @@ class FloorTracker:
             ]
             pairs = assign(costs, NEW_OBJECT_COST)
             chosen |= {rows[row]: ids[column] for row, column in pairs.items()}
-        return chosen
 
-    def _assign_by_id(self, detections: Sequence[FloorDetection]) -> dict[int, str]:
-        """Return the objects of the detections that the sensor has tracked itself, unless their ids have jumped."""
+    def _assign_by_id(self, detections: Sequence[FloorDetection], chosen: dict[int, str]) -> None:
+        """Add the objects of the detections that the sensor has tracked itself, unless their ids have jumped."""
         by_id = {
             (each.detection.id, each.kind): each
             for each in self.tracks.values()
             if each.detection.is_tracked and not each.has_lost_id
         }
-        chosen, self.jumped = {}, []
         for index, detection in enumerate(detections):
-            if track := by_id.pop((detection.id, detection.kind), None):
+            track = by_id.pop((detection.id, detection.kind), None)
+            if track and index not in chosen:
                 if not track.can_reach(detection, self._at_ns):
                     track.has_lost_id = True
                     self.jumped.append(detection)
@@ -495,7 +492,6 @@ class FloorTracker:
                     track.has_lost_id = True
                 else:
                     chosen[index] = track.object
-        return chosen
 
     def _fits_only_another(self, detection: FloorDetection, track: OwnTrack) -> bool:
         """Return whether a detection is off the known course of the track with its id, and on that of another."""

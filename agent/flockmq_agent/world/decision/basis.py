@@ -56,10 +56,10 @@ class FloorBasis:
 
     def newest_scan_ns(self) -> int:
         """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
+        circles = {
+            (moment.floor, moment.circle(need.where)) for need, moment in self.moments.items()
+        }
         observers = (
-            each
-            for need, moment in self.moments.items()
-            if (circle := moment.circle(need.where))
-            for each in moment.floor.observers_near(circle)
+            each for floor, circle in circles if circle for each in floor.observers_near(circle)
         )
         return max((each.scanned_ns for each in observers), default=0)

@@ -10,11 +10,10 @@ from __future__ import annotations
 from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from flockmq_agent.world.floor.geometry import contains, covers_point, depth_in
-from flockmq_agent.world.floor.raster import bounds_of
+from flockmq_agent.world.floor.geometry import contains, covers_point, depth_in, has_circle
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Unplaced
     from flockmq_agent.world.floor.ground import Ground
@@ -34,6 +33,8 @@ __all__ = [
 
 MASKS_MAX: Final = 256
 """Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
+SURVEYS_MAX: Final = 16
+"""Cached surveys. The inputs and the deadlines of one decision ask about the same ground."""
 
 
 class Raster(Protocol):
@@ -50,11 +51,12 @@ class Raster(Protocol):
 class Views(NamedTuple):
     """What the observers of some ground say about it."""
 
-    coverages: Sequence[Coverage]
+    coverages: tuple[Coverage, ...]
     """Those of the usable scans, the newest first."""
-    unplaced: Sequence[Unplaced] = ()
+    unplaced: tuple[Unplaced, ...] = ()
 
 
+@lru_cache(maxsize=SURVEYS_MAX)
 def survey(ground: Ground, views: Views, kind: str | None) -> tuple[int | None, int]:
     """Lay the scans over some ground, the newest first, until no gap is left.
 
@@ -158,10 +160,7 @@ def _seen(raster: Raster, coverage: Coverage) -> int:
 
 def _seen_on(ground: Ground, coverage: Coverage) -> int:
     """Return the cells that a coverage has, at least on some ground. Most contain all of it, and need no raster."""
-    (x, y), radius_m = ground.circle
-    left, bottom, right, top = bounds_of(coverage.outline)
-    may_contain = min(x - left, y - bottom, right - x, top - y) >= radius_m
-    if may_contain and not coverage.blind and depth_in(coverage.outline, x, y) >= radius_m:
+    if not coverage.blind and has_circle(coverage.outline, *ground.circle):
         return ground.window.everything
     return _seen_in(ground.window, coverage)
 

@@ -133,14 +133,14 @@ def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
 
 def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observing | None:
     """Return the oldest observer that is needed. One that states no coverage counts only if no other covers any."""
+    if oldest := moment.floor.survey(ground, kind).oldest:
+        return oldest
     unstated = (
         each
         for each in moment.floor.observers_near(ground.circle)
         if not (each.report.covers or each.is_blind) and (kind is None or each.detects(kind))
     )
-    return moment.floor.survey(ground, kind).oldest or max(
-        unstated, key=lambda each: each.scanned_ns, default=None
-    )
+    return max(unstated, key=lambda each: each.scanned_ns, default=None)
 
 
 def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[Deadline]:

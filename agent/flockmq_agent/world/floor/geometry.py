@@ -6,8 +6,11 @@ Polygons may be concave, and their points may go either way round.
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 from itertools import combinations, pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -21,11 +24,15 @@ __all__ = [
     "depth_in",
     "flaw_of",
     "from_pose",
+    "has_circle",
     "opened",
     "shape_of",
     "sides_of",
     "to_pose",
 ]
+
+OUTLINES_MAX: Final = 128
+"""Cached inner circles: those of the coverages near a device."""
 
 
 def from_pose(pose: Pose, ahead_m: float, left_m: float) -> Point:
@@ -63,6 +70,19 @@ def depth_in(polygon: Sequence[Point], x: float, y: float) -> float:
         nearest = min(nearest, math.hypot(x1 + along * dx - x, y1 + along * dy - y))
         x1, y1 = x2, y2
     return nearest if contains(polygon, x, y) else -nearest
+
+
+def has_circle(polygon: Polygon, centre: Point, radius_m: float) -> bool:
+    """Return True if a polygon's middle is wide enough for a circle. False proves nothing, but the test is quick."""
+    middle, depth_m = _inner_circle(polygon)
+    return math.dist(middle, centre) + radius_m <= depth_m
+
+
+@lru_cache(maxsize=OUTLINES_MAX)
+def _inner_circle(polygon: Polygon) -> tuple[Point, float]:
+    left, bottom, right, top = bounds_of(polygon)
+    middle = (left + right) / 2, (bottom + top) / 2
+    return middle, depth_in(polygon, *middle)
 
 
 def covers_point(coverage: Coverage, x: float, y: float, kind: str = "") -> bool:

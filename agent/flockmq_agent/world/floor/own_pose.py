@@ -77,6 +77,8 @@ class OwnPose(NamedTuple):
     problem: str = ""
     """Why the robot's newest reading was refused, which has ended this pose; empty if it was accepted."""
     jump: Jump | None = None
+    motion: _Motion = _Motion()
+    """The motion at `at_ns`, which `followed_by` measures."""
 
     @property
     def expires_ns(self) -> int:
@@ -86,7 +88,7 @@ class OwnPose(NamedTuple):
     @property
     def velocity_mps(self) -> Point:
         """The velocity along the floor's x and y at `at_ns`."""
-        return from_pose((0.0, 0.0, self.pose[2]), *self._motion().velocity_mps)
+        return from_pose((0.0, 0.0, self.pose[2]), *self.motion.velocity_mps)
 
     def followed_by(self, at_ns: int, pose: Pose) -> OwnPose:
         """Return this history with a newer pose. A pose that has expired says nothing about the motion since."""
@@ -95,7 +97,8 @@ class OwnPose(NamedTuple):
             earlier = ()
         elif at_ns // SLOT_NS != self.at_ns // SLOT_NS:
             earlier += ((self.at_ns, self.pose),)
-        return OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
+        new = OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
+        return new._replace(motion=new._measured_motion())
 
     def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
         """Return the jump that is doubted once a newer pose has come; None if there is none.
@@ -123,7 +126,7 @@ class OwnPose(NamedTuple):
         """Return the pose at a time: interpolated, or extrapolated along an arc for at most `POSE_LIFETIME_NS`."""
         if at_ns >= self.at_ns:
             seconds = min(at_ns - self.at_ns, POSE_LIFETIME_NS) / 1e9
-            return _moved(self.pose, self._motion(), seconds)
+            return _moved(self.pose, self.motion, seconds)
         (start_ns, start), (end_ns, end) = self._around(at_ns)
         share = (at_ns - start_ns) / (end_ns - start_ns) if start_ns < end_ns else 0.0
         x, y = (a + share * (b - a) for a, b in zip(start[:2], end[:2], strict=True))
@@ -140,7 +143,7 @@ class OwnPose(NamedTuple):
         index = bisect_right(samples, at_ns, key=_time)
         return samples[max(index - 1, 0)], samples[min(index, len(samples) - 1)]
 
-    def _motion(self) -> _Motion:
+    def _measured_motion(self) -> _Motion:
         """Return the latest motion. If no robot could have changed to it from the one before, the slower one counts."""
         middle = self._around(self.at_ns - BASELINE_NS)[0]
         last = _motion_between(middle, (self.at_ns, self.pose))

@@ -21,7 +21,7 @@ from flockmq_agent.world.floor.hall import boxes_touch
 from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
     from flockmq_agent.world.floor.hall import Hall, Shelf
@@ -58,6 +58,8 @@ SIDES_MAX: Final = POLYGON_POINTS_MAX // 2 - 4
 """A longer shadow is split. Each side adds up to two points, and the far end five."""
 STRAIGHT_M: Final = 1e-4
 """A point this near to the line through its neighbours is left out."""
+SECTORS_MAX: Final = 32
+"""Cached fans and their polygons: those of a device's sensors, at each range to which their views shrink."""
 
 
 class Occluders:
@@ -83,15 +85,13 @@ class Occluders:
         if (sight := self._sight(pose, range_m, view_deg)) is None:
             return None
         eye, range_m, fan, _ = sight
+        (x0, y0, _), cos, sin = eye, math.cos(eye[2]), math.sin(eye[2])
         while range_m >= RANGE_M_MIN:
-            for wedge in _arc(range_m, view_deg):
-                _cut(fan, *wedge)
-            points = _outline(fan, has_apex=view_deg < 360)
-            if math.dist(points[0], points[-1]) < STRAIGHT_M:
-                points.pop()
+            points = _corners(tuple(fan), has_apex=view_deg < 360)
             if 3 <= len(points) <= POLYGON_POINTS_MAX:
-                return tuple([from_pose(eye, *each) for each in points])
+                return tuple([(x0 + x * cos - y * sin, y0 + x * sin + y * cos) for x, y in points])
             range_m *= SHRINK
+            _cut_all(fan, _arc(range_m, view_deg))
         return None
 
     def _shadows(
@@ -113,8 +113,6 @@ class Occluders:
             if shadows := [each for each in behind if boxes_touch(bounds_of(each), bounds)]:
                 casting.append((far_m, shelf, shadows))
         while range_m >= RANGE_M_MIN:
-            for wedge in _arc(range_m, 360):
-                _cut(fan, *wedge)
             spots = list(_behind_fan(fan, claimed, reach_m))
             spots += [each for _, _, shadows in casting for each in shadows]
             if len(spots) <= spots_max and sum(map(len, spots)) <= points_max:
@@ -123,9 +121,9 @@ class Occluders:
             kept = max(int(len(casting) * SHRINK), sum(each[0] <= SLACK_M for each in casting))
             range_m *= SHRINK if kept == len(casting) else 1
             for _, shelf, _ in casting[kept:]:
-                for wedge in _facing(eye, shelf.outline):
-                    _cut(fan, *wedge)
+                _cut_all(fan, _facing(eye, shelf.outline))
             del casting[kept:]
+            _cut_all(fan, _arc(range_m, 360))
         return None
 
     def _sight(self, pose: Pose, range_m: float, view_deg: float) -> _Sight | None:
@@ -136,14 +134,17 @@ class Occluders:
         eye = self._eye(pose, [each for far_m, each in high if far_m <= 2 * SLACK_M])
         if eye is None:
             return None
-        fan: list[_Wedge] = [(-math.radians(view_deg / 2), math.radians(view_deg / 2), (0.0, 0.0))]
-        wedges = [each for _, solid in high for each in _facing(eye, solid)]
+        range_m -= math.dist(eye[:2], pose[:2])
+        if range_m < RANGE_M_MIN:
+            return None
+        sides = [each for _, solid in high for each in _facing(eye, solid)]
         if self.hall.walls:
-            wedges += _facing(eye, self.hall.walls, is_hollow=True)
-        for wedge in wedges:
-            _cut(fan, *wedge)
-        low = [each for each in near if each[1].height_m < self.height_m]
-        return _Sight(eye, range_m - math.dist(eye[:2], pose[:2]), fan, low)
+            sides += _facing(eye, self.hall.walls, is_hollow=True)
+        fan = [*_arc(range_m, view_deg)]
+        _cut_all(fan, (each for each in sides if math.hypot(*each[2]) * range_m > 1))
+        return _Sight(
+            eye, range_m, fan, [each for each in near if each[1].height_m < self.height_m]
+        )
 
     def _nearest_first(self, place: Point, range_m: float) -> list[tuple[float, Shelf]]:
         """Return the shelves that may be within range, each with a distance that it is no nearer than."""
@@ -176,7 +177,7 @@ class _Sight(NamedTuple):
     range_m: float
     """Up to where all shelves were considered."""
     fan: list[_Wedge]
-    """The view between the walls and the high shelves, without a range."""
+    """The view between the walls and the high shelves, up to that range."""
     low: list[tuple[float, Shelf]]
 
 
@@ -191,12 +192,15 @@ def _distance_m(bounds: Bounds, x: float, y: float) -> float:
     )
 
 
-def _arc(range_m: float, view_deg: float) -> Iterator[_Wedge]:
-    steps = math.ceil(view_deg / ARC_STEP_DEG)
+@lru_cache(maxsize=SECTORS_MAX)
+def _arc(range_m: float, view_deg: float) -> tuple[_Wedge, ...]:
+    """Return the fan of a sector in which nothing stands."""
+    steps, wedges = math.ceil(view_deg / ARC_STEP_DEG), []
     bearings = (math.radians(view_deg * (step / steps - 0.5)) for step in range(steps + 1))
     for start, end in pairwise(bearings):
         middle, chord_m = (start + end) / 2, range_m * math.cos((end - start) / 2)
-        yield start, end, (math.cos(middle) / chord_m, math.sin(middle) / chord_m)
+        wedges.append((start, end, (math.cos(middle) / chord_m, math.sin(middle) / chord_m)))
+    return tuple(wedges)
 
 
 def _facing(eye: Pose, polygon: Polygon, *, is_hollow: bool = False) -> Iterator[_Wedge]:
@@ -223,6 +227,11 @@ def _wedges(sides: list[tuple[Point, Point]]) -> Iterator[_Wedge]:
             yield start, end, line
 
 
+def _cut_all(fan: list[_Wedge], wedges: Iterable[_Wedge]) -> None:
+    for wedge in wedges:
+        _cut(fan, *wedge)
+
+
 def _cut(fan: list[_Wedge], start: float, end: float, line: _Line) -> None:
     """End the view at a line between two bearings, wherever it reaches further."""
     first = max(bisect_right(fan, start, key=_first) - 1, 0)
@@ -240,17 +249,29 @@ def _cut(fan: list[_Wedge], start: float, end: float, line: _Line) -> None:
             crossing = middle + math.remainder(math.atan2(-p, q) - middle, math.pi)
             crossing = min(max(crossing, low), high)
             low, high = (low, crossing) if is_nearer_low else (crossing, high)
+        # The part that the last step has given to the same line is extended, which keeps the fan short.
+        if high == old_end and index + 1 < len(fan) and fan[index + 1][2] is line:
+            high = old_end = fan.pop(index + 1)[1]
         parts = (old_start, low, old), (low, high, line), (high, old_end, old)
         fan[index : index + 1] = [each for each in parts if each[0] < each[1]]
 
 
-def _outline(fan: list[_Wedge], *, has_apex: bool) -> list[Point]:
-    """Return the corners of a fan, relative to the sensor."""
+@lru_cache(maxsize=SECTORS_MAX)
+def _corners(fan: tuple[_Wedge, ...], *, has_apex: bool) -> tuple[Point, ...]:
+    """Return the polygon of a whole fan, relative to the sensor. On open ground it is the same at each pose."""
+    points = _outline(fan, has_apex=has_apex)
+    return tuple(points[:-1] if math.dist(points[0], points[-1]) < STRAIGHT_M else points)
+
+
+def _outline(fan: Sequence[_Wedge], *, has_apex: bool) -> list[Point]:
+    """Return the corners of some wedges, relative to the sensor."""
     points = [(0.0, 0.0)] if has_apex else []
     for start, end, (p, q) in fan:
         for bearing in (start, end):
             cos, sin = math.cos(bearing), math.sin(bearing)
             point = cos / (p * cos + q * sin), sin / (p * cos + q * sin)
+            if points and math.dist(points[-1], point) < STRAIGHT_M:
+                continue
             while len(points) > 1 and _is_straight(points[-2], points[-1], point):
                 points.pop()
             points.append(point)

@@ -252,7 +252,7 @@ async def test_sighting_adopts_the_id_of_a_body_and_two_bodies_stay_two():
     for name, x in (("r1", 0.0), ("r2", 0.4)):
         body = Track(f"0-{name}", "robot", (x, 0), (0, 0), (0.04, 0, 0.04, 0.1))
         announce(observer(simulation, name), POSE_REPORT, tracks=(body,))
-    await film(camera, [[("robot", 0.4, 0)]] * 3)
+    await film(camera, [[("robot", 0.4, 0)]] * 5)  # a steady track is merged twice a second
     assert [each.object for each in report_of(camera).tracks] == ["0-r2"]
     assert xs_of(camera) == [0, 0.4]
 
