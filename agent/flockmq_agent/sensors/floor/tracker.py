@@ -465,15 +465,22 @@ class FloorTracker:
                 [
                     (cost, column)
                     for cost, column in costs_of(each, cells)
-                    if ids[column] in self.tracks
-                    or not self._views.separate(
-                        [self._me], (each.x_m, each.y_m), expected[ids[column]]
-                    )
+                    if self._may_take(each, ids[column], expected[ids[column]])
                 ]
                 for each in (detections[row] for row in rows)
             ]
             pairs = assign(costs, NEW_OBJECT_COST)
             chosen |= {rows[row]: ids[column] for row, column in pairs.items()}
+
+    def _may_take(self, detection: FloorDetection, object_id: str, known: Expected) -> bool:
+        """Return whether an object may take a detection within its gate.
+
+        A track does not jump to what the sensor calls another object, since decisions would forget its last place.
+        """
+        if (track := self.tracks.get(object_id)) is None:
+            return not self._views.separate([self._me], (detection.x_m, detection.y_m), known)
+        is_other = detection.is_tracked and detection.id != track.detection.id
+        return not (is_other and track.hits >= VELOCITY_HITS and track.distance(detection) > GATE)
 
     def _assign_by_id(self, detections: Sequence[FloorDetection], chosen: dict[int, str]) -> None:
         """Add the objects of the detections that the sensor has tracked itself, unless their ids have jumped."""

@@ -11,6 +11,7 @@ from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_agent.world.floor.geometry import contains, covers_point, depth_in, has_circle
+from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
