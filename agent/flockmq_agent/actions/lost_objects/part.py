@@ -37,8 +37,8 @@ logger = get_logger(__name__)
 
 FILE: Final = "lost-objects.json"
 SAVE_S: Final = 1.0
-"""Time between two looks for a change. An object is stored once two looks have found it, which spares the SD card those
-that are found again at once."""
+"""Time between two looks for a change. An object is stored once two looks have found it, standing or lost, which spares
+the SD card those that are found again at once."""
 MOVED_M: Final = 0.25
 """An object that has moved by less, half the width of a person, is not stored again."""
 STANDING_S: Final = 5.0
@@ -97,13 +97,14 @@ class LostObjectsPart(Part):
         standing: list[LostTrack] = []
         due_s = 0.0
         while True:
-            before = set(self._lost.failed())
+            before = set(map(_identity, self._lost.failed() + standing))
             await asyncio.sleep(SAVE_S)
             if time.monotonic() >= due_s:
                 found = [each for each in self._lost.nearby() if each.has_stood]
                 if not _are_alike(standing, found):
                     standing, due_s = found, time.monotonic() + STANDING_S
-            await self._save([each for each in self._lost.failed() if each in before] + standing)
+            failed = [each for each in self._lost.failed() if _identity(each) in before]
+            await self._save(failed + standing)
 
     async def _save(self, tracks: list[LostTrack]) -> None:
         if tracks == self._saved:
@@ -118,13 +119,14 @@ class LostObjectsPart(Part):
             self._saved, self._write_error = tracks, ""
 
 
+def _identity(lost: LostTrack) -> tuple[str, str]:
+    return lost.observer, lost.track.object
+
+
 def _are_alike(old: list[LostTrack], new: list[LostTrack]) -> bool:
     """Return whether two lists have the same tracks at about the same places."""
-    places = {(each.observer, each.track.object): each.track.position for each in old}
+    places = {_identity(each): each.track.position for each in old}
     return len(old) == len(new) and all(
-        math.dist(
-            places.get((each.observer, each.track.object), (math.inf, 0)), each.track.position
-        )
-        < MOVED_M
+        math.dist(places.get(_identity(each), (math.inf, 0)), each.track.position) < MOVED_M
         for each in new
     )

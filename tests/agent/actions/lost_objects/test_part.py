@@ -42,9 +42,12 @@ async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
         assert not problems(vehicle, "lost_object")
 
 
-async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return():
+@pytest.mark.parametrize("dead_s", [0, 3, 4])
+async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return(dead_s):
     async with LocalFleet() as fleet:
-        assert await is_paused_after(12, await fleet.add_device(VEHICLE), "person")
+        vehicle = await fleet.add_device(VEHICLE)
+        assert await is_paused_after(12, vehicle, "person")
+        assert await is_paused_after(dead_s, vehicle)
         await fleet.kill("vehicle")
         await fleet.restart("vehicle")
         assert await is_paused_after(15, fleet.device("vehicle"))
