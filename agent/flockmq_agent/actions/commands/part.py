@@ -70,10 +70,6 @@ class CommandsPart(Part):
         self._switched = asyncio.Event()
         tables = [each.for_device(context.here.device) for each in config.command]
         self._commands = [Command(each, config.floor, context.world, self._node) for each in tables]
-        self._problems = [CommandProblems(each, context.here.device) for each in self._commands]
-        for command, problems in zip(self._commands, self._problems, strict=True):
-            command.on_switch = self._switched.set
-            command.on_publish.append(partial(_note_problems, problems))
         for each in tables:
             self._node.own_topic(each.topic, is_exclusive=each.safe is not None)
             if doubt := curve_doubt(each):
@@ -82,10 +78,17 @@ class CommandsPart(Part):
         self._curves = [
             CurveRunner(each, context.world) for each in self._commands if each.config.curve
         ]
-        self._pausers = [_pauser_for(each, context) for each in self._commands if each.config.pause]
-        pausers = iter(self._pausers)
+        self._pausers: list[Pauser] = []
+        self._problems: list[CommandProblems] = []
         for command in self._commands:
-            pauser = next(pausers) if command.config.pause else None
+            pauser = _pauser_for(command, context) if command.config.pause else None
+            problems = CommandProblems(
+                command, context.here.device, pauser.latch if pauser else None
+            )
+            self._pausers += [pauser] if pauser else []
+            self._problems.append(problems)
+            command.on_switch = self._switched.set
+            command.on_publish.append(partial(_note_problems, problems))
             command.on_publish.append(partial(self._tell_history, command, pauser))
         self._of_model = [each for each in self._commands if not each.config.curve]
         self._places: dict[str, tuple[Sequence[TensorInfo], OutputPlace]] = {}

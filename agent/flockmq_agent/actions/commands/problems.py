@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq_agent.actions.commands.command import Command
+    from flockmq_agent.actions.commands.pause_latch import PauseLatch
 
 __all__ = ["CommandProblems"]
 
@@ -41,10 +42,10 @@ NAMED_NS: Final = 60_000_000_000
 
 
 class CommandProblems:
-    """Watches one command of a device."""
+    """Watches one command of a device, and its pause if it has one."""
 
-    def __init__(self, command: Command, device: str) -> None:
-        self._command, self._device = command, device
+    def __init__(self, command: Command, device: str, pause: PauseLatch | None = None) -> None:
+        self._command, self._device, self._pause = command, device, pause
         self._standing_ns: int | None = None
         """Since when the robot has stood."""
         self._astray_ns: int | None = None
@@ -70,7 +71,8 @@ class CommandProblems:
         crawls = decision.slowed_by and settings.risk(decision.value) <= settings.risk(
             settings.fallback
         )
-        if not (crawls or abs(decision.value - stop) <= share * span):
+        is_paused = self._pause is not None and self._pause.is_wanted
+        if not (is_paused or crawls or abs(decision.value - stop) <= share * span):
             self._standing_ns = None
         elif self._standing_ns is None:
             self._standing_ns = now_ns
