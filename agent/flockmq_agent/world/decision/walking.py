@@ -39,10 +39,10 @@ class Ways:
     def __init__(self, hall: Hall, window: Window, start: int, range_m: float) -> None:
         self._window, self._steps = window, math.ceil(range_m / window.cell_m)
         free = hall.open_cells(window)
-        self.is_on_floor = bool(free >> start & 1)
+        # Nobody fits into a gap of two cells.
+        walkable = window.grown(window.without_slivers(free))
+        self.is_on_floor = bool(walkable >> start & 1)
         self._is_open = free == window.everything or not self.is_on_floor
-        # Nobody fits through a gap of two cells.
-        walkable = window.grown(window.without_slivers(free)) | 1 << start
         self._walkable = window.everything if self._is_open else walkable
         self._reached = [1 << start]
         """By number of steps: the cells that are reached."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.world.decision.walking import way_m
+from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.index import Circle
 
 if TYPE_CHECKING:
@@ -41,12 +42,18 @@ class Nearby(msgspec.Struct, frozen=True, gc=False):
 
 
 class NearbySearch:
-    """The places within `range_m` of a pose at which objects of some kinds, or of any, may be at `now_ns`."""
+    """The places within `range_m` of a device's pose at which objects of some kinds, or of any, may be at `now_ns`."""
 
     def __init__(
-        self, floor: Floor, pose: Pose, kinds: Collection[str], range_m: float, now_ns: int
+        self,
+        floor: Floor,
+        device: str,
+        pose: Pose,
+        kinds: Collection[str],
+        range_m: float,
+        now_ns: int,
     ) -> None:
-        self.range_m, self._now_ns, self._hall = range_m, now_ns, floor.hall
+        self.range_m, self._now_ns, self._floor, self._device = range_m, now_ns, floor, device
         self._pose = pose[0], pose[1], math.cos(pose[2]), math.sin(pose[2])
         self._steps = floor.outward(Circle(pose[:2], range_m), kinds)
         self._found: list[Nearby] = []
@@ -69,9 +76,22 @@ class NearbySearch:
         own_x, own_y, cos, sin = self._pose
         objects, self._clear_m = next(self._steps)
         for each in objects:
+            hall = NO_HALL if self._is_in_own_sight(each) else self._floor.hall
             for x, y in each.places(self._now_ns):
                 dx, dy = x - own_x, y - own_y
                 ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
-                distance_m = way_m(self._hall, (own_x, own_y), (x, y), self.range_m)
+                distance_m = way_m(hall, (own_x, own_y), (x, y), self.range_m)
                 near = Nearby(distance_m, ahead_m, left_m, (x, y), each)
                 insort(self._found, near, key=_nearest_first)
+
+    def _is_in_own_sight(self, found: CautiousObject) -> bool:
+        """Return whether a sensor of the device detects an object, or did so until it failed.
+
+        Then no wall is between the two. If the hall has one there, the hall or the pose is wrong.
+        """
+        for member in found.members:
+            if member.device == self._device:
+                sensor = self._floor.observer(member.device, member.sensor)
+                if not found.is_lost or sensor is None or sensor.is_blind:
+                    return True
+        return False

@@ -35,8 +35,10 @@ JUMP_RAD: Final = 0.5
 """By how much a localisation may correct itself, beyond what a robot moves at `SURPRISE_PER_S` (estimates)."""
 SURPRISE_PER_S: Final = 3.0
 """The most by which a robot's speed and turn rate differ from their last measurement, in m/s and rad/s."""
-DOUBT_S: Final = (1.0, 5.0)
-"""The least and the longest time for which a jump is doubted. In between, it is the time needed to drive there."""
+DOUBT_NS: Final = 5_000_000_000
+"""For how long a jump is doubted, whatever its size. A localisation that restarts finds itself sooner (an estimate)."""
+UNDONE_NS: Final = 1_000_000_000
+"""The same for a jump back to the earlier pose: for this long, tracks that the wrong pose has placed still count."""
 BRAKING_NS: Final = 500_000_000
 """A robot that brakes for a second gets as far as it would at full speed in this time."""
 _time: Final = itemgetter(0)
@@ -115,8 +117,7 @@ class OwnPose(NamedTuple):
         if is_near:
             return known
         before = known.before if known else before
-        seconds = min(max(math.dist(pose[:2], before[:2]) / SURPRISE_PER_S, DOUBT_S[0]), DOUBT_S[1])
-        return Jump(before, at_ns + round(seconds * 1e9))
+        return Jump(before, at_ns + (UNDONE_NS if _is_near(pose, before, 0) else DOUBT_NS))
 
     def is_doubted(self, at_ns: int) -> bool:
         """Return whether the pose has jumped so recently that it may be wrong."""

@@ -111,7 +111,7 @@ class FloorMoment:
     ) -> None:
         self.floor = floor = _floor_of(floors, frame, device, own)
         self.now_ns = now_ns
-        self._decides = decides
+        self._device, self._decides = device, decides
         own = own or floor.own_pose
         self._pose_problem = own.problem if own else ""
         pose, jump = floor.pose_of(device), None
@@ -136,7 +136,8 @@ class FloorMoment:
         searches = self._searches.get(key := frozenset(kinds))
         if searches is None or searches[0].range_m < range_m:
             searches = [
-                NearbySearch(self.floor, each, key, range_m, self.now_ns) for each in self._poses
+                NearbySearch(self.floor, self._device, each, key, range_m, self.now_ns)
+                for each in self._poses
             ]
             self._searches[key] = searches
         if len(searches) == 1:

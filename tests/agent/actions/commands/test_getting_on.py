@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from flockmq_agent.actions.commands.pause_latch import PauseLatch
 from flockmq_agent.actions.commands.problems import CommandProblems
 from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.actions.commands.drives import CRAWL, FULL, Drive, area
@@ -26,6 +27,16 @@ async def test_ground_and_people_behind_a_shelf_count_by_the_way_on_foot():
     drive.sees("lidar", covers=area(-9, -1, 9, 1))
     drive.sees("slow", thing(1, 1, 2.5), covers=area(-9, 2, 9, 9), delay_ms=900)
     assert await drive.speed(0.7) == FULL
+
+
+async def test_wall_on_the_map_hides_nobody_whom_the_own_scanner_detects():
+    drive = Drive(floor={"solid": [box(0.45, -20, 0.5, 20)]}, **CURVE)
+    drive.sees("camera", covers=area(-9, -9, 0.45, 9))
+    assert await drive.speed(0.7) == FULL
+    drive.sees("robot/lidar", thing(2, 0.9, 0), covers=area(-9, -9, 0.45, 9))
+    assert await drive.speed(0.5) == 0
+    del drive.scans["robot/lidar"]
+    assert await drive.speeds(4) == {0}
 
 
 async def test_each_point_of_a_curve_counts_up_to_its_last():
@@ -99,15 +110,19 @@ async def test_value_rises_gradually_without_further_results_and_falls_at_once(s
     assert drive.sent[-1][0] == (-sign * 0.2 if safe == "zero" else 0)
 
 
-@pytest.mark.parametrize(
-    ("pose", "seconds"), [((2, 0, 0), 1), ((0, 0, 2), 1), ((9, 0, 0), 3), ((40, 0, 0), 5)]
-)
-async def test_jump_of_the_pose_is_believed_once_the_robot_could_have_driven_there(pose, seconds):
+@pytest.mark.parametrize(("returns", "seconds"), [(False, 5), (True, 1)])
+@pytest.mark.parametrize("pose", [(2, 0, 0), (0, 0, 2), (40, 0, 0)])
+async def test_jump_of_the_pose_is_doubted_for_five_seconds_unless_it_is_undone(
+    pose, returns, seconds
+):
     drive = Drive(**CURVE)
     drive.doubts_jumps = True
     drive.sees("camera")
     assert await drive.speed(0.7) == FULL
     drive.pose = pose
+    if returns:
+        assert await drive.speed(0.5) == CRAWL
+        drive.pose = 0, 0, 0
     assert await drive.speed() == CRAWL
     assert await drive.speeds(seconds - 0.2) == {CRAWL}
     assert "jumped" in drive.why
@@ -137,9 +152,9 @@ async def test_robot_without_a_pose_stops_for_somebody_at_its_last_one_and_crawl
     assert await drive.speed() == CRAWL
 
 
-def watched_by_problems(drive):
+def watched_by_problems(drive, latch=None):
     """Return a function that gives the problems that are due, by kind."""
-    problems = CommandProblems(drive.command, "robot")
+    problems = CommandProblems(drive.command, "robot", latch)
     drive.command.on_publish.append(lambda _: problems.note(time.monotonic_ns()))
     return lambda: {
         each.kind: each
@@ -167,6 +182,20 @@ async def test_long_standstill_is_a_problem_with_its_cause(monkeypatch, tracks, 
     await drive.speed(0.3)
     assert cause in problems()["standstill"].why
     drive.sees("camera")
+    await drive.speed()
+    assert not problems()
+
+
+async def test_long_pause_is_a_standstill_at_any_value(monkeypatch):
+    monkeypatch.setattr("flockmq_agent.actions.commands.problems.STANDSTILL_S", 1)
+    drive = Drive(**CURVE, pause={"topic": "p", "at": 0.3, "until": 0.5, "on": "1", "off": "0"})
+    latch = PauseLatch(drive.command.config, is_own=False)
+    drive.command.on_publish.append(latch.on_value)
+    problems = watched_by_problems(drive, latch)
+    drive.sees("camera", thing(1, 1.8, 0))
+    assert await drive.speed(2) == 0.4
+    assert "1.8 m away" in problems()["standstill"].why
+    drive.sees("camera", thing(1, 2.2, 0))
     await drive.speed()
     assert not problems()
 

@@ -47,10 +47,11 @@ def test_nobody_walks_through_a_narrow_gap(gap_m, is_open):
         ([(-9, 1, 30, 3)], (0, 2)),
         ([(-9, 1, 30, 1.01)], (0, 1.1)),
         ([(-1, -1, 1, 1)], (0, 2)),
+        ([(-9, 0.1, 30, 1), (-9, -1, 30, -0.1)], (0, 2)),
         ([], (-6, 0)),
         ([(-9, 1, 30, 2)], (0, 9)),
     ],
-    ids=["in a shelf", "at a thin wall", "robot in a shelf", "outside", "beyond the range"],
+    ids=["in a shelf", "at a thin wall", "robot in a shelf", "robot in a flue", "outside", "far"],
 )
 def test_hall_never_hides_a_detection_that_contradicts_it(boxes, place):
     assert way(hall(*boxes), *place) == pytest.approx(math.hypot(*place))
