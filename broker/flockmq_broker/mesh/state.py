@@ -25,6 +25,7 @@ from flockmq_broker.mesh.events import (
 from flockmq_broker.mesh.interest.wishes import Wishes
 from flockmq_broker.mesh.limits import (
     CONGESTED_BYTES,
+    CREDIT_BYTES,
     INCARNATION_KNOWN_MAX,
     MS,
     REBUILD_MS,
@@ -181,6 +182,8 @@ class MeshState:
         """The longest queue of a neighbour that still reads."""
         self.timers_changed = True
         """Whether the next timer may be earlier than last computed. Bundles that arrive in order change no timer."""
+        self.next_timer_ns = 0
+        """The next timer as last computed, or as lowered since by `wake_by`."""
         self.suspects_duplicate_name = False
         """Whether a bundle arrived under this device's name that it did not publish."""
         self.incarnation_sent = False
@@ -439,6 +442,10 @@ class MeshState:
                 if self.retained.prove(message.topic, version, proof):
                     self.changes.proofs[message.topic] = proof
 
+    def wake_by(self, due_ns: int) -> None:
+        """Note a new timer. That is far cheaper than `timers_changed`, after which every neighbour is asked."""
+        self.next_timer_ns = min(self.next_timer_ns, due_ns)
+
     def measure_backlog(self) -> bool:
         """Update `backlog_bytes`, the longest queue of a neighbour that reads. Return whether it is congested."""
         longest_bytes = 0
@@ -446,7 +453,7 @@ class MeshState:
             outbox = peer.outbox
             if outbox.count and not peer.suspended:
                 longest_bytes = max(longest_bytes, outbox.backlog_bytes)
-        if longest_bytes < self.backlog_bytes:
+        if self.backlog_bytes > max(longest_bytes, CONGESTED_BYTES - CREDIT_BYTES):
             self.timers_changed = True  # there may be capacity to grant credit
         self.backlog_bytes = longest_bytes
         return longest_bytes >= CONGESTED_BYTES

@@ -153,7 +153,6 @@ class Mesh:
         """Whether nobody waits for the own bundles in the changes that `take_changes` has returned last."""
         self.is_congested = False
         """Whether publishers should wait, because a neighbour that still reads has a long queue."""
-        self._next_timer_ns = 0
         self._is_set_back = False
         self._local_open: list[Message] = []
         self._timers = MeshTimers(
@@ -403,7 +402,8 @@ class Mesh:
         if kind == frame.BUNDLE:
             self._intake.receive_bundle(peer, body, sent_ns, now_ns, is_untimed=is_untimed)
             return
-        self._state.timers_changed = True
+        if kind != frame.IHAVE:  # these are frequent, and start a timer only if a bundle is missing
+            self._state.timers_changed = True
         if kind in (frame.UNICAST, frame.ACK, frame.NO_ROUTE):
             self._unicast.receive(peer, kind, body, now_ns)
         elif kind == frame.SKIP:
@@ -601,10 +601,11 @@ class Mesh:
 
     def next_timer(self) -> int:
         """Return when to call `handle_timer` next, in monotonic nanoseconds."""
-        if self._state.timers_changed:
-            self._next_timer_ns = 0 if self._recall.pending else self._timers.next_due_ns()
-            self._state.timers_changed = self._recall.pending
-        return self._next_timer_ns
+        state = self._state
+        if state.timers_changed:
+            state.next_timer_ns = 0 if self._recall.pending else self._timers.next_due_ns()
+            state.timers_changed = self._recall.pending
+        return state.next_timer_ns
 
     def set_all_devices_alive(self, *, are_alive: bool) -> None:
         """Set whether every device of the fleet is alive. The log's per-stream quota applies only then."""
@@ -668,8 +669,7 @@ class Mesh:
             state.counters["resumed"] += 1
         if peer.stalled_ns is not None:
             state.timers_changed = True
-        if peer.role.use:
-            peer.shared_frame.release(now_ns)
+        peer.shared_frame.release(now_ns)
         frames: list[bytes] = []
         if budget_bytes > 0:
             if peer.tree_changes or peer.ihave_due or peer.ihave_due_ns is not None:
@@ -686,6 +686,8 @@ class Mesh:
                         peer.send(digest)
             peer.frame_builder.barrier = barrier if barrier.turn and barrier.bundles else None
             frames = peer.frame_builder.build(budget_bytes, state.log, state.retained, now_ns)
+        if not peer.window.is_open():
+            state.timers_changed = True  # a ping may be due sooner
         peer.update_behind(budget_bytes, now_ns)
         if self.is_congested:
             self.is_congested = state.measure_backlog()

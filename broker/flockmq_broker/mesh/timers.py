@@ -24,6 +24,7 @@ from flockmq_broker.mesh.limits import (
     MS,
     SEARCH_HOPS_MAX,
 )
+from flockmq_broker.mesh.ticks import nearest_tick_ns
 from flockmq_broker.mesh.wire import frame
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ class MeshTimers:
         self._missing_values = missing_values
         self._digest_interval = DigestInterval()
         self.next_digest_ns = now_ns + DIGEST_INTERVAL_MS * MS
-        self._next_housekeeping_ns = now_ns + HOUSEKEEPING_MS * MS
+        self._next_housekeeping_ns = nearest_tick_ns(now_ns + HOUSEKEEPING_MS * MS)
         self._next_forgetting_ns = 0
 
     def next_due_ns(self) -> int:
@@ -182,7 +183,7 @@ class MeshTimers:
         self._reconciler.on_timer(now_ns)
         self._unicast.resend_due(now_ns)
         if now_ns >= self._next_housekeeping_ns:
-            self._next_housekeeping_ns = now_ns + HOUSEKEEPING_MS * MS
+            self._next_housekeeping_ns = nearest_tick_ns(now_ns + HOUSEKEEPING_MS * MS)
             self._run_housekeeping(now_ns)
 
     def _grant(self, peer: Peer) -> None:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.node.tick import seconds_to_tick
 from flockmq_broker.topics.contract import classify, parse
 from flockmq_broker.topics.topic_names import is_of_other_site
 
@@ -132,7 +133,8 @@ class SiteFilter:
         while True:
             began_s = time.thread_time()
             self.refresh()
-            await asyncio.sleep(max(POLL_S, (time.thread_time() - began_s) / POLL_CPU_SHARE))
+            period_s = max(POLL_S, (time.thread_time() - began_s) / POLL_CPU_SHARE)
+            await asyncio.sleep(seconds_to_tick(period_s, time.monotonic_ns()))
 
     def refresh(self, *, starts: bool = False) -> None:
         """Check whether the mesh has a gateway, and update the filter.

@@ -1,14 +1,14 @@
 """The tick: a busy node does the work that nobody waits for ten times a second, and not after each message.
 
-That work is the delivery of unread messages to the device's world, and the commit. Sending never waits for the tick,
-since a relay cannot know who reads a message. `fast_path.py` decides what may wait.
+That work is the delivery of unread messages to the device's world, and the commit. `fast_path.py` decides what may
+wait. Frames are never held here: only the mesh knows what a neighbour waits for (`mesh/leaves/shared_frames.py`).
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.ticks import TICK_NS, nearest_tick_ns, next_tick_ns
 from flockmq_broker.mesh.wire.bundle import KEPT
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Tick", "seconds_to_tick"]
 
-TICK_NS: Final = TICK_MS * MS
 BUSY_TURNS: Final = 4
 """Turns in one tick from which a node is busy. Fewer end at once, since a tick would be one more wake-up."""
 FLOOD_TURNS: Final = 100
@@ -32,7 +31,7 @@ def seconds_to_tick(period_s: float, now_ns: int) -> float:
     period_ns = round(period_s * 1e9)
     if period_ns < 2 * TICK_NS:
         return period_s
-    return ((now_ns + period_ns + TICK_NS // 2) // TICK_NS * TICK_NS - now_ns) / 1e9
+    return (nearest_tick_ns(now_ns + period_ns) - now_ns) / 1e9
 
 
 class Tick:
@@ -79,7 +78,7 @@ class Tick:
         """Count a turn whose end nobody waits for. Return whether it ends at `due_ns`, and not at once."""
         if now_ns >= self._next_ns:
             self._turns_before = self._turns if now_ns < self._next_ns + TICK_NS else 0
-            self._turns, self._next_ns = 0, now_ns - now_ns % TICK_NS + TICK_NS
+            self._turns, self._next_ns = 0, next_tick_ns(now_ns)
         self._turns += 1
         if max(self._turns, self._turns_before) < BUSY_TURNS or self._messages >= HELD_MAX:
             return False

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq_broker.mesh.ticks import TICK_NS
 from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
-from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, TICK_NS, seconds_to_tick
+from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, seconds_to_tick
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
@@ -22,7 +23,6 @@ TRACKED = b'{"ttl_ms":2000,"tracked":true}'
 KINDS = {
     OBSTACLE: TRACKED,
     "flock/v1/home/sensor/a/door": b"1",
-    "flock/v1/home/heartbeat/a": b"{}",
     "flock/v1/home/count/a/obstacles": b"{}",
 }
 """One message of each kind that may wait."""
@@ -90,6 +90,17 @@ async def test_busy_relay_forwards_at_once_and_keeps_its_books_with_the_tick(bus
     assert (len(arrived), busy.steps) == (2, [])
     await asyncio.sleep(TICK_NS / 1e9)
     assert busy.steps[:3] == ["commit", topic, topic]
+
+
+async def test_relayed_heartbeats_share_a_frame_at_the_tick(busy):
+    arrived = []
+    busy.c.subscribe(lambda _: arrived.append(time.monotonic_ns()), prefixes=("flock/v1/home/h",))
+    await relay(busy, UNREAD)  # an idle link holds nothing
+    for device in ("a", "z"):
+        await relay(busy, f"flock/v1/home/heartbeat/{device}", b"{}")
+    assert not arrived
+    await asyncio.sleep(TICK_NS / 1e9)
+    assert arrived == [arrived[0]] * 2
 
 
 @pytest.mark.parametrize(

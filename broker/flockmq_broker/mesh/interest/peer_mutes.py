@@ -54,6 +54,8 @@ class PeerMutes:
 
     def covers(self, header: Header) -> bool:
         """Return whether the neighbour has muted all topics of a best-effort bundle."""
+        if not self.keys:
+            return False
         for topic_hash in header.topics:
             if mute_key(header.origin, topic_hash) not in self.keys:
                 return False

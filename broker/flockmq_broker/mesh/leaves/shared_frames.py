@@ -1,30 +1,47 @@
-"""Lets the bundles that nobody waits for reach a leaf in shared frames, since a radio pays for each packet.
+"""Lets the bundles that nobody waits for travel in shared frames, since each frame wakes a device, and costs airtime.
 
-They stay in the uplink's outbox until the next tick, or until anything else is sent. These are the samples of muted
-topics, and the devices' own bookkeeping on the lanes of which the leaf reads nothing. Users' messages never wait.
+They stay in the link's outbox until the next tick, or until anything else is sent. On any link these are relayed
+heartbeats and resources, and the samples of muted telemetry. Towards a leaf they are the samples of all muted topics,
+and the devices' own bookkeeping on the lanes of which the leaf reads nothing. Users' messages never wait.
 """
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.leaves.link_role import UPLINK
+from flockmq_broker.mesh.ticks import TICK_NS, next_tick_ns
 from flockmq_broker.mesh.wire.bundle import KEPT
 from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq_broker.mesh.leaves.link_role import LinkRole
     from flockmq_broker.mesh.peer.outbox import Outbox
     from flockmq_broker.mesh.spread.log import EncodedBundle
 
-__all__ = ["AwaitedLanes", "SharedFrame", "is_bookkeeping"]
+__all__ = ["AwaitedLanes", "SharedFrame", "is_bookkeeping", "may_share_frame"]
 
 HELD_BYTES_MAX: Final = 16_384
 """A frame of this size is sent at once: about a tick's worth in a hall of 100 observers."""
 _URGENT: Final = 1
 _NORMAL: Final = 2
 _TELEMETRY: Final = 3
+_PERIODIC: Final = re.compile(r"flock/v1/[^/]+/(?:heartbeat|resources)/[^/]+")
+
+
+def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) -> bool:
+    """Return whether a bundle may wait for the tick on a link. `is_muted` says that the neighbour has muted it."""
+    lane = stored.header.lane
+    if role.received.use == UPLINK:
+        return is_muted or (not role.received.awaited >> lane & 1 and is_bookkeeping(stored))
+    if (
+        lane != _TELEMETRY << 1 or not stored.messages
+    ):  # own bundles are not decoded, and go at once
+        return False
+    return is_muted or all(_PERIODIC.fullmatch(each.topic) for each in stored.messages)
 
 
 def is_bookkeeping(stored: EncodedBundle) -> bool:
@@ -41,7 +58,7 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
 
 
 class SharedFrame:
-    """The bundles that a wired device holds for one leaf."""
+    """The bundles that a device holds for one neighbour."""
 
     __slots__ = ("_count", "_outbox", "_sent_ns", "due_ns")
 
@@ -51,17 +68,17 @@ class SharedFrame:
         self.due_ns: int | None = None
         """When the held bundles are sent; None if there are none."""
 
-    def add(self, stored: EncodedBundle, now_ns: int) -> bool:
-        """Queue a bundle, and hold it unless the link was idle for a tick. Return whether `due_ns` is new."""
-        outbox, tick_ns = self._outbox, TICK_MS * MS
-        outbox.add(stored)
+    def add(self, stored: EncodedBundle, now_ns: int) -> int:
+        """Queue a bundle, and hold it unless the link was idle for a tick. Return `due_ns` if that is new, else 0."""
+        self._outbox.add(stored)
         if self.due_ns is not None:
             self._count += 1
-            return False
-        if now_ns - self._sent_ns >= tick_ns:
-            return False
-        self._count, self.due_ns = 1, now_ns - now_ns % tick_ns + tick_ns
-        return True
+            return 0
+        if now_ns - self._sent_ns >= TICK_NS:
+            return 0
+        due_ns = next_tick_ns(now_ns)
+        self._count, self.due_ns = 1, due_ns
+        return due_ns
 
     def holds_all(self) -> bool:
         """Return whether everything in the outbox may still wait."""

@@ -334,18 +334,20 @@ class Peer:
 
     def queue_ihave(
         self, stream: Stream, position: Position, hops: int, ready_ns: int, due_ns: int
-    ) -> None:
-        """Queue the announcement (IHAVE) of a stream's newest bundle.
+    ) -> bool:
+        """Queue the announcement (IHAVE) of a stream's newest bundle. Return whether `ihave_due_ns` is now `due_ns`.
 
         From `ready_ns` on the announcement piggybacks on any other frame; at `due_ns` it is sent alone.
         """
         self._ihaves[stream] = position, hops
         if self.ihave_due:
-            return
+            return False
         if self._ihave_ready_ns is None or ready_ns < self._ihave_ready_ns:
             self._ihave_ready_ns = ready_ns
         if self.ihave_due_ns is None or due_ns < self.ihave_due_ns:
             self.ihave_due_ns = due_ns
+            return True
+        return False
 
     def check_ihaves(self, now_ns: int) -> None:
         """Mark the queued announcements as due once they may be sent."""

@@ -27,7 +27,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.leaves.link_role import SPARE, UPLINK
-from flockmq_broker.mesh.leaves.shared_frames import is_bookkeeping
+from flockmq_broker.mesh.leaves.shared_frames import may_share_frame
 from flockmq_broker.mesh.limits import (
     GRAFT_PRUNE_ORIGINS_MAX,
     GRAFT_RETRY_MS,
@@ -45,6 +45,7 @@ from flockmq_broker.mesh.limits import (
     WORK_GRAFT,
 )
 from flockmq_broker.mesh.peer.traffic_classes import is_timely
+from flockmq_broker.mesh.ticks import nearest_tick_ns
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import GraftPrune, IHave
 from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
@@ -121,29 +122,42 @@ class BroadcastTrees:
         timely = is_timely(header)
         if timely:
             self._note_timely(header, now_ns)
+        is_kept = header.lane & KEPT != 0
+        announced: list[Peer] = []
         for name, peer in self._state.peers.items():
-            role = peer.role
-            if peer is exclude or peer.hello is None or role.use == SPARE:
+            if peer is exclude or peer.hello is None or peer.role.use == SPARE:
                 continue
-            muted = timely and bool(peer.mutes.keys) and peer.mutes.covers(header)
-            if not (resent or name in lazy or (peer.suspended and not timely)):
-                if muted and narrow:
-                    continue
-                if role.received.use == UPLINK and (
-                    muted
-                    or (not role.received.awaited >> header.lane & 1 and is_bookkeeping(stored))
-                ):
-                    if peer.shared_frame.add(stored, now_ns):
-                        self._state.timers_changed = True
-                else:
-                    peer.outbox.add(stored)
-            elif header.lane & KEPT or not (flooded or muted):
-                ready_ns = now_ns + (0 if resent else self._announce_ms(name, header.lane)) * MS
-                alone_ms = IHAVE_FRESH_ALONE_MS if header.lane == _TELEMETRY_FRESH else 0
-                peer.queue_ihave(
-                    stored.stream, stored.position, hops, ready_ns, ready_ns + alone_ms * MS
-                )
-                self._state.timers_changed = True
+            muted = timely and peer.mutes.covers(header)
+            if resent or name in lazy or (peer.suspended and not timely):
+                if is_kept or not (flooded or muted):
+                    announced.append(peer)
+            elif muted and narrow:
+                continue
+            elif not may_share_frame(stored, peer.role, is_muted=muted):
+                peer.outbox.add(stored)
+            elif due_ns := peer.shared_frame.add(stored, now_ns):
+                self._state.wake_by(due_ns)
+        if announced:
+            self._announce_later(announced, stored, now_ns)
+
+    def _announce_later(self, peers: list[Peer], stored: EncodedBundle, now_ns: int) -> None:
+        """Queue the announcement of a bundle. Its delay is rounded to the nearest tick, so that many share a wake-up.
+
+        Of two neighbours the one with the smaller id sends first, which often saves the other's announcement.
+        """
+        stream, position, hops = stored.stream, stored.position, stored.hops
+        is_telemetry = stream[1] == _TELEMETRY_FRESH
+        alone_ns = IHAVE_FRESH_ALONE_MS * MS if is_telemetry else 0
+        first_ns = second_ns = now_ns
+        if hops != RESENT:
+            wait_ns = (IHAVE_FRESH_DELAY_MS if is_telemetry else IHAVE_DELAY_MS) * MS
+            first_ns = nearest_tick_ns(now_ns + wait_ns)
+            second_ns = first_ns + wait_ns // 2
+        device = self._state.device
+        for peer in peers:
+            ready_ns = first_ns if device < peer.name else second_ns
+            if peer.queue_ihave(stream, position, hops, ready_ns, ready_ns + alone_ns):
+                self._state.wake_by(ready_ns + alone_ns)
 
     def _note_timely(self, header: Header, now_ns: int) -> None:
         newest = self._timely.get(header.origin)
@@ -176,14 +190,6 @@ class BroadcastTrees:
     def push_to_all(self, origin: str) -> None:
         """Make all neighbours eager for an origin, until duplicates prune them again."""
         self._lazy.pop(origin, None)
-
-    def _announce_ms(self, name: str, lane: int) -> int:
-        """Return how long to batch announcements to a neighbour.
-
-        Of two neighbours the one with the smaller id sends first, which often saves the other's announcement.
-        """
-        wait_ms = IHAVE_FRESH_DELAY_MS if lane == _TELEMETRY_FRESH else IHAVE_DELAY_MS
-        return wait_ms if self._state.device < name else wait_ms * 3 // 2
 
     def on_first_copy(self, peer: Peer, stored: EncodedBundle) -> None:
         """Make the neighbour that delivered a new bundle first the parent in its origin's tree."""
@@ -368,6 +374,7 @@ class BroadcastTrees:
             if position <= self._position(stream):
                 self._optimise(peer, origin, hops)
                 continue
+            state.timers_changed = True
             if origin == state.device:
                 self._state.suspects_duplicate_name = True
             if lane & KEPT and state.may_have_forgotten(stream):
