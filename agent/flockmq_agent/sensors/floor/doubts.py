@@ -17,10 +17,13 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import FloorScan
 
-__all__ = ["ANY_KIND", "Doubts", "RecentUnplaced"]
+__all__ = ["ANY_KIND", "UNREADABLE", "Doubts", "RecentUnplaced"]
 
 ANY_KIND: Final = ""
 """The kind of a detection of which even that is unknown."""
+UNREADABLE: Final = "?"
+"""Stands for the detections that an unreadable message may have had. It counts as any kind, but only on ground that its
+observer has stated: anybody's stray message would otherwise stop the whole fleet."""
 UNPLACED_NS: Final = 1_000_000_000
 """How long an unplaced detection counts, which is as long as a track that its detector misses."""
 _Arguments = TypeVarTuple("_Arguments")
@@ -53,7 +56,7 @@ class Doubts:
             return None
 
     def unplace(self, kind: object, reason: object = None) -> None:
-        """Note a detection without a usable position. There is no reason if it is an obstacle elsewhere."""
+        """Note a detection without a usable position. There is no reason if a doubt has given it."""
         self._unplaced.append(kind if isinstance(kind, str) and kind.strip() else ANY_KIND)
         if reason is not None:
             self._reject("sighting", str(reason))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
-from flockmq_agent.sensors.floor.doubts import ANY_KIND, Doubts
+from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
 from flockmq_agent.sensors.floor.last_view import LastView
 from flockmq_agent.sensors.floor.placement import (
     carried,
@@ -129,7 +129,7 @@ class ScanPlacer:
         else:
             viewpoint = self._viewpoint(scan, at_ns)
         covers, is_view_known = self._coverage(scan, viewpoint)
-        doubts = Doubts(self._reject)
+        doubts, events = Doubts(self._reject), []
         if scan.detections is not None:  # a camera has placed both itself
             detections = [each for each in scan.detections if self._is_within_extent(each, doubts)]
             placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
@@ -137,6 +137,7 @@ class ScanPlacer:
             detections, placed = self._place_all(
                 sightings, viewpoint, covers, doubts, is_strict=is_strict
             )
+            events = [each.kind for each in placed if not each.tracked]
         if problem := self._frame_problem(scan.frame):
             doubts.doubt(problem, "scan")
         self._view.note(None if problem else covers, viewpoint.pose)
@@ -154,7 +155,7 @@ class ScanPlacer:
             not is_whole,
             scan.kinds,
             scan.held_ms,
-            self._unplaced(scan.unplaced) if scan.unplaced else None,
+            self._unplaced(scan.unplaced, events) if scan.unplaced or events else None,
             scan.gone,
         )
 
@@ -162,12 +163,19 @@ class ScanPlacer:
         """Return the last scan as it counts if not all of its detections fit into a report."""
         return scan._replace(covers=None, is_partial=True, unplaced=self._unplaced([ANY_KIND]))
 
-    def _unplaced(self, kinds: Sequence[str]) -> Unplaced | None:
-        """Return where the last scan's unplaced detections may be; None if its robot is not on this floor."""
-        if not self._view.is_on_floor:
+    def _unplaced(self, kinds: Sequence[str], events: Sequence[str] = ()) -> Unplaced | None:
+        """Return where the last scan's unplaced detections may be; None if nothing puts them on this floor.
+
+        `events` are the kinds of its plain obstacle events, which never claimed a place here. Like an unreadable
+        message, they count only if the observer's ground is known.
+        """
+        ground = self._view.ground()
+        kinds = [*kinds, *events] if ground else [each for each in kinds if each != UNREADABLE]
+        if not kinds or not self._view.is_on_floor:
             return None
-        names = () if ANY_KIND in kinds else {kind_name(self._renamed(str(each))) for each in kinds}
-        return Unplaced(self._view.ground(), tuple(sorted(names)))
+        is_any = ANY_KIND in kinds or UNREADABLE in kinds
+        names = () if is_any else {kind_name(self._renamed(str(each))) for each in kinds}
+        return Unplaced(ground, tuple(sorted(names)))
 
     def _from_robot(
         self, sightings: Sequence[Sighting], scan: FloorScan, at_ns: int
@@ -273,7 +281,6 @@ class ScanPlacer:
         for sighting in sightings:
             has_place = sighting.x_m is not None and sighting.y_m is not None
             if not has_place or not (is_strict or sighting.frame == self._frame):
-                doubts.unplace(sighting.kind)
                 placed.append(sighting)
                 continue
             try:

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
-from flockmq_agent.sensors.floor.doubts import ANY_KIND, Doubts
+from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
+from flockmq_agent.sensors.floor.former_keys import with_documented_keys
 from flockmq_agent.sensors.floor.placement import check_polygon
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import (
@@ -109,7 +110,7 @@ class ScanSensor:
             except PlacementError as error:
                 self.reject("scan", str(error))
                 yield Observation(
-                    arrived_ns, None, floor=FloorScan(is_whole=False, unplaced=(ANY_KIND,))
+                    arrived_ns, None, floor=FloorScan(is_whole=False, unplaced=(UNREADABLE,))
                 )
 
 
@@ -144,6 +145,8 @@ def scan_of(
     entries = scan.get("objects")
     if not isinstance(entries, list):
         raise PlacementError(f"it has no list of objects; send {EXAMPLE}, or [] for an empty view")
+    if others := scan.keys() - _ALLOWED_KEYS:
+        scan = with_documented_keys(scan, sorted(others), config.frame)
     if unknown := sorted(scan.keys() - _ALLOWED_KEYS):
         known = ", ".join(sorted(_SCAN_KEYS))
         doubts.doubt(f"it has the unknown key {unknown[0]!r:.40}; use {known}", "scan")

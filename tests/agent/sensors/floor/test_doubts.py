@@ -47,7 +47,8 @@ async def test_unplaced_detection_names_its_ground_and_its_cause_until_a_second_
     ("scans", "unplaced"),
     [
         ([[NOWHERE]], Unplaced(None, ("pedestrian",))),
-        ([b'[{"kind": "per'], Unplaced()),
+        ([b'[{"kind": "per'], None),
+        ([[{"x": 1, "y": 2}]], Unplaced()),
         ([{"objects": [], "covers": VIEW}, b'[{"kind": "per'], Unplaced(VIEW)),
         ([{"objects": [], "covers": VIEW}, {"objects": [], "cover": VIEW}], None),
     ],
@@ -100,11 +101,6 @@ SEEN = FloorDetection("person", 1, 1, (0.01, 0, 0.01))
         ((), FloorScan(detections=(SEEN,), unplaced=("Cart",)), ("cart",)),
         ((), FloorScan(detections=(SEEN, SEEN._replace(x_m=1e7))), ("person",)),
         ((Sighting("a", "person", "", 0, 1, 1, error_m=math.nan),), FloorScan(), None),
-        (
-            (Sighting("a", "person", "", 0, 1, 1), Sighting("b", "cart", "", 2)),
-            FloorScan(),
-            ("cart",),
-        ),
     ],
 )
 async def test_cameras_and_python_sensors_follow_the_same_rule(sightings, scan, kinds):
@@ -115,3 +111,34 @@ async def test_cameras_and_python_sensors_follow_the_same_rule(sightings, scan, 
         report = report_of(gate, "")
         assert (places(gate), report.covers) == ([("person", 1, 1)], None)
         assert report.unplaced == (kinds and Unplaced(VIEW, kinds))
+
+
+@pytest.mark.parametrize("view", [VIEW, None])
+async def test_plain_obstacle_event_takes_only_a_stated_view_and_only_for_its_kind(view):
+    sightings = Sighting("a", "person", "", 0, 1, 1), Sighting("b", "cart", "", 2)
+    eyes = Eyes(lambda: {"sightings": sightings, "floor": FloorScan(covers=view)})
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device({"device": "gate"}, sensor=eyes)
+        await asyncio.sleep(1)
+        report = report_of(gate, "")
+        assert (places(gate), report.is_partial) == ([("person", 1, 1)], False)
+        assert report.unplaced == (view and Unplaced(VIEW, ("cart",)))
+
+
+@pytest.mark.parametrize(
+    ("keys", "place", "is_whole"),
+    [
+        ({"frameId": "map", "units": "m", "timestamp_ms": 5, "t": 6, "ageMs": 20}, 1, True),
+        ({"FrameID": 17, "normalized": False, "is_localized": True, "map_name": None}, 1, True),
+        ({"frameId": "self"}, 5, True),
+        ({"relative": True}, 5, True),
+        ({"source_frame": "cam0"}, 1, False),
+        ({"frame": "map", "relative": True}, 1, False),
+        ({"normalized": True}, 1, False),
+    ],
+)
+async def test_scan_keeps_the_spellings_of_release_0_6(keys, place, is_whole):
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device({"device": "gate"})
+        await send(gate, {"objects": [thing("person", 1, 0)], "pose": [4, 0, 0]} | keys)
+        assert (places(gate), report_of(gate).is_partial) == ([("person", place, 0)], not is_whole)

@@ -5,13 +5,15 @@ import contextlib
 import json
 import math
 import sys
+import threading
 import time
 
 import pytest
 
-from flockmq.testing import LocalFleet
+from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.sensors.floor.doubts import UNREADABLE
 from flockmq_agent.sensors.mqtt.positions import expression
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, thing
@@ -137,15 +139,15 @@ async def test_message_that_cannot_be_mapped_is_named_and_covers_nothing(keys, c
 @pytest.mark.parametrize(
     ("keys", "content", "placed", "unplaced"),
     [
-        ({"jq": "map(.x /= 1)"}, [ANNA | {"x": None}], [], ("",)),
+        ({"jq": "map(.x /= 1)"}, [ANNA | {"x": None}], [], (UNREADABLE,)),
         ({"jq": 'error("the lens is closed")'}, [], [], ()),
         ({}, [ANNA | {"id": 2**60}, BERT | {"x": None}], [""], ("person",)),
         (TURNED, [ANNA, BERT | {"frame": "own"}], ["bert"], ("person",)),
         (CAMERA, [{"kind": "cart", "box": [1500, 100, 1600, 900]}], [], ("cart",)),
-        (BY_ID | {"jq": ".[] | .x /= 1"}, [ANNA, BERT | {"x": None}], ["anna"], ("",)),
+        (BY_ID | {"jq": ".[] | .x /= 1"}, [ANNA, BERT | {"x": None}], ["anna"], (UNREADABLE,)),
         (BY_ID, [ANNA | {"score": 87}, BERT | {"gone": "no"}], ["anna", "bert"], ()),
         (BY_ID, {"id": "anna", "kind": "person"}, [], ("person",)),
-        (BY_TOPIC, b"[{", [], ("",)),
+        (BY_TOPIC, b"[{", [], (UNREADABLE,)),
     ],
 )
 async def test_flaw_of_a_message_loses_no_detection(keys, content, placed, unplaced):
@@ -182,7 +184,7 @@ async def test_track_is_held_until_its_id_is_said_to_be_gone():
 )
 async def test_expression_that_exceeds_a_limit_fails_and_spares_the_others(endless):
     sensor, other = mapped({"jq": f"if . == 0 then {endless} else . end"}), mapped({})
-    assert give(sensor, 0).floor.unplaced == ("",)
+    assert give(sensor, 0).floor.unplaced == (UNREADABLE,)
     assert "select less" in sensor.problem
     assert ids(give(other, [BERT])) == ["bert"]
     assert ids(await keep_giving(sensor, [ANNA], 1)) == ["anna"]
@@ -196,6 +198,35 @@ async def test_costly_expression_rests_so_that_the_device_keeps_its_time(monkeyp
     monkeypatch.setattr(expression, "JQ", None)  # it is not asked again
     assert not give(sensor, []).floor.is_whole
     assert "it takes" in sensor.problem
+
+
+@pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
+async def test_device_goes_on_while_jq_works(monkeypatch, keys):
+    async with running(keys) as fleet:
+        gate, run = fleet.device("gate"), expression.JQ.run
+        has_begun, may_end, was_released = threading.Event(), threading.Event(), []
+
+        def slow_run(*arguments):
+            has_begun.set()
+            was_released.append(may_end.wait(5))
+            return run(*arguments)
+
+        monkeypatch.setattr(expression.JQ, "run", slow_run)
+        await gate.publish("in", json.dumps([ANNA]))
+        await until(has_begun.is_set)
+        may_end.set()
+        await until(lambda: places(gate))
+        assert was_released == [True]
+
+
+async def test_flood_of_messages_loses_none(monkeypatch):
+    monkeypatch.setattr("flockmq_agent.sensors.mqtt.positions.sensor.WAITING_BYTES_MAX", 3_000)
+    sensor = mapped(BY_ID)
+    for number in range(10):
+        payload = json.dumps(ANNA | {"id": number}).encode()
+        sensor.on_dated_message(0, "in", payload, time.monotonic_ns(), retained=False)
+    assert sensor.report().counters["messages"] == 9
+    assert len(ids(sensor.observation())) == 10
 
 
 async def test_message_may_be_far_larger_than_a_reading():

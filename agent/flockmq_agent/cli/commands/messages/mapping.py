@@ -85,6 +85,7 @@ def _feed(
                     sensor.on_dated_message(
                         number, topic, payload, time.monotonic_ns(), retained=False
                     )
+                    sensor.map_waiting()
                     problems.setdefault(name, []).append(sensor.problem)
     if not problems:
         known = ", ".join(each for sensor in sensors.values() for each in sensor.client_filters)

@@ -23,7 +23,7 @@ __all__ = ["DeclaredError", "Expression", "decoded"]
 MESSAGE_BYTES_MAX: Final = 2 * 1024 * 1024
 """The largest payload: an event of Frigate with a path of 25,000 points. jq needs 25 times that in memory."""
 RUN_S: Final = 0.1
-"""The CPU time for one message, during which the device waits. A recipe takes under a millisecond."""
+"""The CPU time for one message, during which all other expressions wait. A recipe takes under a millisecond."""
 RUN_S_PER_BYTE: Final = 0.25e-6
 """The further time for reading a large message, with room for a small board (an estimate)."""
 CPU_SHARE_MAX: Final = 0.5

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
-from flockmq_agent.sensors.floor.doubts import ANY_KIND
+from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.position_keys import (
     SIGHTING_AGE_KEYS,
     PlacementError,
@@ -58,7 +58,8 @@ class HoldingMapper(Mapper):
         self._heard_ns: int | None = None
         """The time of the last sign of life; None before the first, and after the source has failed."""
         self._unplaced: dict[str, tuple[str, int]] = {}
-        """By id: the kind and the time of a detection that was refused. Those without an id share the empty one."""
+        """By id: the kind and the time of a detection that was refused. Those without an id share the empty one, and
+        unreadable messages share UNREADABLE."""
 
     def end(self, problem: str, at_ns: int) -> None:  # noqa: ARG002 - each observation is blind from now on
         """Stop repeating until the source speaks again."""
@@ -137,7 +138,7 @@ class HeldById(HoldingMapper):
                         entry, at_ns, self.period_ns if is_old else 0, problems
                     )
         except PlacementError as error:
-            self._unplace("", unplaced_by(error), at_ns)
+            self._unplace(UNREADABLE, unplaced_by(error), at_ns)
             problems.append(str(error))
         if is_alive and not is_old:
             self._hear(at_ns)
@@ -264,11 +265,11 @@ class HeldByTopic(HoldingMapper):
                 self._newest, problem = None, FROZEN
             except PlacementError as error:
                 self._newest, problem = None, str(error)
-                self._unplace("", unplaced_by(error), heard_ns)
+                self._unplace(UNREADABLE, unplaced_by(error), heard_ns)
             self.problem = problem and with_message(problem, topic, payload)
         if unreadable := next((each for each in self._values.values() if each.problem), None):
             self.problem = unreadable.problem
-            self._unplace("", [ANY_KIND], heard_ns)
+            self._unplace(UNREADABLE, [UNREADABLE], heard_ns)
         return self._newest
 
     def _read(self, topic: str, heard_ns: int) -> tuple[Observation, str]:

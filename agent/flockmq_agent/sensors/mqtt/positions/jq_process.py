@@ -1,6 +1,6 @@
 """Runs jq in a process of its own (`jq_worker.py`), so that no expression can hang the device or fill its memory.
 
-A call waits for its answer. That keeps messages in order without a queue, and costs two context switches. The wait is
+A call waits for its answer, so a running device calls from a thread (`sensor.py`). The wait is
 bounded by the worker's CPU time, so a busy computer makes no sound expression fail. All expressions share one worker.
 """
 

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.sensors.floor.doubts import ANY_KIND
+from flockmq_agent.sensors.floor.doubts import UNREADABLE
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
@@ -32,7 +32,7 @@ def with_message(problem: object, topic: str, payload: bytes) -> str:
 
 def unplaced_by(error: PlacementError) -> tuple[str, ...]:
     """Return the unplaced detections of a message that cannot be mapped. It may have any, unless jq says otherwise."""
-    return () if isinstance(error, DeclaredError) else (ANY_KIND,)
+    return () if isinstance(error, DeclaredError) else (UNREADABLE,)
 
 
 class Mapper(ABC):

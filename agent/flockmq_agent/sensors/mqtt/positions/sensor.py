@@ -1,13 +1,16 @@
 """The MQTT sensor with `scan` or `pose`: follows a source's availability, and publishes what its mapper makes.
 
 A message that cannot be mapped ends the pose, or leaves the observer's ground unwatched. The status quotes it.
+Messages are mapped in a thread, so that the device never waits for jq.
 """
 
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
-from collections import Counter
+from collections import Counter, deque
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -49,6 +52,12 @@ REPEAT_S: Final = 0.2
 """Time between repetitions of a held scan, which is the pace of track reports."""
 LOG_NS: Final = 60_000_000_000
 """Minimum time between two warnings, since each message of a stream may fail."""
+WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
+MESSAGE_OVERHEAD_BYTES: Final = 1_024
+"""The limit of messages that wait for jq: eight of the largest, or six seconds of 256 tags at 10 Hz. A held scan must
+miss no message, so at the limit the device maps them before it reads more."""
+_THREAD: Final = ThreadPoolExecutor(1, "mappings")
+"""One thread is enough for jq's one process, and leaves the default pool to disk writes."""
 _RETURNED: Final = "the source is online again, and has sent nothing yet"
 
 
@@ -72,7 +81,12 @@ class PositionSensor:
         """By filter and topic: when its last retained message came, the oldest first."""
         self._last: Observation | None = None
         self._arrived = asyncio.Event()
-        self._counters: Counter[str] = Counter()
+        self._counters: Counter[str] = Counter({"messages": 0, "of unknown age": 0})
+        self._waiting: deque[tuple[int, str, bytes, int | None]] = deque()
+        self._waiting_bytes = 0
+        """The size of the messages that have not been handed to the thread."""
+        self._mapping = threading.Lock()
+        """Held while the mapper is used."""
         self._logged = "", -LOG_NS
         """The last warning, and its time."""
 
@@ -91,6 +105,20 @@ class PositionSensor:
         """See `DatedSubscriber`."""
         if retained and at_ns is not None and not self._continues_stream((number, topic), at_ns):
             at_ns = None
+        self._waiting.append((number, topic, payload, at_ns))
+        self._waiting_bytes += len(payload) + MESSAGE_OVERHEAD_BYTES
+        if self._waiting_bytes > WAITING_BYTES_MAX:
+            self._waiting_bytes = 0
+            self.map_waiting()
+        self._arrived.set()
+
+    def map_waiting(self) -> None:
+        """Map the messages that have arrived so far. This waits for jq."""
+        with self._mapping:
+            for _ in range(len(self._waiting)):
+                self._map(*self._waiting.popleft())
+
+    def _map(self, number: int, topic: str, payload: bytes, at_ns: int | None) -> None:
         if number >= len(self._topics):
             self._follow_availability(topic, payload)
         elif at_ns is None or not payload or self._offline:
@@ -99,11 +127,12 @@ class PositionSensor:
         else:
             self._counters["messages"] += 1
             self._mapper.take(topic, payload, at_ns)
-        self._arrived.set()
 
     def observation(self) -> Observation | None:
-        """Return what is to be published now, if anything."""
-        observation = self._mapper.observation(time.monotonic_ns())
+        """Return what is to be published now, if anything. This waits for jq if messages have arrived."""
+        self.map_waiting()
+        with self._mapping:
+            observation = self._mapper.observation(time.monotonic_ns())
         self._last = observation or self._last
         return observation
 
@@ -116,8 +145,14 @@ class PositionSensor:
                     await self._arrived.wait()
             if holds and self._arrived.is_set():
                 await asyncio.sleep(GATHER_S)
-            self._arrived.clear()
-            if observation := self.observation():
+            if self._arrived.is_set():
+                self._arrived.clear()
+                self._waiting_bytes = 0
+                loop = asyncio.get_running_loop()
+                observation = await loop.run_in_executor(_THREAD, self.observation)
+            else:
+                observation = self.observation()
+            if observation:
                 self._log_problem()
                 yield observation
 
