@@ -207,3 +207,14 @@ async def test_hall_of_2000_shelves_reaches_devices_and_programs(call, tmp_path)
         history = json.loads((await run("setting", "history", "--json")).out)[HALL]
         assert [len(each["value"]["solid"]) for each in history] == [2_000] * 7
         await asyncio.to_thread(await_zone, port)
+
+
+async def test_zone_that_touches_shelves_is_watched_unless_they_hide_it():
+    zones = {"aisle": box(0, 4, 12, 6), "front": box(10, 4.5, 13, 5.5), "behind": box(4, 8, 8, 9)}
+    solid = [box(2, 2, 12, 4), box(2, 6, 12, 8), box(12.5, 4, 14, 6)]
+    async with LocalFleet() as fleet:
+        gate = await add_observer(fleet, "gate")
+        await set_to(gate, {"walls": WALLS, "solid": solid, "zones": zones})
+        await asyncio.sleep(3)
+        floor = gate.world.floor("map")
+        assert [name for name in zones if floor.zone(name).is_watched()] == ["aisle", "front"]
