@@ -104,13 +104,14 @@ def object_record(key: _Key, found: FloorObject) -> tuple[str, Any]:
 
 
 def observer_record(key: _Key, observer: Observing) -> tuple[str, Any]:
-    """Return the page's key and record of a living observer."""
-    pose, covers = observer.report.pose, observer.report.covers
+    """Return the page's key and record of a living observer. `doubted` is unwatched for all; empty: the whole frame."""
+    pose, covers, unplaced = observer.report.pose, observer.report.covers, observer.report.unplaced
     return _record(
         key,
         pose=pose and _rounded(*pose),
         outline=_flat(covers.outline) if covers else [],
         blind=[_flat(each) for each in covers.blind] if covers else [],
+        doubted=unplaced and _flat(unplaced.ground or ()),
     )
 
 

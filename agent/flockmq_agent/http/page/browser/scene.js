@@ -65,7 +65,7 @@ export class Scene {
     this.drawScale();
   }
 
-  /** Hatch the ground, clear what observers cover, and tint it. */
+  /** Hatch the ground, clear what observers cover, and tint it. A detection without a place keeps its ground hatched. */
   drawGround() {
     const { context, colours, floor } = this;
     const { width, height } = this.surface;
@@ -80,7 +80,9 @@ export class Scene {
       context.lineTo(x + height, 0);
     }
     this.stroke(colours.strong, 1, 0.4);
-    const observers = [...floor.observers.values()].filter(({ outline }) => outline.length);
+    const doubts = [...floor.observers.values()].map(({ doubted }) => doubted).filter(Boolean);
+    const observers = doubts.every(({ length }) => length) ? [...floor.observers.values()].filter(({ outline }) => outline.length) : [];
+    for (const ground of doubts) this.exclude(ground);
     context.globalCompositeOperation = "destination-out";
     for (const observer of observers) this.cover(observer, () => this.fill(colours.text));
     context.globalCompositeOperation = "source-over";
@@ -114,14 +116,17 @@ export class Scene {
   cover({ glide, blind }, paint) {
     const { context } = this;
     context.save();
-    for (const spot of blind) {
-      this.trace(spot);
-      context.rect(0, 0, this.surface.width, this.surface.height);
-      context.clip("evenodd");
-    }
+    for (const spot of blind) this.exclude(spot);
     this.trace(glide.at(this.now));
     paint();
     context.restore();
+  }
+
+  /** Paint nothing more within a polygon, until the context is restored. */
+  exclude(polygon) {
+    this.trace(polygon);
+    this.context.rect(0, 0, this.surface.width, this.surface.height);
+    this.context.clip("evenodd");
   }
 
   drawZone(zone) {
