@@ -52,7 +52,8 @@ def test_settings_agree_with_the_simulation():
         (command,), near = settings(robot)["command"], config.model.options["inputs"]["near"]
         assert (command["topic"], command["fallback"]) == (speed_topic("{device}"), FALLBACK_MPS)
         assert (command["safe"], command["age_max_ms"]) == ("low", 1000 * AGE_MAX_S)
-        assert command["watched"] == {"range_m": WATCHED_M, "view_deg": 180}
+        watched = command["watched"]
+        assert (watched["reach"][0], watched["view_deg"]) == ([WATCHED_M, FALLBACK_MPS], 180)
         assert (near["range_m"], near["view_deg"]) == (INPUT_M, 180)
     assert FALLBACK_MPS / SPEED[0] % 1 == pytest.approx(0.5), "no model gives the fallback"
 
