@@ -187,6 +187,11 @@ class _Demo:
             f"Close calls {name.replace('_', ' ')}: {figures['close_calls']} in {figures['driven_m']:.0f} m."
             for name, figures in self.measured.items()
         ]
+        if alone_m := self.measured.get("without_sharing", {}).get("driven_m"):
+            ratio = self.measured["with_sharing"]["driven_m"] / alone_m
+            lines.append(
+                f"With sharing, the robots drove {ratio:.2f} times as far. Alone, each must crawl at every blind corner."
+            )
         judged = sum(each.judged for each in self.referees)
         lines.append(
             f"Violations of the invariants: {len(self.violations)} in {judged} judged commands."

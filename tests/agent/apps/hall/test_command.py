@@ -66,8 +66,10 @@ def test_port_in_use_is_named_with_its_device():
 def test_summary_has_the_close_calls_and_names_failed_steps(happened, verdict):
     steps = [Step("robots-crawl", True, 1.0), Step("network-heals", happened, 2.0)]
     measured = {"with_sharing": {"close_calls": 2, "driven_m": 120.4}}
+    measured["without_sharing"] = {"close_calls": 2, "driven_m": 86}
     lines = _Demo(HallOptions(headless=True), 0, steps, measured)._summary().splitlines()
     assert (lines[1], lines[-1]) == ("Close calls with sharing: 2 in 120 m.", verdict)
+    assert "drove 1.40 times as far" in lines[3]
 
 
 @pytest.mark.parametrize("violations", [0, 1])
