@@ -190,7 +190,7 @@ class _Demo:
         if alone_m := self.measured.get("without_sharing", {}).get("driven_m"):
             ratio = self.measured["with_sharing"]["driven_m"] / alone_m
             lines.append(
-                f"With sharing, the robots drove {ratio:.2f} times as far. Alone, each must crawl at every blind corner."
+                f"With sharing, the robots drove {ratio:.2f} times as far. Alone, each crawls at blind corners."
             )
         judged = sum(each.judged for each in self.referees)
         lines.append(

@@ -92,7 +92,7 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     all_answer = page.get_by_text(f"All {len(DEVICES)} devices are up.")
     all_answer.wait_for()
     assert rows.count() == len(DEVICES)
-    page.locator("#map img").wait_for()
+    page.locator("#map").get_by_text("12 solids").wait_for()
 
     page.locator("#devices").get_by_role("button", name=KILLED, exact=True).click()
     page.get_by_role("button", name="Kill it").wait_for()
@@ -130,9 +130,9 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
         assert page.locator("header").evaluate("header => header.scrollWidth") <= width
 
 
-def test_hall_has_its_plan_robots_with_their_speeds_and_devices_that_agree(hall, page, tmp_path):
+def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(hall, page, tmp_path):
     page.goto(hall)
-    page.locator("#map img").wait_for()
+    page.locator("#map").get_by_text("12 solids").wait_for()
     page.locator("#map").get_by_text("all 5 devices agree").wait_for()
     page.locator("#caption").get_by_text("slows down for a person").wait_for()
     page.locator("#map .placed span", has_text=re.compile(r"^speed [\d.]+$")).nth(2).wait_for()
