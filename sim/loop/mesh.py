@@ -160,6 +160,9 @@ class StandInNode:
     def send_now(self) -> None:
         """Do nothing, since each message is sent at once."""
 
+    def serve(self, service: str, handler: object) -> None:
+        """Do nothing, since no device calls another."""
+
     def review_interest(self) -> None:
         """Do nothing, since `reads` is asked for each report."""
 

@@ -1,10 +1,18 @@
-"""Known bugs that can be injected into the closed loop, and that the judge must find."""
+"""Known bugs that can be injected into the closed loop. The judge must find each, and each question finds some."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
+from flockmq_agent.world.decision import decide
+from flockmq_agent.world.decision.deadlines import NEVER
+from flockmq_agent.world.decision.lost import LostObjects
+from flockmq_agent.world.decision.settings import Settings
+from flockmq_agent.world.floor import state
+from flockmq_agent.world.floor.cautious import CautiousObject
+from flockmq_agent.world.floor.own_pose import OwnPose
+from flockmq_agent.world.floor.view import Floor
 from sim.faults.plants import PlantedBug
 
 __all__ = ["PLANTS"]
@@ -14,9 +22,55 @@ def _returns(value: object) -> Any:
     return lambda _: lambda *_, **__: value
 
 
+def _only_the_map(_: Any) -> Any:
+    return lambda floor, key: [CautiousObject(each)] if (each := floor.mapped(key)) else []
+
+
+def _only_predicted(_: Any) -> Any:
+    return lambda found, at_ns: [found.object.position_at(at_ns)]
+
+
+def _plain_fallback(original: Any) -> Any:
+    return lambda settings, limit, value: (
+        limit if limit == settings.fallback else original(settings, limit, value)
+    )
+
+
 PLANTS: Final = {
+    "tidy-map": PlantedBug(
+        "decisions use the map, which lacks new, doubted and hidden tracks",
+        "none", Floor, "_cautious_of", _only_the_map, seed=1,
+    ),
+    "only-predicted": PlantedBug(
+        "a prediction replaces the detection",
+        "none", CautiousObject, "places", _only_predicted, seed=1,
+    ),
     "no-body": PlantedBug(
         "a robot's pose is no object for the others",
         "none", PoseReporter, "_tracks", _returns(()), seed=1,
+    ),
+    "own-obstacle": PlantedBug(
+        "a robot brakes for its own body",
+        "none", Floor, "without_body", lambda _: lambda _, objects: objects, seed=1,
+    ),
+    "plain-fallback": PlantedBug(
+        "a command with `safe` gives its configured fallback, whatever it knows",
+        "pose,hang", Settings, "safer", _plain_fallback, seed=1,
+    ),
+    "believes-jumps": PlantedBug(
+        "a pose counts at once, however far it has jumped",
+        "wrong-pose", OwnPose, "jump_to", _returns(None), seed=1,
+    ),
+    "ageless-pose": PlantedBug(
+        "a command does not look at the age of the pose",
+        "pose", decide, "of_pose", _returns(NEVER), seed=1,
+    ),
+    "forgets-the-lost": PlantedBug(
+        "objects expire together with their observer",
+        "hidden,death,hang,dead-spot", LostObjects, "by_frame", _returns({}), seed=1,
+    ),
+    "believes-misses": PlantedBug(
+        "whoever is missed for a second has left",
+        "misses", state, "MISS_NS", lambda _: 0, seed=1,
     ),
 }  # fmt: skip

@@ -36,11 +36,4 @@ def speed_topic(tables: dict[str, Any]) -> str:
 
 @cache
 def _recommended() -> dict[str, Any]:
-    tables = tomllib.loads(MANUAL.read_text().split("```toml\n")[1].partition("```")[0])
-    if tables.pop("model", None):  # a model needs real time, so the README's curve takes its place
-        tables["command"][0] |= {
-            "input": {"nearest": ["person", "robot"], "view_deg": 180},
-            "curve": [[1.0, 0.0], [4.0, 1.5]],
-        }
-        tables["command"][0]["watched"]["kinds"] = ["person"]
-    return tables
+    return tomllib.loads(MANUAL.read_text().split("```toml\n")[1].partition("```")[0])
