@@ -23,7 +23,15 @@ if TYPE_CHECKING:
 
 __all__ = ["LoopDevice"]
 
-PART_NAMES: Final = {"settings", "lost objects", "commands", "release", "floor", "interest", "sensors"}
+PART_NAMES: Final = {
+    "settings",
+    "lost objects",
+    "commands",
+    "release",
+    "floor",
+    "interest",
+    "sensors",
+}
 
 
 class QueueSensor:

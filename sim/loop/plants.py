@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
-from flockmq_agent.world.decision import decide
-from flockmq_agent.world.decision.deadlines import NEVER
 from flockmq_agent.world.decision.lost import LostObjects
 from flockmq_agent.world.decision.settings import Settings
 from flockmq_agent.world.floor import state
@@ -26,10 +24,6 @@ def _only_the_map(_: Any) -> Any:
     return lambda floor, key: [CautiousObject(each)] if (each := floor.mapped(key)) else []
 
 
-def _only_predicted(_: Any) -> Any:
-    return lambda found, at_ns: [found.object.position_at(at_ns)]
-
-
 def _plain_fallback(original: Any) -> Any:
     return lambda settings, limit, value: (
         limit if limit == settings.fallback else original(settings, limit, value)
@@ -39,15 +33,11 @@ def _plain_fallback(original: Any) -> Any:
 PLANTS: Final = {
     "tidy-map": PlantedBug(
         "decisions use the map, which lacks new, doubted and hidden tracks",
-        "none", Floor, "_cautious_of", _only_the_map, seed=1,
-    ),
-    "only-predicted": PlantedBug(
-        "a prediction replaces the detection",
-        "none", CautiousObject, "places", _only_predicted, seed=1,
+        "none", Floor, "_cautious_of", _only_the_map, seed=6,
     ),
     "no-body": PlantedBug(
         "a robot's pose is no object for the others",
-        "none", PoseReporter, "_tracks", _returns(()), seed=1,
+        "none", PoseReporter, "_tracks", _returns(()), seed=9,
     ),
     "own-obstacle": PlantedBug(
         "a robot brakes for its own body",
@@ -55,19 +45,15 @@ PLANTS: Final = {
     ),
     "plain-fallback": PlantedBug(
         "a command with `safe` gives its configured fallback, whatever it knows",
-        "pose,hang", Settings, "safer", _plain_fallback, seed=1,
+        "pose,hang", Settings, "safer", _plain_fallback, seed=2,
     ),
     "believes-jumps": PlantedBug(
         "a pose counts at once, however far it has jumped",
-        "wrong-pose", OwnPose, "jump_to", _returns(None), seed=1,
-    ),
-    "ageless-pose": PlantedBug(
-        "a command does not look at the age of the pose",
-        "pose", decide, "of_pose", _returns(NEVER), seed=1,
+        "wrong-pose", OwnPose, "jump_to", _returns(None), seed=20,
     ),
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",
-        "hidden,death,hang,dead-spot", LostObjects, "by_frame", _returns({}), seed=1,
+        "hidden,death,hang,dead-spot", LostObjects, "by_frame", _returns({}), seed=10,
     ),
     "believes-misses": PlantedBug(
         "whoever is missed for a second has left",

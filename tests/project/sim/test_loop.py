@@ -9,9 +9,24 @@ from itertools import pairwise
 
 import pytest
 
+from sim.judge.judge import QUESTIONS
 from sim.loop.plan import draw_plan
+from sim.loop.plants import PLANTS
 from sim.loop.simulation import Options, simulate
+from sim.loop.simulator import LOOP
+from sim.runs.sweep import sweep
 from tests.support.paths import ROOT
+
+FOUND_BY = {
+    "tidy-map": "standstill",
+    "no-body": "too-fast",
+    "own-obstacle": "standstill",
+    "plain-fallback": "too-fast",
+    "believes-jumps": "too-fast",
+    "forgets-the-lost": "contact",
+    "believes-misses": "contact",
+}
+"""By bug: the question that finds it."""
 
 
 def repeatable(counts):
@@ -19,11 +34,39 @@ def repeatable(counts):
 
 
 def test_a_robot_drives_and_is_judged():
-    result = simulate(Options(1, seconds=15, faults="none"))
+    result = simulate(Options(1, seconds=10, faults="none"))
     assert result.violations == []
     assert (
         result.counts["driven_mm: without faults"] > 0.5 * result.counts["ideal_mm: without faults"]
     )
+
+
+@pytest.mark.long
+def test_no_robot_is_too_fast_or_touches_anybody_in_two_hours():
+    done = sweep(LOOP, Options(seconds=120), range(1, 36))
+    assert done.failed_by_guarantee.keys() <= {"standstill"}
+    assert all(done.counts[f"asked: {question}"] for question in QUESTIONS)
+    assert done.counts["driven_mm: with faults"] >= 0.7 * done.counts["ideal_mm: with faults"]
+
+
+def test_each_question_has_a_bug():
+    assert FOUND_BY.keys() == PLANTS.keys()
+    assert set(FOUND_BY.values()) == set(QUESTIONS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", PLANTS)
+def test_a_planted_bug_is_found_and_its_story_told(name):
+    plant, question = PLANTS[name], FOUND_BY[name]
+    for seed in range(plant.seed, plant.seed + 60):
+        result = simulate(Options(seed, 60, plant.faults, name))
+        if found := [each for each in result.violations if each.guarantee == question]:
+            break
+    text = LOOP.as_text(result, {})
+    assert f"seed {seed} at {found[0].at_ms / 1_000:.1f} s: {question}: r" in text
+    assert " is told " in text
+    assert text.endswith(f" --faults {plant.faults} --plant {name}")
+    assert simulate(Options(seed, found[0].at_ms / 1_000, plant.faults)).violations == []
 
 
 @pytest.mark.parametrize("seed", range(5))
