@@ -14,10 +14,11 @@ from flockmq_agent.world.decision.coverage import may_hide, may_see
 from flockmq_agent.world.decision.curve import interpolate
 from flockmq_agent.world.decision.walking import ways_from
 from flockmq_agent.world.floor.ground import REACH_M, Sector
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.values.floor_values import NO_POSE
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from collections.abc import Collection, Iterator, Sequence
 
     from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.decision.settings import Settings, Watched
@@ -149,24 +150,30 @@ def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[D
     if (ground := moment.ground(where)) is None:
         yield Deadline.missing(moment.why_unwatched(where) if isinstance(where, str) else NO_POSE)
         return
-    if isinstance(where, str) and need.coverage != "told":
-        kind_of_zone = next(iter(need.kinds), "")
-        is_whole = need.coverage == "some" or moment.zone(where).is_watched(kind_of_zone)
-        if not is_whole or where in moment.floor.layouts.doubts:
-            yield Deadline.missing(moment.why_unwatched(where, kind_of_zone))
-    for each in moment.floor.observers_near(ground.circle):
-        if each.report.unplaced and any(
-            may_hide(each, ground, kind) for kind in need.kinds or [None]
-        ):
-            yield Deadline.missing(f"{each.name} detects something that it cannot place")
-    # Ground that a fixed observer has covered is still needed after its failure.
-    for kind in (need.kinds or [None]) if moment.floor.dark and need.coverage != "told" else ():
-        gaps = ground._replace(cells=moment.floor.survey(ground, kind).gaps)
-        for each in moment.floor.dark:
-            if (kind is None or each.detects(kind)) and may_see(each, gaps):
-                yield Deadline.missing(f"{each.name} has failed, and nobody else scans its ground")
+    yield from map(Deadline.missing, _blindness(need, moment, ground))
     yield from _of_objects(settings, moment, where, need.kinds)
     yield from (Deadline.missing(each.why) for each in _lost_places(moment, where, need.kinds))
+
+
+def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]:
+    """Yield each reason for which an empty scan does not show that an input's ground is empty."""
+    floor, kinds, is_told = moment.floor, need.kinds or [None], need.coverage == "told"
+    if isinstance(zone := need.where, str) and not is_told:
+        kind_of_zone = next(iter(need.kinds), "")
+        is_whole = need.coverage == "some" or moment.zone(zone).is_watched(kind_of_zone)
+        if not is_whole or zone in floor.layouts.doubts:
+            yield moment.why_unwatched(zone, kind_of_zone)
+    for each in floor.observers_near(ground.circle):
+        if each.report.unplaced and any(may_hide(each, ground, kind) for kind in kinds):
+            yield f"{each.name} detects something that it cannot place"
+    if is_told or not floor.dark:
+        return
+    # Ground that a fixed observer has covered is still needed after its failure.
+    for kind in kinds:
+        gaps = ground._replace(cells=floor.survey(ground, kind).gaps)
+        for each in floor.dark:
+            if (kind is None or each.detects(kind)) and may_see(each, gaps):
+                yield f"{each.name} has failed, and nobody else scans its ground"
 
 
 def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns: int) -> OfGround:
@@ -174,38 +181,45 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     moment, sector = basis.moment_of(watched.frame), watched.sector
     if moment.pose is None:
         return OfGround([Deadline.missing(NO_POSE)])
-    ways = ways_from(moment.floor.hall, *moment.pose[:2], sector.range_m)
+    (x, y, _), floor = moment.pose, moment.floor
+    ways = ways_from(floor.hall, x, y, sector.range_m)
     if not ways.is_on_floor:
-        x, y, _ = moment.pose
-        return OfGround(
-            [Deadline.missing(f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls")]
-        )
-    ground = sector.ground(moment.pose, moment.floor.hall, watched.body_m)
+        why = f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls"
+        return OfGround([Deadline.missing(why)])
+    ground = sector.ground(moment.pose, floor.hall, watched.body_m)
     ground = ground._replace(cells=ground.cells & ways.in_range())
-    around = [each for each in basis.moments if isinstance(each.where, Sector)]
-    read = _kinds_of(around or basis.moments)
-    deadlines, gaps = [], []
+    scanned_kinds, object_kinds = _watched_kinds(watched, basis.moments)
+
     # With `reach`, ground whose scan is too old is merely unwatched.
     since_ns = now_ns - settings.age_ns + LEASE_NS_MIN if watched.reach else -math.inf
-    for kind in sorted(watched.kinds or read):
-        oldest, cells = moment.floor.survey(ground, kind, since_ns)
-        if cells:
-            x, y = ground.window.point_in(cells)
-            hint = _explain(moment, ground, [kind])
-            why = f"the ground at ({x:.1f}, {y:.1f}) is not watched for {kind or 'all kinds'}{hint}"
-            gaps.append(_Gap(ways.to_cells(cells) if watched.reach else 0.0, why))
+    deadlines, gaps = [], list(_lost_places(moment, sector, object_kinds))
+    for kind in scanned_kinds:
+        oldest, cells = floor.survey(ground, kind, since_ns)
         if oldest is not None:
             deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
-    kinds = (watched.kinds or read) | (read if around else frozenset())
-    kinds = frozenset() if "" in kinds else kinds
-    deadlines += _of_objects(settings, moment, sector, kinds)
-    gaps += _lost_places(moment, sector, kinds)
+        if cells:
+            way_m = ways.to_cells(cells) if watched.reach else 0.0
+            gaps.append(_Gap(way_m, _unwatched(moment, ground, cells, kind)))
+    deadlines += _of_objects(settings, moment, sector, object_kinds)
+
     if not gaps:
         return OfGround(deadlines)
     nearest = min(gaps)
     if watched.reach and nearest.way_m > watched.reach[0][0]:
         return OfGround(deadlines, nearest.why, interpolate(watched.reach, nearest.way_m))
     return OfGround([Deadline.missing(nearest.why), *deadlines])
+
+
+def _watched_kinds(watched: Watched, needs: Collection[Need]) -> tuple[list[str], frozenset[str]]:
+    """Return the kinds for which the sector must be scanned, and those whose objects on it must be recent.
+
+    Among the first, the empty text stands for all kinds. The second are empty for all kinds.
+    """
+    around = [each for each in needs if isinstance(each.where, Sector)]
+    read = frozenset([kind for each in around or needs for kind in each.kinds or [""]] or [""])
+    scanned = watched.kinds or read
+    recent = scanned | read if around else scanned
+    return sorted(scanned), frozenset() if "" in recent else recent
 
 
 def _of_objects(
@@ -233,14 +247,15 @@ def _lost_places(
 
 
 def _of_scan(settings: Settings, scanned_ns: int, observer: str) -> Deadline:
-    scan = f"the scan of {observer}"
+    robot = observer.removesuffix(f"/{POSE_REPORT}")
+    scan = f"the scan of {observer}" if robot == observer else f"the pose of {robot}"
     why = f"{scan} is older than {settings.age_ns // 1_000_000} ms"
     return Deadline(scanned_ns + settings.age_ns, why, scan, scanned_ns)
 
 
-def _kinds_of(needs: Iterable[Need]) -> frozenset[str]:
-    """Return the kinds that some inputs take. The empty text stands for all."""
-    return frozenset([kind for need in needs for kind in need.kinds or [""]] or [""])
+def _unwatched(moment: FloorMoment, ground: Ground, cells: int, kind: str) -> str:
+    (x, y), hint = ground.window.point_in(cells), _explain(moment, ground, [kind])
+    return f"the ground at ({x:.1f}, {y:.1f}) is not watched for {kind or 'all kinds'}{hint}"
 
 
 def _unscanned(need: Need, moment: FloorMoment) -> str:

@@ -73,7 +73,8 @@ class Memory(NamedTuple):
     @classmethod
     def at_start(cls, settings: Settings, now_ns: int) -> Memory:
         """Return the memory of a device that knows nothing."""
-        return cls(now_ns, settings.safest, now_ns, settings.safest, settings.safest)
+        safest = settings.safest
+        return cls(started_ns=now_ns, value=safest, at_ns=now_ns, fallback=safest, reliable=safest)
 
     def released(self, settings: Settings, now_ns: int) -> Memory:
         """Return the memory after an operator has checked the surroundings. It forgets all results that are over."""
@@ -120,52 +121,47 @@ def decide(
         now_ns: The time.
     """
     # Rule 2. Of several deadlines that have passed, the first gives the reason, since it may explain the others.
-    pose, own = of_pose(settings, basis), _of_result(settings, result, now_ns)
-    ground = of_ground(settings, basis, named, now_ns)
-    lacking = _earliest(now_ns, pose, *named.deadlines, *ground.deadlines)
-    whole_ns = math.inf if lacking.has_passed(now_ns) else memory.whole_ns
-    if whole_ns == math.inf and not lacking.has_passed(now_ns):
-        whole_ns = basis.at_ns
-    informed = _of_knowledge(settings, memory, result, whole_ns)
-    deadline = _earliest(now_ns, pose, *named.deadlines, own, lacking, informed)
-    is_proven = not deadline.has_passed(now_ns)
+    pose, ground = of_pose(settings, basis), of_ground(settings, basis, named, now_ns)
+    evidence = _earliest(now_ns, pose, *named.deadlines, *ground.deadlines)
+    if evidence.has_passed(now_ns):
+        memory = memory._replace(whole_ns=math.inf)
+    elif memory.whole_ns == math.inf:
+        memory = memory._replace(whole_ns=basis.at_ns)
+    own, informed = _of_result(settings, result, now_ns), _of_knowledge(settings, memory, result)
+    deadline = _earliest(now_ns, pose, *named.deadlines, own, evidence, informed)
+    memory = _note_proof(
+        settings, memory, result, now_ns, is_proven=not deadline.has_passed(now_ns)
+    )
 
-    # Rule 1. A result counts even if it is late, unless an operator has dismissed it.
-    value = result.value
-    if result.captured_ns + settings.age_ns <= now_ns and result.filled_ns <= memory.released_ns:
-        value = None
-    if value is not None:
-        value = min(max(value, settings.low), settings.high)
+    # Rule 1.
+    known = _known_value(settings, memory, result, now_ns)
 
-    # Rule 3. A result that may be ignorant of an earlier reason to stop can only make the fallback safer.
-    fallback, reliable = memory.fallback, memory.reliable
-    if value is not None:
-        knows_floor = result.has_floor_inputs and not (
-            memory.is_starting or pose.has_passed(now_ns)
+    # Rule 3.
+    if known is not None:
+        memory = _note_fallback(
+            settings, memory, result, known, has_pose=not pose.has_passed(now_ns)
         )
-        if is_proven or knows_floor:
-            fallback = reliable = settings.safer(settings.fallback, value)
-        else:
-            fallback = settings.safer(reliable if result.has_floor_inputs else fallback, value)
+    why = slowed_by = ""
+    if known is None or not memory.is_proven:
+        target, why = memory.fallback, deadline.why
+    elif now_ns < memory.steady_ns:
+        target, why = memory.fallback, "its evidence has lapsed repeatedly, and is not steady yet"
+    elif ground.gap and settings.risk(ground.limit) < settings.risk(known):
+        target, slowed_by = _within_reach(settings, ground.limit, known), ground.gap
+    else:
+        target = known
 
-    lapses_ns, steady_ns = _count_lapses(settings, memory, result, now_ns, is_proven=is_proven)
-    target, why, slowed_by = fallback, deadline.why, ""
-    if is_proven and now_ns < steady_ns:
-        why = "its evidence has lapsed repeatedly, and is not steady yet"
-    elif is_proven and value is not None:
-        target, why = value, ""
-        if ground.gap and settings.risk(ground.limit) < settings.risk(value):
-            target, slowed_by = _within_reach(settings, ground.limit, value), ground.gap
     value = _risen(settings, memory, target, now_ns)
-
-    memory = Memory(
-        memory.started_ns, value, now_ns, fallback, reliable, memory.is_starting and not is_proven, is_proven,
-        whole_ns, lapses_ns, steady_ns, memory.released_ns,
-    )  # fmt: skip
     return Decision(
-        value, settings.safer(fallback, value), deadline, why, memory,
-        lacking.why if lacking.has_passed(now_ns) else "", slowed_by, math.inf if value == target else now_ns + STEP_NS,
-    )  # fmt: skip
+        value=value,
+        fallback=settings.safer(memory.fallback, value),
+        deadline=deadline,
+        why=why,
+        memory=memory._replace(value=value, at_ns=now_ns),
+        lacking=evidence.why if evidence.has_passed(now_ns) else "",
+        slowed_by=slowed_by,
+        step_ns=math.inf if value == target else now_ns + STEP_NS,
+    )
 
 
 def _earliest(now_ns: int, *deadlines: Deadline) -> Deadline:
@@ -182,9 +178,9 @@ def _of_result(settings: Settings, result: Result, now_ns: int) -> Deadline:
     return Deadline(at_ns + settings.age_ns, why, f"{source}'s input", at_ns)
 
 
-def _of_knowledge(settings: Settings, memory: Memory, result: Result, whole_ns: float) -> Deadline:
+def _of_knowledge(settings: Settings, memory: Memory, result: Result) -> Deadline:
     """Check that a result was computed from the evidence that there is now."""
-    if result.filled_ns < whole_ns:
+    if result.filled_ns < memory.whole_ns:
         return Deadline.missing(
             f"{settings.source} has given no result since its observers returned"
         )
@@ -194,19 +190,39 @@ def _of_knowledge(settings: Settings, memory: Memory, result: Result, whole_ns: 
     return NEVER
 
 
-def _count_lapses(
+def _note_proof(
     settings: Settings, memory: Memory, result: Result, now_ns: int, *, is_proven: bool
-) -> tuple[tuple[int, ...], int]:
-    """Return the new `lapses_ns` and `steady_ns`."""
+) -> Memory:
+    """Note whether the deadline is ahead. After a burst of lapses, the evidence must first be steady."""
+    if is_proven == memory.is_proven:
+        return memory
     lapses_ns = memory.lapses_ns
-    if memory.is_proven and not is_proven:
-        return (*lapses_ns, now_ns)[-BURST:], memory.steady_ns
+    if not is_proven:
+        return memory._replace(is_proven=False, lapses_ns=(*lapses_ns, now_ns)[-BURST:])
     is_burst = len(lapses_ns) == BURST and now_ns - lapses_ns[0] <= BURST_NS
     # Any other model may run on events, and its command may be meant to be a pulse.
-    is_continuous = settings.safe or result.has_floor_inputs
-    if is_proven and not memory.is_proven and is_burst and is_continuous:
-        return lapses_ns, now_ns + STEADY_NS
-    return lapses_ns, memory.steady_ns
+    if is_burst and (settings.safe or result.has_floor_inputs):
+        memory = memory._replace(steady_ns=now_ns + STEADY_NS)
+    return memory._replace(is_proven=True, is_starting=False)
+
+
+def _known_value(settings: Settings, memory: Memory, result: Result, now_ns: int) -> float | None:
+    """Return a result within the command's limits. It counts even if it is late, unless a release has dismissed it."""
+    is_late = result.captured_ns + settings.age_ns <= now_ns
+    if result.value is None or (is_late and result.filled_ns <= memory.released_ns):
+        return None
+    return min(max(result.value, settings.low), settings.high)
+
+
+def _note_fallback(
+    settings: Settings, memory: Memory, result: Result, value: float, *, has_pose: bool
+) -> Memory:
+    """Let the fallback follow a result. One that may not know of an earlier reason to stop can only make it safer."""
+    if memory.is_proven or (result.has_floor_inputs and has_pose and not memory.is_starting):
+        fallback = settings.safer(settings.fallback, value)
+        return memory._replace(fallback=fallback, reliable=fallback)
+    limit = memory.reliable if result.has_floor_inputs else memory.fallback
+    return memory._replace(fallback=settings.safer(limit, value))
 
 
 def _within_reach(settings: Settings, limit: float, value: float) -> float:
