@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from bench.warehouse.graph import HAS_LEAVES
 from bench.warehouse.hall import (
@@ -62,6 +63,10 @@ UNREAD_SCANS_PER_S: Final = 5
 
 At a lower rate, its topics would seem to pause, and each message would be a sample.
 """
+HIDDEN_S: Final = 2
+"""How long a tracker keeps an object that has left its view."""
+NOISES: Final = {"person": 0.25, "pallet": 0.04}
+"""By kind: the process noise of its filter."""
 SLOW_S: Final = 5
 """The interval of a device's resources message."""
 FOR_EVER_NS: Final = 2**62
@@ -93,6 +98,12 @@ def probe_m(number: int) -> float:
     return round(1.2 - number * PROBE_STEP_M, 4)
 
 
+class _Followed(NamedTuple):
+    kind: str
+    filter: ConstantVelocityFilter
+    seen_s: float
+
+
 class StandIn:
     """An observer of the hall, or the probe. `config` has its device.toml."""
 
@@ -104,7 +115,7 @@ class StandIn:
         self._calls = Calls(self.node, loaded.site)
         self._name, self._hall, self._topics = name, hall, Topics.of(name)
         self._random, self._scans_per_s = random.Random(name), SCANS_PER_S
-        self._filters: dict[str, ConstantVelocityFilter] = {}
+        self._objects: dict[str, _Followed] = {}
         self._pacer, self._poses = ReportPacer(SENSOR_TTL_MS), PoseReporter(name, None)
         self._events = ObstacleTracker(SENSOR_TTL_MS, lambda: 1, time.monotonic_ns)
         self._news = ReportNews(slack_m(is_robot=is_robot(name)))
@@ -194,7 +205,7 @@ class StandIn:
     async def _scan(self, at_s: float) -> None:
         name, now_ns = self._name, time.monotonic_ns()
         scan = self._hall.scan(name, at_s)
-        tracks = tuple(self._tracks(scan))
+        tracks = tuple(self._tracks(scan, at_s))
         self._report(scan, tracks, now_ns)
         if is_robot(name):
             if report := self._poses.report(OwnPose(FRAME, now_ns, scan.pose), now_ns):
@@ -214,19 +225,30 @@ class StandIn:
         for key, event in self._events.update(sightings, _now_ms()):
             self._publish(f"{HOME}obstacle/{name}/{key}", event)
 
-    def _tracks(self, scan: Scan) -> Iterator[Track]:
-        before, self._filters = self._filters, {}
+    def _tracks(self, scan: Scan, at_s: float) -> Iterator[Track]:
+        self._objects = {
+            key: each for key, each in self._objects.items() if at_s - each.seen_s < HIDDEN_S
+        }
+        for each in self._objects.values():
+            each.filter.predict(1 / self._scans_per_s, NOISES[each.kind])
         for key, kind, x, y in scan.seen:
-            noise = 0.25 if kind == "person" else 0.04
-            own = before.get(key) or ConstantVelocityFilter(x, y, COVARIANCE, 0.0, 0.0, 4 * noise)
-            own.predict(1 / self._scans_per_s, noise)
+            known = self._objects.get(key)
+            own = (
+                known.filter
+                if known
+                else ConstantVelocityFilter(x, y, COVARIANCE, 0.0, 0.0, 4 * NOISES[kind])
+            )
             own.update(x, y, COVARIANCE)
-            self._filters[key] = own
-            spread = round(own.covariance[0] + 0.01, 4)
+            self._objects[key] = _Followed(kind, own, at_s)
+        for key, (kind, own, seen_s) in self._objects.items():
+            spread, age_ms = round(own.covariance[0] + 0.01, 4), round((at_s - seen_s) * 1e3)
             variance = spread, 0.0, spread, round(own.velocity_variance, 3)
             position = round(own.x, 2), round(own.y, 2)
             velocity = round(own.vx, 2), round(own.vy, 2)
-            yield Track(key, kind, position, velocity, variance, obstacle=f"t-{key}")
+            track = Track(
+                key, kind, position, velocity, variance, age_ms=age_ms, obstacle=f"t-{key}"
+            )
+            yield replace(track, state="hidden") if age_ms else track
 
     def _report(self, scan: Scan, tracks: tuple[Track, ...], now_ns: int) -> None:
         is_camera = not is_robot(self._name)
