@@ -215,7 +215,7 @@ class ValueFields:
         floor.look(world.floors, now_ns)
         try:
             for name, source in sources:
-                floor.values(f"inputs.{name}", source)
+                floor.check_pose(f"inputs.{name}", source)
                 if lacks := floor.lacks(source):
                     return f"inputs.{name}: {lacks}"
         except InputRefused as problem:

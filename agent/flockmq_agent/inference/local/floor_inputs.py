@@ -131,14 +131,19 @@ class FloorReader:
         Raises:
             InputRefused: The device has never had a pose.
         """
+        self.check_pose(setting, source)
         moment = self._basis.moments[self._needs[source]]
-        if moment.pose is None and isinstance(self._needs[source].where, Sector):
-            raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
         if isinstance(source, FloorValue):
             return [
                 float(moment.known(source.field) or 0)
             ]  # nothing is known to be in an unknown zone
         return source.values(moment).ravel()
+
+    def check_pose(self, setting: str, source: FloorSource) -> None:
+        """Raise InputRefused if a source needs a pose, and the device has never had one."""
+        moment = self._basis.moments[need := self._needs[source]]
+        if moment.pose is None and isinstance(need.where, Sector):
+            raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
 
     def lacks(self, source: FloorSource) -> str:
         """Return why the values of a source may be incomplete although no input says so; empty if they are not."""

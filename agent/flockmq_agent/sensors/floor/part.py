@@ -211,7 +211,7 @@ class FloorPart(Part, AnswersFloorQueries):
             yield topic, orjson.dumps(objects_summary(floor, device, now_ns))
         if floor.pose_of(device) and is_wanted(topic := f"{prefix}nearest"):
             yield topic, orjson.dumps(nearest_summary(floor, device, now_ns))
-        if device in floor.poses and is_wanted(topic := f"{prefix}around"):
+        if floor.pose_of(device) and is_wanted(topic := f"{prefix}around"):
             yield topic, orjson.dumps(around_summary(floor, device, now_ns))
         for name in floor.outlines:
             if is_wanted(topic := f"{prefix}zone/{name}"):

@@ -100,7 +100,7 @@ def may_hide(observer: Observing, ground: Ground, kind: str | None) -> bool:
     """Return whether an observer cannot place a detection of a kind that may be on some ground."""
     unplaced = observer.report.unplaced
     return unplaced is not None and bool(
-        ground.cells & ~_trusted(ground.window, Views((), [unplaced]), kind)
+        ground.cells & ~_trusted(ground.window, Views((), (unplaced,)), kind)
     )
 
 
@@ -112,6 +112,7 @@ def may_see(observer: Observing, ground: Ground) -> bool:
     )
 
 
+@lru_cache(maxsize=1)  # several rules in a row ask about a track that has ended
 def distance_m(coverage: Coverage, place: Point) -> float:
     """Return the distance from a place to a coverage; 0 if it is covered."""
     if covers_point(coverage, *place):

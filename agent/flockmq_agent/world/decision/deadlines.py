@@ -237,10 +237,7 @@ def _lost_places(
 ) -> Iterator[_Gap]:
     """Yield the places of lost objects on some ground, and those that the device is passing."""
     grounds = [where] if isinstance(where, str) else [where, BESIDE]
-    centre, radius_m = moment.surroundings(where)
-    for doubt in [
-        each for each in moment.floor.doubts if math.dist(centre, each.place) <= radius_m
-    ]:
+    for doubt in moment.floor.doubts.touching(*moment.surroundings(where)):
         for ground in grounds if not kinds or doubt.kind in kinds else ():
             if (way_m := moment.way_to(doubt.place, ground)) is not None:
                 yield _Gap(way_m, f"{doubt.observer} has lost sight of a {doubt.kind} nearby")

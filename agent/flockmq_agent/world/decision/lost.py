@@ -40,6 +40,7 @@ from flockmq_agent.world.floor.cautious import (
 )
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.index import Circle
+from flockmq_agent.world.floor.scatter import Scatter
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -116,9 +117,8 @@ class Doubt(NamedTuple):
 class Remembered(NamedTuple):
     """What the memory adds to one floor."""
 
-    held: Sequence[tuple[Circle, CautiousObject]] = ()
-    """Each with a circle around its places."""
-    doubts: Sequence[Doubt] = ()
+    held: Scatter[CautiousObject] = Scatter()
+    doubts: Scatter[Doubt] = Scatter()
 
 
 @dataclass(slots=True, eq=False)
@@ -167,6 +167,8 @@ class LostObjects:
         self._expiry_ns = math.inf
         """No hold or doubt ends by itself before this time."""
         self._by_frame: dict[str, Remembered] | None = None
+        self._index: tuple[Scatter[_Lost], dict[str, list[_Lost]]] | None = None
+        """`_lost` by place and by observer; None after a change."""
 
     def by_frame(self) -> Mapping[str, Remembered]:
         """Return the held objects and the doubts of each frame."""
@@ -221,12 +223,7 @@ class LostObjects:
         for each in self._following.on_report(observer, patch):
             self._lose(each, observer, before)
         if self._lost:
-            centre, radius_m = patch.extent.centre, patch.extent.radius_m + SAME_ID_M
-            concerned = [
-                each
-                for each in self._lost
-                if math.dist(centre, each.place) <= radius_m or each.last.observer == name
-            ]
+            concerned = self._concerned(name, patch.extent)
             self._forget([each for each in concerned if not self._stays(each, observer, before)])
         if observer.published_ns >= self._expiry_ns:
             self._expire(observer.published_ns)
@@ -335,8 +332,21 @@ class LostObjects:
     def _is_near(self, lost: _Lost) -> bool:
         return self._decider.is_near(lost.stored.frame, lost.place)
 
+    def _concerned(self, observer: str, extent: Circle) -> Iterable[_Lost]:
+        """Return an observer's own lost objects, and those that it may see or have."""
+        if self._index is None:
+            self._index = (
+                Scatter([(Circle(each.place, SAME_ID_M), each) for each in self._lost]),
+                {},
+            )
+            for each in self._lost:
+                self._index[1].setdefault(each.last.observer, []).append(each)
+        by_place, by_observer = self._index
+        return dict.fromkeys([*by_observer.get(observer, ()), *by_place.touching(*extent)])
+
     def _add(self, lost: _Lost) -> None:
         self._lost.append(lost)
+        self._index = None
         self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
         if len(self._lost) > LOST_MAX:
             self._lost.sort(key=lambda each: (not self._is_near(each), each.stored.is_doubted))
@@ -344,6 +354,7 @@ class LostObjects:
 
     def _forget(self, ended: Sequence[_Lost]) -> None:
         if gone := set(ended):
+            self._index = None
             self._lost, self._by_frame = [each for each in self._lost if each not in gone], None
 
     def _doubt(self, lost: _Lost, now_ns: int) -> None:
@@ -374,11 +385,12 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
             object_id = each.last.track.object
             groups[object_id] = (*groups.get(object_id, ()), (each.last, each.has_failed))
     doubts = [
-        Doubt(each.place, each.last.track.kind, each.last.observer)
+        (Circle(each.place, 0.0), Doubt(each.place, each.last.track.kind, each.last.observer))
         for each in losts
         if each.stored.reports >= _SUSTAINED
     ]
-    return Remembered([each for group in groups.values() for each in _held(frame, group)], doubts)
+    held = [each for group in groups.values() for each in _held(frame, group)]
+    return Remembered(Scatter(held), Scatter(doubts))
 
 
 @lru_cache(maxsize=LOST_MAX)

@@ -57,6 +57,13 @@ class Circle(NamedTuple):
         centre = (left + right) / 2, (bottom + top) / 2
         return cls(centre, max([math.dist(centre, each) for each in points]) + margin_m)
 
+    def joined(self, other: Circle) -> Circle:
+        """Return a circle that contains this one and another, around the centre of the larger."""
+        small, (centre, radius_m) = (
+            (other, self) if other.radius_m < self.radius_m else (self, other)
+        )
+        return Circle(centre, max(radius_m, math.dist(centre, small.centre) + small.radius_m))
+
     def touches(self, centre: Point, radius_m: float) -> bool:
         """Return whether the circle has a point in common with another."""
         return math.dist(self.centre, centre) <= self.radius_m + radius_m
@@ -109,8 +116,7 @@ class Patch:
     @cached_property
     def extent(self) -> Circle:
         """Contains `view` and `bounds`."""
-        small, (centre, radius_m) = sorted((self.view, self.bounds), key=itemgetter(1))
-        return Circle(centre, max(radius_m, math.dist(centre, small.centre) + small.radius_m))
+        return self.view.joined(self.bounds)
 
     def concerns(self, circle: Circle) -> bool:
         """Return whether the patch may have a place in a circle, or cover a part of it."""

@@ -11,7 +11,8 @@ import heapq
 import math
 from bisect import insort
 from collections import Counter
-from functools import cached_property
+from functools import cached_property, lru_cache
+from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -27,6 +28,7 @@ from flockmq_agent.world.floor.index import Circle, SpatialIndex
 from flockmq_agent.world.floor.layouts import Layouts
 from flockmq_agent.world.floor.objects import SAME_PLACE_M, FusionCache, fused_objects, objects_of
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.scatter import Scatter
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -51,6 +53,9 @@ __all__ = ["Floor", "FloorInputs", "Survey", "Zone", "report_key"]
 
 HUDDLE_MAX: Final = 32
 """Maximum landmarks that hide each other and are compared in pairs. For more, the whole map is cheaper."""
+CIRCLES_MAX: Final = 8
+"""Cached selections of scans. The inputs and the deadlines of one decision ask about the same few circles."""
+_scanned: Final = attrgetter("scanned_ns")
 
 
 def report_key(device: str, sensor: str) -> PatchKey:
@@ -68,9 +73,9 @@ class FloorInputs(NamedTuple):
     fusions: FusionCache | None = None
     """The cache of fused objects, which the successive views of the frame share."""
     layouts: Layouts = Layouts({})
-    lost: Sequence[tuple[Circle, CautiousObject]] = ()
-    """The objects that are held, each with a circle around its places."""
-    doubts: Sequence[Doubt] = ()
+    lost: Scatter[CautiousObject] = Scatter()
+    """The objects that are held."""
+    doubts: Scatter[Doubt] = Scatter()
     dark: Sequence[Observing] = ()
     """The last usable reports of fixed observers that have failed, on a device that keeps lost objects."""
     own: OwnPose | None = None
@@ -182,7 +187,7 @@ class Floor:
         """Return a part of the cautious view with every object of these kinds, or of all, that may be in a circle."""
         ids = self.track_index.touching(circle, kinds) | self.landmark_index.touching(circle, kinds)
         found = [each for object_id in sorted(ids) for each in self._cautious_of(object_id)]
-        return _of_kinds([*found, *self._lost_in(circle)], kinds)
+        return _of_kinds([*found, *self._inputs.lost.touching(*circle)], kinds)
 
     def outward(
         self, circle: Circle, kinds: Collection[str]
@@ -194,7 +199,7 @@ class Floor:
         spots = self.track_index.outward(circle, kinds)
         if self.landmarks and not (kinds and self.landmark_index.kinds.isdisjoint(kinds)):
             spots = heapq.merge(spots, self.landmark_index.outward(circle, kinds))
-        found: Sequence[CautiousObject] = _of_kinds(self._lost_in(circle), kinds)
+        found: Sequence[CautiousObject] = _of_kinds(self._inputs.lost.touching(*circle), kinds)
         done = set()
         for gap_m, object_id in spots:
             if object_id not in done:
@@ -202,14 +207,6 @@ class Floor:
                 done.add(object_id)
                 found = self.without_body(_of_kinds(self._cautious_of(object_id), kinds))
         yield found, math.inf
-
-    def _lost_in(self, circle: Circle) -> list[CautiousObject]:
-        (centre, radius_m), dist = circle, math.dist
-        return [
-            each
-            for (at, reach_m), each in self._inputs.lost
-            if dist(centre, at) <= radius_m + reach_m
-        ]
 
     def mapped(self, object_id: str) -> FloorObject | None:
         """Return what `objects` has under the id of a track or a landmark."""
@@ -343,21 +340,13 @@ class Floor:
 
     def survey(self, ground: Ground, kind: str | None, since_ns: float = -math.inf) -> Survey:
         """Return how well the scans from a time on cover some ground for a kind, as `decision/coverage.py` says."""
-        near = self.observers_near(ground.circle)
-        scans = [each for each in self._usable(near) if each.scanned_ns >= since_ns]
-        scans.sort(key=lambda each: -each.scanned_ns)
-        oldest, gaps = survey(ground, _views(scans, near), kind)
+        scans, views = _scans_near(self, ground.circle, since_ns)
+        oldest, gaps = survey(ground, views, kind)
         return Survey(None if oldest is None else scans[oldest], gaps)
 
     def views_of(self, circle: Circle) -> Views:
         """Return the views that may touch a circle."""
-        near = self.observers_near(circle)
-        return _views(self._usable(near), near)
-
-    def _usable(self, observers: Sequence[Observing]) -> list[Observing]:
-        """Return the observers whose scans show ground to be empty. None does in a hall that awaits confirmation."""
-        usable = [each for each in observers if each.report.covers and not each.is_blind]
-        return usable if self.hall.is_confirmed else []
+        return _scans_near(self, circle, -math.inf)[1]
 
     @cached_property
     def coverages(self) -> tuple[Coverage, ...]:
@@ -407,8 +396,18 @@ def _of_kinds(objects: Sequence[CautiousObject], kinds: Collection[str]) -> list
     return [each for each in objects if not kinds or each.object.kind in kinds]
 
 
-def _views(scans: Sequence[Observing], near: Sequence[Observing]) -> Views:
-    return Views(
+@lru_cache(maxsize=CIRCLES_MAX)
+def _scans_near(floor: Floor, circle: Circle, since_ns: float) -> tuple[Sequence[Observing], Views]:
+    """Return the scans from a time on that show ground near a circle to be empty, the newest first, and their views.
+
+    No scan does in a hall that awaits confirmation.
+    """
+    near = floor.observers_near(circle)
+    usable = [each for each in near if each.report.covers and not each.is_blind]
+    scans = sorted(usable, key=_scanned, reverse=True) if floor.hall.is_confirmed else []
+    if since_ns > -math.inf:
+        scans = [each for each in scans if each.scanned_ns >= since_ns]
+    return scans, Views(
         tuple([each.report.covers for each in scans if each.report.covers]),
         tuple([each.report.unplaced for each in near if each.report.unplaced]),
     )

@@ -8,6 +8,7 @@ goes blind or sees again; or if it renews a scan that would soon be too old. Thi
 from __future__ import annotations
 
 import math
+from functools import reduce
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_values import FloorMoment
 
@@ -62,6 +64,8 @@ class FloorNews:
         self._state, self._device, self._ahead_ns = world.floor_state, world.device, ahead_ns
         self._moments: Mapping[Need, FloorMoment] = {}
         self._areas: list[_Area] | None = None
+        self._surroundings: dict[Floor, Circle] = {}
+        """By floor: contains `_areas`, and the ground that commands watch."""
         self._has_news = True
         self.has_scan = False
         """Whether a report about the needs' ground has come since the decision, be it news or not."""
@@ -83,11 +87,34 @@ class FloorNews:
             self._has_news = True
             return
         if self._areas is None:
-            self._areas = list(self._read_areas())
-        for area in self._areas:
-            if self._is_news(patch, area):
-                self._has_news = True
-                return
+            self._areas = self._distinct_areas()
+        if self._is_distant(patch):
+            return
+        self._has_news = any(self._is_news(patch, area) for area in self._areas)
+
+    def _is_distant(self, patch: Patch) -> bool:
+        """Return whether a report and the one behind the decision concern no area. In a large hall, most do not."""
+        new = patch.observer
+        if new is None or new.device == self._device or new.device in self._state.required.devices:
+            return False
+        for floor, circle in self._surroundings.items():
+            before = floor.patch_of(new.device, new.sensor)
+            if circle.touches(*patch.extent) or (before and circle.touches(*before.bounds)):
+                return False
+        return True
+
+    def _distinct_areas(self) -> list[_Area]:
+        """Return the areas that no other includes, and note the circle around those of each floor."""
+        areas, self._surroundings = list(dict.fromkeys(self._read_areas())), {}
+        for moment, _, objects, ground, _ in areas:
+            watched = moment.pose and Circle(moment.pose[:2], self._state.required.range_m)
+            known = self._surroundings.get(moment.floor)
+            self._surroundings[moment.floor] = reduce(
+                Circle.joined, filter(None, (objects, ground, watched, known))
+            )
+        return [
+            each for each in areas if not (each.kinds and each._replace(kinds=frozenset()) in areas)
+        ]
 
     def _read_areas(self) -> Iterator[_Area]:
         for need, moment in self._moments.items():
