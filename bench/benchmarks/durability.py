@@ -18,6 +18,7 @@ from bench.common.figures import median, percentile
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import updates
 from bench.common.processes import Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.systems.publisher_and_reducer import BATCH, WINDOW
 from flockmq_broker.node.node import Node
@@ -135,7 +136,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
             if not only or name in only:
                 processes = await stack.enter_async_context(Processes())
                 pairs[name] = await _start(processes, settings)
-        for rate in (*RATES, None):
+        for rate in in_parts((*RATES, None)):
             for _ in range(1 if quick else WINDOWS):
                 count = int(
                     (rate or FULL_SPEED_UPDATES) * (0.1 if quick else WINDOW_S if rate else 1)

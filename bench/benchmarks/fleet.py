@@ -12,6 +12,7 @@ from typing import Final
 
 from bench.common.figures import percentile
 from bench.common.processes import Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.fleets.device_fleet import Fleet, scale_free
 
@@ -42,7 +43,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     """Measure each fleet; `only` selects by name, such as `24 devices, m = 6`."""
     result = BenchResult("fleet")
     delivered, duplicates = 1.0, 0
-    for setting in QUICK if quick else SETTINGS:
+    for setting in in_parts(QUICK if quick else SETTINGS):
         name = f"{setting.devices} devices, m = {setting.links}"
         if only and name not in only:
             continue

@@ -23,6 +23,7 @@ import onnx.parser
 
 from bench.cameras.rtsp import RtspCamera
 from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 
@@ -62,7 +63,7 @@ async def run(*, data: Path, quick: bool = False, only: list[str] | None = None)
     """Measure the two videos, and then the stream."""
     result = BenchResult("frames")
     async with Processes(timed=False) as processes:
-        for scene in ("busy", "empty"):
+        for scene in in_parts(("busy", "empty")):
             if only and scene not in only:
                 continue
             ours, bare = await _cpu_ms(processes, *_files(data, scene), 10 if quick else FRAMES)

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.common.figures import median, percentile, ratio
 from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
-from bench.common.progress import note_part
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.loop.roles import COMMAND_TOPIC
 from bench.loop.scene import ACCELERATIONS, COLUMNS, NEAREST, STEP_M, model_file
@@ -82,9 +82,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
                 rows[name] = await start(processes)
         await asyncio.sleep(PAUSE_S)
         latencies: dict[str, list[float | None]] = {name: [] for name in rows}
-        turns = [*rows] * rounds
-        for number, name in enumerate(turns):
-            note_part(name, number, len(turns))
+        for name in in_parts([*rows] * rounds):
             latencies[name] += await _round(rows[name], seconds)
     figures = {}
     for name, all_ms in latencies.items():

@@ -21,6 +21,7 @@ import aiomqtt
 
 from bench.common.memory import Memory, memory_of
 from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
 from flockmq_agent.apps.demo.measure.procfs import family
@@ -88,7 +89,9 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     found: dict[str, Memory] = {}
     async with Processes(timed=False) as processes:
         settle_s = 0.0 if quick else SETTLE_S
-        for name, config in (("device", _CONFIG), ("device with a model", _CONFIG + _MODEL)):
+        for name, config in in_parts(
+            (("device", _CONFIG), ("device with a model", _CONFIG + _MODEL))
+        ):
             found[name] = await _measure_device(processes, config, settle_s)
             await processes.clear()
         found["bare programs"] = await _measure_bare(processes)

@@ -19,6 +19,7 @@ from bench.brokers.default_brokers import Setup, start_brokers
 from bench.brokers.workloads import c_clients, client_pairs, paho, raw_client
 from bench.common.figures import median
 from bench.common.processes import BenchFailed, Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ async def run(
 ) -> BenchResult:
     """Measure each row of a suite for all its brokers, or for those in `only`."""
     result = BenchResult(suite)
-    for title, row in SUITES[suite].items():
+    for title, row in in_parts(SUITES[suite].items()):
         async with Processes() as processes:
             windows = {}
             for name in (each for each in row.systems if not only or each in only):

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from bench.common.node_role import NodeRole
 from bench.common.processes import BenchFailed, Processes, RoleProcess
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.common.waiting import until
 from flockmq_broker.mqtt import packets
@@ -148,7 +149,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     """Measure all parts, or those in `only`: kill, stop, cost."""
     result, parts, count = BenchResult("moving"), only or ["kill", "stop", "cost"], RATE * 8
     count //= 4 if quick else 1
-    for part in ("kill", "stop"):
+    for part in in_parts(("kill", "stop")):
         if part in parts:
             await _move(result, part, count)
     if "cost" in parts:

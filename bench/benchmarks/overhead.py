@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench.common.processes import Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.fleets.device_fleet import Fleet, scale_free
 
@@ -41,7 +42,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     del only  # one system
     plan = QUICK if quick else OverheadPlan()
     result = BenchResult("overhead")
-    for links in plan.links:
+    for links in in_parts(plan.links):
         edges = scale_free(plan.devices, links)
         others = plan.devices - 1
         async with Processes() as processes:

@@ -18,12 +18,12 @@ message are problems, and so is a radio that is late itself: on a busy machine, 
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.common.figures import ratio
 from bench.common.processes import BenchFailed, Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.radio import namespaces
 from bench.radio.air import GOOD_MBIT_S
@@ -92,11 +92,8 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     async with Processes() as processes:
         fleet = processes.directory("fleet")
         await prepare(fleet)
-        for number, name in enumerate(names, 1):
+        for name in in_parts(names):
             condition = conditions[name]
-            sys.stderr.write(
-                f"radio: {name} for {condition.seconds:g} s ({number} of {len(names)})\n"
-            )
             pairs = [await _start(processes, system, fleet) for system in systems]
             scores = await asyncio.gather(
                 *(_measure(each, name, condition, result) for each in pairs)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.common.figures import median
 from bench.common.processes import Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.common.waiting import sleep_until
 from bench.fleets.device_fleet import Fleet
@@ -58,7 +59,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     plan = QUICK if quick else SlowPlan()
     result = BenchResult("slow")
     worst: list[tuple[float, float]] = []
-    for name in ("stopped process", "reads nothing"):
+    for name in in_parts(("stopped process", "reads nothing")):
         if only and name not in only:
             continue
         async with Processes() as processes:

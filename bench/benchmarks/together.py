@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.processes import Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.together import measures
 
@@ -50,7 +51,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         for name in RequestCounts.__slots__
     }
     parts["far"] = partial(measures.stages, count=counts.stages, delay_ms=LINK_DELAY_MS)
-    for name, measure in parts.items():
+    for name, measure in in_parts(parts.items()):
         if not only or name in only:
             async with Processes(timed=not quick) as processes:
                 await measure(processes, result)

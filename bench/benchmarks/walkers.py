@@ -21,6 +21,7 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import TYPE_CHECKING, Final
 
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq import Observation, Sighting
 from flockmq.testing import LocalFleet, until
@@ -81,7 +82,7 @@ class _Eyes:
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Measure both systems, or those in `only`."""
     result, seconds = BenchResult("walkers"), 5 if quick else 120
-    for name in only or ("events", "floor"):
+    for name in in_parts(only or ("events", "floor")):
         story = _measure(seconds, has_places=name == "floor")
         result.add(name, **await asyncio.to_thread(run_on_virtual_time, story))
     if "floor" in result.systems:

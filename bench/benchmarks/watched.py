@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 
 from bench.common.processes import Processes, free_port
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.measure.procfs import cpu_s
 from flockmq_agent.cli.output.text import count_of
@@ -103,7 +104,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]
         pid = await processes.start_program("device", command, port)
         async with _fleet(processes, port, plan):
-            for _, pages in itertools.product(range(plan.rounds), found):
+            for _, pages in in_parts(itertools.product(range(plan.rounds), found)):
                 async with _open_pages(http, pages):
                     await asyncio.sleep(plan.settle_s)
                     before = cpu_s({pid}) or 0.0

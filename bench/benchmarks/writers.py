@@ -19,6 +19,7 @@ import orjson
 from bench.brokers.raw_client import RawClient
 from bench.common.memory import own_mb
 from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mqtt.packets import encode_publish
@@ -159,7 +160,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     """Flood with each kind of message, or with those in `only`."""
     result, grown = BenchResult("writers"), []
     async with Processes(timed=False) as processes:
-        for name in only or KINDS:
+        for name in in_parts(only or KINDS):
             try:
                 grown.append(await _measure(processes, KINDS[name], quick=quick))
             except TimeoutError:

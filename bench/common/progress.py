@@ -2,11 +2,13 @@
 
 import asyncio
 import sys
+from collections.abc import Iterable, Iterator
 from itertools import count
-from typing import Final
+from typing import Final, TypeVar
 
-__all__ = ["note_part", "note_step", "progress", "show_steps"]
+__all__ = ["in_parts", "note_step", "progress", "show_steps"]
 
+T = TypeVar("T")
 EVERY_S: Final = 10
 _now: Final = {"part": "", "step": "starting"}
 
@@ -16,9 +18,16 @@ def progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def note_part(name: str, done: int, total: int) -> None:
-    """Record which part of the benchmark begins, and how many are done."""
-    _now["part"] = f"{done + 1} of {total}, {name}"
+def in_parts(parts: Iterable[T]) -> Iterator[T]:
+    """Yield the parts of a benchmark, and record how far it is. A part's name is itself, or a pair's first item."""
+    listed = list(parts)
+    for number, part in enumerate(listed, 1):
+        name = part[0] if isinstance(part, tuple) else part
+        _now["part"] = f"part {number} of {len(listed)}" + (
+            f", {name}" if isinstance(name, str) else ""
+        )
+        yield part
+    _now["part"] = ""
 
 
 def note_step(text: str) -> None:

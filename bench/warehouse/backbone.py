@@ -20,6 +20,7 @@ from flockmq_broker.mesh.interest.peer_mutes import RENEW_MS, PeerMutes, mute_ke
 from flockmq_broker.mesh.wire import control, frame
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +39,7 @@ class Backbone:
 
     def __init__(self, graph: Graph, measured: str, stand_ins: dict[str, StandIn]) -> None:
         self._graph, self._measured, self._stand_ins = graph, measured, stand_ins
-        seals = [each.tls.seals for each in stand_ins.values()]
+        seals = [each.tls.trust.seals(TagStrength.MAC) for each in stand_ins.values()]
         self._certificates = {
             each.signers.own_number: each.certificate(each.signers.own_number) for each in seals
         }

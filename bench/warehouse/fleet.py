@@ -95,8 +95,8 @@ class Fleet:
     def begin(self) -> None:
         """Let all observers scan."""
         began_ns, homes = time.monotonic_ns(), self._hall.homes
-        for each in self.eyes.values():
-            each.began_ns.set_result(began_ns)
+        for eyes in self.eyes.values():
+            eyes.began_ns.set_result(began_ns)
         carried = {} if self._is_whole else self._let_listeners_read()
         for name, each in self.stand_ins.items():
             is_near = abs(homes.get(name, 0) - homes[self._measured]) < NEAR_M

@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.common.processes import BenchFailed, Processes
-from bench.common.progress import note_part
+from bench.common.progress import in_parts
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,8 +49,7 @@ async def measure_rows(
     rows = {name: Row.parse(name) for name in names}
     if not 0.5 <= seconds <= 300:
         raise BenchFailed("--seconds must be from 0.5 to 300")
-    for number, (name, row) in enumerate(rows.items()):
-        note_part(name, number, len(rows))
+    for name, row in in_parts(rows.items()):
         async with Processes() as processes:
             figures = await processes.run_module(
                 "bench.warehouse.measure",
