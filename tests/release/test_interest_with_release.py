@@ -7,7 +7,6 @@ import sys
 
 import pytest
 
-import flockmq
 from tests.agent.fleet.interest.devices import Site
 from tests.support.program import started
 from tests.support.releases import environment
@@ -56,11 +55,7 @@ async def test_leaf_relays_for_a_release_that_has_no_other_link(tmp_path, releas
     async with site.stack:
         relay = await site.start("relay")
         camera = await site.start("camera", relay.node.link_port)
-        settings = site.settings("robot", relay.node.link_port) | {"topology": {"wireless": True}}
-        settings["neighbour"] += [
-            {"name": "camera", "host": "127.0.0.1", "port": camera.node.link_port}
-        ]
-        robot = await site.stack.enter_async_context(flockmq.Device(settings))
+        robot = await site.start_leaf("robot", relay, camera)
         camera.node.sample("speed", 2_000)
 
         async def publish():

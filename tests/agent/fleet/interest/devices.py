@@ -36,6 +36,14 @@ class Site:
             flockmq.Device(self.settings(name, relay_port, **tls))
         )
 
+    async def start_leaf(self, name, *wired):
+        dials = [
+            {"name": each.node.device, "host": "127.0.0.1", "port": each.node.link_port}
+            for each in wired
+        ]
+        settings = self.settings(name) | {"neighbour": dials, "topology": {"wireless": True}}
+        return await self.stack.enter_async_context(flockmq.Device(settings))
+
     def command(self, device):
         """Publish rising numbers as commands."""
 

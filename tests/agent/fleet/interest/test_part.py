@@ -118,3 +118,12 @@ async def test_only_valid_devices_get_keys_and_only_from_the_device_that_they_me
 
 def test_own_address_follows_from_the_route_to_a_neighbour():
     assert addresses_towards(["127.0.0.1:8883", "127.0.0.1", "127.0.0.1"]) == ["127.0.0.1"]
+
+
+@pytest.mark.slow
+async def test_status_shows_uplink_and_spare_at_both_ends(site):
+    relay = await site.start("relay")
+    camera = await site.start("camera", relay.node.link_port)
+    robot = await site.start_leaf("robot", relay, camera)
+    await until(lambda: "up, uplink" in shown(robot) and "up, spare" in shown(robot), "its links")
+    await until(lambda: "up, its spare" in shown(relay) + shown(camera), "the other end")
