@@ -16,8 +16,9 @@ __all__ = ["PoseReporter"]
 
 MOVING_MS: Final = 40
 """Minimum time between two reports, in which a robot moves a few centimetres."""
-STANDING_MS: Final = 280
-"""Minimum time between two reports that say the same: every third of ten poses a second, with jitter."""
+STANDING_MS: Final = 220
+"""A report that would say the same is left out only if the next pose is due within this time of the last report: every
+second of ten poses a second, with jitter. So more frequent poses never make the robot's body older."""
 FIRST_PERIOD_MS: Final = 1_000
 """The period that is assumed until it has been measured: the longest that the manual recommends."""
 PERIODS: Final = 8
@@ -46,11 +47,14 @@ class PoseReporter:
         self._measured_ns = 0
         """When the pose of the last report was measured."""
         self._published_ns = 0
+        self._previous_ns = 0
+        """When the pose before the newest was measured, reported or not."""
         self._periods_ms: deque[int] = deque(maxlen=PERIODS)
 
     def report(self, own: OwnPose, now_ns: int) -> TrackReport | None:
         """Return the report of a pose; None if none is due. A refused pose is withdrawn, and its body expires."""
         last, left_ms = self._last, (own.at_ns + own.lifetime_ns - now_ns) / 1e6
+        next_ns, self._previous_ns = 2 * own.at_ns - self._previous_ns, own.at_ns
         has_pose = last is not None and last.pose is not None
         if left_ms < 0 or (own.problem and not has_pose):
             return None
@@ -58,8 +62,9 @@ class PoseReporter:
         pose = None if own.problem else (round(x, 2), round(y, 2), round(heading, 3))
         tracks = self._tracks(own)
         if last is not None and has_pose and pose:
-            wait_ms = STANDING_MS if (pose, tracks) == (last.pose, last.tracks) else MOVING_MS
-            if own.at_ns - self._measured_ns < wait_ms * 1_000_000:
+            is_same = (pose, tracks) == (last.pose, last.tracks)
+            can_wait = is_same and next_ns - self._measured_ns <= STANDING_MS * 1_000_000
+            if can_wait or own.at_ns - self._measured_ns < MOVING_MS * 1_000_000:
                 return None
             # A pause that outlasts a report is an outage, and no period.
             if (passed_ms := (now_ns - self._published_ns) // 1_000_000) <= last.ttl_ms:

@@ -213,3 +213,13 @@ def test_jump_is_doubted_for_a_safe_command_and_the_body_stays_at_both_places(
     assert poses.own.is_doubted(S) == bool(safe)
     (body,) = PoseReporter("r1", BodyConfig("robot")).report(poses.own, S // 5).tracks
     assert (body.position, body.expected_at) == ((0, 0), safe and (20, 10))
+
+
+@pytest.mark.parametrize(("period_ms", "most_ms"), [(20, 220), (100, 200), (170, 170), (250, 250)])
+def test_more_frequent_poses_never_make_a_standing_body_older(period_ms, most_ms):
+    poses, reporter, reported_ms = history(), PoseReporter("r1", BodyConfig("robot")), []
+    for at_ms in range(0, 2_000, period_ms):
+        poses.add(pose(1, 2, 0), at_ms * 10**6)
+        if reporter.report(poses.own, at_ms * 10**6):
+            reported_ms.append(at_ms)
+    assert reported_ms == list(range(0, 2_000, most_ms))
