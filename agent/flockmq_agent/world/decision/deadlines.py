@@ -81,6 +81,7 @@ class _Gap(NamedTuple):
     """A place at which somebody may be unseen."""
 
     way_m: float
+    """Minus infinity for ground that no `reach` tolerates: the command has none, or nothing at all is watched."""
     why: str
 
 
@@ -198,7 +199,7 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
         if oldest is not None:
             deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
         if cells:
-            way_m = ways.to_cells(cells) if watched.reach else 0.0
+            way_m = ways.to_cells(cells) if watched.reach and oldest else -math.inf
             gaps.append(_Gap(way_m, _unwatched(moment, ground, cells, kind)))
     deadlines += _of_objects(settings, moment, sector, object_kinds)
 

@@ -199,7 +199,7 @@ def _note_proof(
     lapses_ns = memory.lapses_ns
     if not is_proven:
         return memory._replace(is_proven=False, lapses_ns=(*lapses_ns, now_ns)[-BURST:])
-    is_burst = len(lapses_ns) == BURST and now_ns - lapses_ns[0] <= BURST_NS
+    is_burst = len(lapses_ns) == BURST and lapses_ns[-1] - lapses_ns[0] <= BURST_NS
     # Any other model may run on events, and its command may be meant to be a pulse.
     if is_burst and (settings.safe or result.has_floor_inputs):
         memory = memory._replace(steady_ns=now_ns + STEADY_NS)

@@ -63,6 +63,15 @@ async def test_unwatched_ground_within_the_first_point_is_missing_evidence():
     assert "is not watched" in drive.why
 
 
+async def test_blind_robot_has_its_fallback_although_its_body_covers_the_first_point():
+    floor = {"body": {"kind": "robot", "radius_m": 0.4}}
+    drive = Drive(floor=floor, **CURVE | {"curve": [[0.3, 0], [1, FULL]]}, watched=REACH)
+    drive.sees("lidar")
+    assert await drive.speed(0.7) == FULL
+    drive.scans.clear()
+    assert await drive.speed(0.7) == CRAWL
+
+
 async def test_ground_of_a_camera_that_lags_is_merely_unwatched():
     drive = Drive(**CURVE, watched=REACH)
     drive.sees("lidar", covers=area(-9, -9, 2.95, 9))
@@ -224,6 +233,8 @@ async def test_driving_where_the_command_does_not_look_is_a_problem(view_deg, sp
         ({"curve": [[1, FULL], [4, 0]]}, True),
         ({"curve": [[1, FULL], [4, 0]], "safe": "high"}, False),
         ({"curve": [[1, FULL], [4, 0]], "safe": None}, False),
+        ({"watched": REACH | {"reach": [[0, 1], [1.5, 4]]}}, True),
+        ({"watched": REACH | {"reach": [[1, 0], [4, FULL]]}}, False),
         ({"curve": [[1, 0.1], [2, 0], [4, FULL]]}, True),
         ({"curve": [[0, FULL], [1, 0]], "input": "floor/hall/zones.press.count"}, False),
     ],

@@ -272,6 +272,15 @@ async def test_unusable_output_holds_the_last_value_until_the_release():
     assert drive.sent[-1][0] == CRAWL
 
 
+async def test_observer_with_a_period_of_two_seconds_causes_no_lasting_chatter():
+    drive = Drive(floor={"pose": [0, 0, 0]}, safe="low")
+    drive.has_model = drive.pose = None
+    for _ in range(6):
+        drive.give(FULL)
+        await asyncio.sleep(2)
+    assert drive.command.status.fallbacks == 3
+
+
 async def test_command_that_waits_for_steady_evidence_still_stops_and_notices_a_lapse():
     drive = Drive(floor={"pose": [0, 0, 0]}, safe="low")
     drive.has_model = drive.pose = None

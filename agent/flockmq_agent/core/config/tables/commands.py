@@ -181,19 +181,21 @@ def fill_payload(template: str, counter: int, timestamp: str) -> str:
 
 def curve_doubt(command: ModelCommandConfig) -> str:
     """Return why a curve over a distance does not begin with its safest value, and the remedy; empty if it does."""
-    if not (command.curve and command.takes_distance):
-        return ""
-    (distance_m, first), values = (
-        command.curve[0],
-        [command.fallback, *(each for _, each in command.curve)],
-    )
-    safest = [min(values, key=command.risk)] if command.safe else [min(values), max(values)]
-    if any(command.risk(first) == command.risk(each) for each in safest):
-        return ""
-    return (
-        f"the curve gives {first:g} for an object at {distance_m:g} m or nearer, although {safest[0]:g} is safer; "
-        "write each point as [distance, result], and begin with the safest result"
-    )
+    curves = {
+        "the curve": command.takes_distance and command.curve,
+        "reach in watched": command.watched and command.watched.reach,
+    }
+    for name, points in curves.items():
+        if not (points and isinstance(points, tuple)):
+            continue
+        (distance_m, first), values = points[0], [command.fallback, *(each for _, each in points)]
+        safest = [min(values, key=command.risk)] if command.safe else [min(values), max(values)]
+        if command.risk(first) not in map(command.risk, safest):
+            return (
+                f"{name} gives {first:g} for an object at {distance_m:g} m or nearer, although {safest[0]:g} is "
+                "safer; write each point as [distance, result], and begin with the safest result"
+            )
+    return ""
 
 
 def commands_problem(
