@@ -57,8 +57,6 @@ class Followed:
     detected_ns: int
     patches: Mapping[str, Patch]
     """The reports of all observers at its last detection."""
-    start: tuple[Point, float]
-    """A circle around all places of `first`."""
 
     @property
     def is_sustained(self) -> bool:
@@ -127,7 +125,7 @@ class Following:
             at_ns = detected_ns(member)
             known = ended.pop(object_id, None) or _renamed(member, ended, patch)
             if known is None:
-                known = Followed(member, member, at_ns, patches, patch.spots[object_id][:2])
+                known = Followed(member, member, at_ns, patches)
             elif at_ns > known.detected_ns + JITTER_NS:
                 known.detected_ns, known.patches = at_ns, patches
             known.last, tracks[object_id] = member, known
@@ -138,13 +136,7 @@ class Following:
     def continues(self, name: str, lost: Member, others: Others) -> bool:
         """Return whether an observer follows the object of an ended track. A passer-by or a companion is another."""
         old, lost_ns = lost.track, detected_ns(lost)
-        tracks: Iterable[Followed] = self._tracks.get(name, {}).values()
-        if (
-            name != lost.observer and name not in others.seen_by
-        ):  # only a track that began there can
-            place = detected_place(old)
-            tracks = [t for t in tracks if math.dist(place, t.start[0]) <= t.start[1] + SAME_ID_M]
-        for each in tracks:
+        for each in self._tracks.get(name, {}).values():
             new = each.last.track
             if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
                 continue
