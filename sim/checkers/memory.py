@@ -37,9 +37,10 @@ class MemoryChecker(Checker):
 
 def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     state = mesh._state
-    yield "log bundles", len(state.log), limits.LOG_BUNDLES_MAX
+    logs = 2 if state.log.keeps_obsolete else 1  # the second is for releases without skips
+    yield "log bundles", len(state.log), logs * limits.LOG_BUNDLES_MAX
     yield "skips", len(state.log._skips), limits.LOG_BUNDLES_MAX
-    yield "log bytes", state.log.size_bytes, limits.LOG_BYTES_MAX
+    yield "log bytes", state.log.size_bytes, logs * limits.LOG_BYTES_MAX
     yield "streams", len(state.kept) + len(state.fresh), limits.STREAMS_MAX
     yield "fresh topics", len(state.newest_clocks), limits.FRESH_TOPICS_MAX
     yield "expected duplicates", len(mesh._intake._expected), limits.EXPECTED_MAX

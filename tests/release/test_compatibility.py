@@ -258,7 +258,8 @@ async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
             try:
                 await flockmq.Device(replace(load(path), state=str(path.parent / "state"))).stop()
             except flockmq.FlockmqError as error:
-                refused[name] = str(error)
+                if find_spec("cv2") or "cv2" not in str(error):
+                    refused[name] = str(error)
     assert not refused
 
 

@@ -111,9 +111,10 @@ observers. After a short outage a device thus gets each retained value in turn, 
 it has no use for."""
 OBSOLETE_BYTES_MAX: Final = LOG_BYTES_MAX // 8
 """The limit of OBSOLETE_BUNDLES_MAX in bytes on disk."""
-STORED_BYTES_MAX: Final = 2 * LOG_BYTES_MAX
-"""Bytes of own bundles on disk, and again of relayed ones: a full log, and the obsolete bundles not yet deleted."""
-STORED_BUNDLES_MAX: Final = 2 * LOG_BUNDLES_MAX
+STORED_BYTES_MAX: Final = 3 * LOG_BYTES_MAX
+"""Bytes of own bundles on disk, and again of relayed ones: a full log, the obsolete bundles that it keeps for earlier
+releases, and those not yet deleted."""
+STORED_BUNDLES_MAX: Final = 3 * LOG_BUNDLES_MAX
 """The limit of STORED_BYTES_MAX as a number of bundles."""
 OWN_STORED_BYTES: Final = 1024 * 1024
 """Bytes of own bundles per lane that stay on disk although neighbours have them, in case the neighbours restart. About

@@ -611,6 +611,10 @@ class Mesh:
         """Set whether every device of the fleet is alive. The log's per-stream quota applies only then."""
         self._state.all_devices_alive = are_alive
 
+    def expect_earlier_release(self, *, is_expected: bool) -> None:
+        """Set whether any device, even an absent one, may run a release up to 0.6.0, which takes no skips."""
+        self._state.log.expects_earlier_release = is_expected
+
     def stop_pacing(self) -> None:
         """Send large messages and all that is queued without pauses, because the device is shutting down."""
         self._state.origin.pauses = False

@@ -276,6 +276,10 @@ class Node:
         """See `Mesh.set_all_devices_alive`."""
         self._mesh.set_all_devices_alive(are_alive=are_alive)
 
+    def expect_earlier_release(self, *, is_expected: bool) -> None:
+        """See `Mesh.expect_earlier_release`."""
+        self._mesh.expect_earlier_release(is_expected=is_expected)
+
     def set_medium(self, medium: int) -> None:
         """See `Mesh.set_medium`."""
         self._mesh.set_medium(medium, time.monotonic_ns())

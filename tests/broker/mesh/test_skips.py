@@ -159,6 +159,36 @@ def test_earlier_release_gets_obsolete_bundles_while_the_log_has_room(monkeypatc
     assert network.devices["b"].gaps == []
 
 
+@pytest.mark.usefixtures("b_takes_no_skips")
+def test_old_orders_leave_room_for_what_an_earlier_release_misses(monkeypatch):
+    monkeypatch.setattr(log, "LOG_BUNDLES_MAX", 70)
+    network = row("ab")
+    for _ in range(70):
+        network.publish("a", "orders", b"old", qos=1)
+        network.run(20)
+    network.kill("b")
+    publish_orders(network)
+    network.restart("b")
+    network.run(1_000)
+    assert orders_at(network, "b") == ORDERS
+    assert network.devices["b"].gaps == []
+
+
+@pytest.mark.usefixtures("b_takes_no_skips")
+def test_restarted_device_keeps_obsolete_bundles_for_an_expected_earlier_release(monkeypatch):
+    monkeypatch.setattr(log, "OBSOLETE_BUNDLES_MAX", 2)
+    network = row("ab")
+    for name in "ba":
+        network.kill(name)
+    network.restart("a")
+    network.devices["a"].running.expect_earlier_release(is_expected=True)
+    publish_orders(network)
+    network.restart("b")
+    network.run(1_000)
+    assert orders_at(network, "b") == ORDERS
+    assert network.devices["b"].gaps == []
+
+
 @pytest.mark.parametrize(
     ("lane", "bundles", "messages"), [(4, 1, 1), (5, 0, 0), (5, 9, 1), (5, 1, -2), (5, 1, 5_000)]
 )

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["NetworkPart", "remove_revoked"]
+
+_WITHOUT_SKIPS: Final = frozenset({"", "0.2.", "0.3.", "0.4.", "0.5.", "0.6."})
+"""How the releases begin that take no skips in the mesh's log. Release 0.1.0 names none."""
 
 
 class NetworkPart(Part):
@@ -80,6 +83,10 @@ class NetworkPart(Part):
             remove_revoked(world, tls.seals)
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
+        others = (world.resources(each) for each in states if each != world.device)
+        self._context.node.expect_earlier_release(
+            is_expected=any(not each or each.release[:4] in _WITHOUT_SKIPS for each in others)
+        )
 
 
 def remove_revoked(world: World, seals: BundleAuthenticator) -> None:

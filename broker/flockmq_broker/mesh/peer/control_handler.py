@@ -241,7 +241,7 @@ class ControlHandler:
         peer.hello = hello
         self._muting.needs_review = True
         peer.frame_builder.packs, peer.frame_builder.skips = hello.unpacks, hello.skips
-        state.log.keeps_obsolete = state.log.keeps_obsolete or not hello.skips
+        state.log.has_met_earlier_release |= not hello.skips
         peer.digest_due = True
         peer.await_digest(now_ns)
         # A device that joins takes its history from full digests instead.

@@ -5,6 +5,9 @@ displace nothing: beyond OBSOLETE_BUNDLES_MAX, and whenever the log is full, the
 (`wire/skip.py`). Adjacent skips merge, so hours of them take one entry, and one record when a device returns. Only a
 log without obsolete bundles evicts others, the oldest first.
 
+Releases up to 0.6.0 take no skips. For them, obsolete bundles get a second log's worth of room, so that they can fetch
+all that a log of their own release would hold.
+
 Digests contain the *floor* of each stream: the position above which this log holds the stream completely.
 
 Bundles are held as encoded bytes, and headers are decoded on demand: decoded headers took two thirds of the log's
@@ -40,6 +43,8 @@ if TYPE_CHECKING:
 __all__ = ["BundleLog", "EncodedBundle", "gaps_between"]
 
 
+_SKIPPED_AT_ONCE: Final = 4_096
+"""Obsolete bundles that become skips in one step, so that tens of thousands do not stall the device."""
 _TICK_NS: Final = HOUSEKEEPING_MS * MS
 
 
@@ -168,8 +173,9 @@ class BundleLog:
         "_values",
         "changed",
         "evicted",
+        "expects_earlier_release",
         "floors",
-        "keeps_obsolete",
+        "has_met_earlier_release",
         "last_skipped",
     )
 
@@ -192,8 +198,10 @@ class BundleLog:
         """By stream: the end of its last skip, which is the floor for neighbours that take no skips."""
         self.changed: dict[Stream, None] = {}
         """The streams whose position or floors have changed since the last digest; shared with the version vector."""
-        self.keeps_obsolete = False
-        """Whether obsolete bundles stay while there is room, since a neighbour takes no skips."""
+        self.has_met_earlier_release = False
+        """Whether a neighbour that takes no skips has had a link since the start."""
+        self.expects_earlier_release = False
+        """Whether the driver knows of a device that may take no skips."""
         self.evicted = 0
         self._skipped = self._skipped_bytes = 0
         """The bundles that have become skips since `take_skips`, and their size on disk."""
@@ -205,6 +213,11 @@ class BundleLog:
     def size_bytes(self) -> int:
         """Bytes of all headers and bodies, without those of skips."""
         return self._bytes
+
+    @property
+    def keeps_obsolete(self) -> bool:
+        """Whether obsolete bundles have their own room."""
+        return self.has_met_earlier_release or self.expects_earlier_release
 
     # Adding.
 
@@ -229,6 +242,18 @@ class BundleLog:
             self._mark_obsolete(entry)
         elif entry.expires_ns is not None:
             self._expiry.setdefault(entry.expires_ns // _TICK_NS, {})[entry] = None
+        if self._count > LOG_BUNDLES_MAX or self._bytes > LOG_BYTES_MAX:
+            self._make_room()
+
+    def _make_room(self) -> None:
+        if self.keeps_obsolete:
+            self._limit_obsolete()
+            while (
+                self._count - len(self._obsolete) > LOG_BUNDLES_MAX
+                or self._bytes - self._obsolete_bytes > LOG_BYTES_MAX
+            ):
+                self._evict_oldest()
+            return
         while self._count > LOG_BUNDLES_MAX or self._bytes > LOG_BYTES_MAX:
             if self._obsolete:
                 self._skip_oldest_obsolete()
@@ -279,10 +304,15 @@ class BundleLog:
         for tick in [tick for tick in self._expiry if (tick + 1) * _TICK_NS <= now_ns]:
             for entry in self._expiry.pop(tick):
                 self._drop_body(entry)
+        self._limit_obsolete()
+
+    def _limit_obsolete(self) -> None:
         bundles_max, bytes_max = OBSOLETE_BUNDLES_MAX, OBSOLETE_BYTES_MAX
         if self.keeps_obsolete:
-            bundles_max, bytes_max = LOG_BUNDLES_MAX, LOG_BYTES_MAX // 2
-        while len(self._obsolete) > bundles_max or self._obsolete_bytes > bytes_max:
+            bundles_max, bytes_max = LOG_BUNDLES_MAX, LOG_BYTES_MAX
+        for _ in range(_SKIPPED_AT_ONCE):
+            if len(self._obsolete) <= bundles_max and self._obsolete_bytes <= bytes_max:
+                break
             self._skip_oldest_obsolete()
 
     def drop_bodies(self, stream: Stream, after: Position, upto: Position) -> None:

@@ -86,7 +86,10 @@ def restore(
     device: Annotated[str, typer.Option(help="The device, if the setting is for one only.")] = "",
     json: Json = False,
 ) -> None:
-    """Give a setting one of its earlier values again, such as a calibration or a hall."""
+    """Bring back an earlier value of a setting.
+
+    That may be a calibration or a hall, too.
+    """
     from flockmq_agent.cli.commands.setting.settings import restore as restore_setting
     from flockmq_agent.cli.output.text import print_result
 
@@ -101,7 +104,10 @@ def confirm(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Sign the halls, zones and calibrations of a revoked operator, so that their ground is watched again."""
+    """Confirm the settings of a revoked operator.
+
+    Signs that operator's halls, zones and calibrations, so that their ground is watched again.
+    """
     from flockmq_agent.cli.commands.setting.settings import confirm as confirm_settings
     from flockmq_agent.cli.output.text import print_result
 
