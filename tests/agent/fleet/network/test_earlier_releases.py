@@ -6,7 +6,7 @@ import pytest
 
 from flockmq import Device
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
 
 def device_in(folder, name, **tables):

@@ -12,6 +12,7 @@ Assumes: amqtt 0.12, whose methods are overridden here and nowhere else.
 from __future__ import annotations
 
 import asyncio
+import resource
 import time
 from typing import TYPE_CHECKING, Any, Final
 
@@ -45,8 +46,8 @@ __all__ = ["FleetBroker"]
 
 logger = get_logger(__name__)
 
-_CONNECTIONS_MAX: Final = 256
-"""Together with the node's own connections, this stays under the usual limit of 1024 open files."""
+_CONNECTIONS_MAX: Final = max(256, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 768)
+"""Leaves 768 of the process's open files, usually 1024, to the node's connections and files."""
 _ABSENT_MAX: Final = 1024
 """Sessions without a connection, as at the node's own port. Beyond it, the one that has been away longest ends."""
 _QUEUED_BYTES_MAX: Final = 64 * MIB
@@ -89,8 +90,6 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         super().__init__(settings.broker)
         self.user = DeviceUser(self.plugins_manager, filters, username, settings.passwords)
         self.routing = Routing(self, node, filters, self.user)
-        self.checked_s = 0.0
-        """When this thread was last seen running; 0 while it has no sessions."""
         self._is_used = asyncio.Event()
         self.is_open = asyncio.Event()
         """Set while clients are served."""
@@ -122,10 +121,6 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             each.will = None
         await asyncio.gather(*(each.close() for each in self._visits))
 
-    def _wake(self) -> None:
-        self.checked_s = self.checked_s or time.monotonic()
-        self._is_used.set()
-
     async def _session_monitor(self) -> None:
         """Run amqtt's monitor and the checks of limits, but only while there are sessions, so that idling is free."""
         await self.is_open.wait()
@@ -134,13 +129,12 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             try:
                 while self.sessions or self._visits or self.user.is_refused:
                     await asyncio.sleep(_CHECK_S)
-                    self.checked_s, checks = time.monotonic(), checks + 1
+                    checks += 1
                     if self.user.is_refused and not checks % _LOGIN_CHECKS:
                         await self.user.identify()
                     await self._check_sessions([_client(one) for one, _ in self.sessions.values()])
             finally:
                 monitor.cancel()
-            self.checked_s = 0.0
             self._is_used.clear()
             await self._is_used.wait()
 
@@ -170,7 +164,7 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         """Serve a client through a `Connection`, and clean up however it ends."""
         visit = _Visit(reader, writer, self._watch, self.routing.uplink())
         self._visits.add(visit)
-        self._wake()
+        self._is_used.set()
         try:
             if len(self._visits) > _CONNECTIONS_MAX:
                 visit.abort(f"{_CONNECTIONS_MAX} clients are connected already")
@@ -278,7 +272,7 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         client, topic_filter = _client(session), subscription[0]
         if not self.routing.accepts(client, topic_filter):
             return _REFUSED
-        self._wake()
+        self._is_used.set()
         qos: int = await super().add_subscription(subscription, session)
         if qos != _REFUSED:
             if client.connection is not None and client.connection.task is asyncio.current_task():

@@ -20,6 +20,8 @@ from flockmq_broker.api.runtime import get_logger, root_reason
 from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from amqtt.plugins.manager import PluginManager
 
     from flockmq_agent.core.config.tables.amqtt import AmqttConfig
@@ -31,6 +33,7 @@ logger = get_logger(__name__)
 
 CLIENT_ID: Final = "flockmq"
 """The client id under which plugins see the device and the fleet's messages."""
+_LOCAL: Final = "local/"
 _TOPICS_MAX: Final = 8192
 """Topics whose decisions are cached; a fleet of 100 devices has about 1,500."""
 _DECISION_S: Final = 1.0
@@ -43,12 +46,16 @@ def stays_in_amqtt(topic: str) -> bool:
 
 
 class TopicFilters:
-    """The filters of `in` and `out`. Any thread may use them."""
+    """The filters of `in` and `out`. Any thread may use them.
 
-    def __init__(self, table: AmqttConfig) -> None:
+    The topics below `local/` can release a robot, and never crossed in release 0.6.0. So they cross only by a filter
+    that names them, or by the default filters if no listener `is_public`.
+    """
+
+    def __init__(self, table: AmqttConfig, *, is_public: bool) -> None:
         self._table = table
-        self._inward = [(topic_matcher(each.filter), each) for each in table.inward]
-        self._outward = [(topic_matcher(each.filter), each) for each in table.outward]
+        self._inward = _matchers(table.inward, is_public=is_public)
+        self._outward = _matchers(table.outward, is_public=is_public)
         self.outward = lru_cache(_TOPICS_MAX)(self._find_outward)
         """Returns how a topic is passed to amqtt; None if it is not."""
 
@@ -71,6 +78,18 @@ class TopicFilters:
             return None
         qos = max(_qos_max(each, self._table.outward) for each in matching)
         return Outward(qos, is_kept=any(each.keep for each in matching))
+
+
+def _matchers(
+    entries: Crossings, *, is_public: bool
+) -> list[tuple[Callable[[str], object], CrossingConfig]]:
+    def matcher(topic_filter: str) -> Callable[[str], object]:
+        matches = topic_matcher(topic_filter)
+        if topic_filter.startswith(_LOCAL) or (entries is EVERYTHING and not is_public):
+            return matches
+        return lambda topic: matches(topic) and not topic.startswith(_LOCAL)
+
+    return [(matcher(each.filter), each) for each in entries]
 
 
 def _qos_max(entry: CrossingConfig, entries: Crossings) -> int:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -47,8 +46,6 @@ STOP_S: Final = 5.0
 _FLUSH_S: Final = 0.5
 """How long the last messages may take to reach amqtt's clients. They normally need a millisecond."""
 _FLUSH_POLL_S: Final = 0.005
-_BLOCKED_S: Final = 5.0
-"""Time without a sign of life from amqtt's thread that is a problem. It gives one each second."""
 
 
 class AmqttPart(Part):
@@ -64,7 +61,7 @@ class AmqttPart(Part):
         self._device = config.device
         self._users = users
         self._settings = read_settings(table, config)
-        self._filters = TopicFilters(table)
+        self._filters = TopicFilters(table, is_public=bool(self._settings.public))
         keep_s = max((each.keep_s for each in table.outward), default=0.0)
         name = f"amqtt-{short_hash(config.device)}"  # as its backlog is stored
         self._client = InProcessClient(
@@ -136,11 +133,6 @@ class AmqttPart(Part):
                 "amqtt_login", "nothing crosses between amqtt and the fleet",
                 f"the plugins in {source} refuse the password of {self._table.username}",
                 "correct username and password_file in [amqtt], or remove both",
-            )  # fmt: skip
-        if broker.checked_s and (silent_s := time.monotonic() - broker.checked_s) > _BLOCKED_S:
-            yield ProblemFinding(
-                "amqtt_blocked", "amqtt serves no client", "a plugin blocks its thread",
-                f"check the plugins in {source}", for_s=silent_s,
             )  # fmt: skip
         if lost := broker.routing.lost:
             yield ProblemFinding(

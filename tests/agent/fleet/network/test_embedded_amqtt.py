@@ -17,6 +17,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     device_with,
     port_of,
     problems_of,
+    publish,
 )
 from tests.broker.bridge.certificates import Authority
 from tests.support.paths import ROOT
@@ -86,6 +87,28 @@ async def test_public_listener_with_tls_and_a_login_serves_the_fleet(
         await anna.subscribe("door", 1)
         await anna.publish("door", "open", 1, retain=True)
         assert (await anext(anna.messages)).payload == device.node.retained_value("door") == b"open"
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("is_public", "written", "crosses"),
+    [(False, "", True), (False, "#", False), (True, "", False), (True, "local/#", True)],
+)
+async def test_local_topics_cross_only_on_loopback_or_by_name(
+    tmp_path, public, is_public, written, crosses
+):
+    text = configured({f"{__name__}.Password": {}}, **({"hall": public[0]} if is_public else {}))
+    table = {key: [{"filter": written}] for key in ("in", "out") if written}
+    login = {"username": "anna", "password": b"correct horse"}
+    async with (
+        device_with(tmp_path, text=text, amqtt=table) as device,
+        client_at(device, "local/x", **login) as inside,
+        client_at(device, "local/x", port=device.port) as outside,
+    ):
+        inside.send(publish("local/x", b"in"))
+        outside.send(publish("local/x", b"out"))
+        await asyncio.sleep(1)
+        assert len(inside.got) == len(outside.got) == 1 + crosses
 
 
 @pytest.mark.virtual_time
