@@ -32,6 +32,8 @@ JITTER_NS: Final = 30_000_000
 """By how much the time of one detection may differ between two reports, from rounding and the network."""
 SAME_ID_M: Final = 1.0
 """How far two observers may disagree about an object that they follow under one id."""
+BEGUN_M_MAX: Final = 2.0
+"""A track that has begun further from an ended one is not compared with it."""
 EDGE_M: Final = 0.2
 """The jitter of a coverage's edge, from the noise of poses and ranges."""
 
@@ -53,6 +55,7 @@ class Followed:
     """One observer's track, from its first report to its last."""
 
     first: Member
+    began_at: Point
     last: Member
     detected_ns: int
     patches: Mapping[str, Patch]
@@ -125,7 +128,7 @@ class Following:
             at_ns = detected_ns(member)
             known = ended.pop(object_id, None) or _renamed(member, ended, patch)
             if known is None:
-                known = Followed(member, member, at_ns, patches)
+                known = Followed(member, detected_place(member.track), member, at_ns, patches)
             elif at_ns > known.detected_ns + JITTER_NS:
                 known.detected_ns, known.patches = at_ns, patches
             known.last, tracks[object_id] = member, known
@@ -135,21 +138,21 @@ class Following:
 
     def continues(self, name: str, lost: Member, others: Others) -> bool:
         """Return whether an observer follows the object of an ended track. A passer-by or a companion is another."""
-        old, lost_ns = lost.track, detected_ns(lost)
-        for each in self._tracks.get(name, {}).values():
+        old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
+        ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
+        place = detected_place(old)
+        for object_id, each in tracks.items():
+            is_known = object_id in ids
+            if not (is_known or old.is_held or math.dist(each.began_at, place) <= BEGUN_M_MAX):
+                continue
             new = each.last.track
             if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
                 continue
-            has_id = new.object == old.object
-            is_same_tag = old.is_held and new.obstacle == old.obstacle
-            if name == lost.observer and (has_id or is_same_tag):
+            if is_known or (name == lost.observer and old.is_held and new.obstacle == old.obstacle):
                 return True
-            if name in others.seen_by and (has_id or new.object in others.ids):
-                return True
-            has_begun_since = detected_ns(each.first) > lost_ns and new.object not in others.beside
-            if has_begun_since and gap_m(lost, each.first) <= (
-                SAME_ID_M if has_id else SAME_PLACE_M
-            ):
+            has_begun_since = detected_ns(each.first) > lost_ns and object_id not in others.beside
+            limit_m = SAME_ID_M if object_id == old.object else SAME_PLACE_M
+            if has_begun_since and gap_m(lost, each.first) <= limit_m:
                 return True
         return False
 

@@ -333,13 +333,13 @@ class LostObjects:
         return self._decider.is_near(lost.stored.frame, lost.place)
 
     def _concerned(self, observer: str, extent: Circle) -> Iterable[_Lost]:
-        """Return an observer's own lost objects, and those that it may see or have."""
+        """Return the lost objects that an observer may see or have, and those that its failure has left."""
         if self._index is None:
             self._index = (
                 Scatter([(Circle(each.place, SAME_ID_M), each) for each in self._lost]),
                 {},
             )
-            for each in self._lost:
+            for each in [each for each in self._lost if each.has_failed]:
                 self._index[1].setdefault(each.last.observer, []).append(each)
         by_place, by_observer = self._index
         return dict.fromkeys([*by_observer.get(observer, ()), *by_place.touching(*extent)])
