@@ -39,7 +39,7 @@ class Pipe:
         self.turns[-1] += sum(map(len, frames))
 
 
-def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
+def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
     schedule = TurnSchedule()
     links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request)
     links._links["h"] = SimpleNamespace(pipe=pipe)
