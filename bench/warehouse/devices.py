@@ -114,19 +114,20 @@ def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str,
 
 
 def _recommended(floor: dict[str, Any], command: dict[str, Any]) -> dict[str, Any]:
-    """Return the robot's file of `docs/guards.md`, without the key that earlier releases refuse."""
+    """Return the robot's file of `docs/guards.md`, without the keys that earlier releases refuse."""
     floor |= {
         "pose": "pose",
         "body": {"kind": "robot", "radius_m": 0.4},
         "observers": {"sensor": {"range_m": LIDAR_M, "kinds": ["person"]}},
     }
-    reach = {"reach": True} if "reach" in WatchedConfig.__struct_fields__ else {}
+    watched = {"range_m": 4, "view_deg": 120, "kinds": ["person"]}
+    if "reach" in WatchedConfig.__struct_fields__:
+        watched["reach"], command["rise_per_s"] = True, 1.0
     command |= {
         "input": {"nearest": ["person", "robot"], "view_deg": 180},
         "curve": [[1, 0.0], [4, 1.5]],
         "fallback": RECOMMENDED_FALLBACK,
-        "rise_per_s": 1.0,
-        "watched": {"range_m": 4, "view_deg": 120, "kinds": ["person"], **reach},
+        "watched": watched,
     }
     return {"floor": floor, "command": [command]}
 

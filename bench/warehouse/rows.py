@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 SIZES: Final = range(5, 251)
 WHOLE_MAX: Final = 10
 """In a hall of up to this size, nearly all devices are neighbours, so stand-ins would save nothing."""
-SECONDS: Final = 5.0
-"""A multiple of the intervals of syncs and of resources messages."""
+SECONDS: Final = 4.0
+"""The default window: twice the interval of samples."""
 SCANS_PER_S_MIN: Final = 9.5
 
 
