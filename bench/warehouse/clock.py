@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
+from flockmq_agent.core.reports.process_usage import CpuMeter, LoopMeter
+from flockmq_agent.fleet.telemetry import part as telemetry
 from flockmq_agent.inference.loop import InferenceLoop
 
 if TYPE_CHECKING:
@@ -111,6 +113,10 @@ class HallLoop(VirtualLoop):
                 time, thread_time_ns=thread_time_ns, thread_time=lambda: thread_time_ns() / 1e9
             ),
             patch.object(os, "sched_yield", lambda: None),
+            # What the machine says about this process is not about one device.
+            patch.object(LoopMeter, "_counters_ns", lambda _: (0, 0)),
+            patch.object(CpuMeter, "percent", lambda _: 20.0),
+            patch.multiple(telemetry, rss_mb=lambda: 80.0, temperature_c=lambda: 55.0),
             patch.object(random, "_urandom", chance.randbytes),
             patch.object(
                 random.Random,

@@ -25,6 +25,7 @@ from bench.warehouse.hall import CAMERA, FRAME, PROBE, ROBOT, Hall
 from bench.warehouse.motor import Motor
 from bench.warehouse.rows import Row
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
+from flockmq_broker.mqtt.properties import encode_variable
 
 WARM_S: Final = 8
 """Time for trees, mutes, channels and ids to settle."""
@@ -81,6 +82,7 @@ class _Run:
     async def _count(self, seconds: float) -> dict[str, float]:
         loop, log = self._loop, self._fleet.log
         callbacks, written, idle = loop.callbacks, written_gb(), loop.meter
+        encode_variable.cache_clear()  # it has the lengths of certificates, which differ from run to run
         loop.meter, log.is_on = self.counter, True
         await asyncio.sleep(seconds)
         loop.meter, log.is_on = idle, False
