@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import coverage
 import libcst as cst
 import pytest
+from _pytest.runner import runtestprotocol  # pytest has no public way to repeat a test
 from mutmut.mutation.mutators import mutation_operators
 
 if TYPE_CHECKING:
@@ -110,12 +111,9 @@ def codes(code: CodeType) -> Iterator[CodeType]:
             yield from codes(each)
 
 
-def run(test: Any) -> None:
-    """Run a test with its fixtures, and raise its failure."""
-    test._initrequest()  # noqa: SLF001 - pytest has no public way to repeat a test
-    test.ihook.pytest_runtest_setup(item=test)
-    test.ihook.pytest_runtest_call(item=test)
-    test.ihook.pytest_runtest_teardown(item=test, nextitem=None)
+def passes(test: Any) -> bool:
+    """Run a test with its fixtures."""
+    return not any(report.failed for report in runtestprotocol(test, log=False))
 
 
 def killer(mutant: Mutant, function: FunctionType, tests: list[Any]) -> Any:
@@ -129,7 +127,8 @@ def killer(mutant: Mutant, function: FunctionType, tests: list[Any]) -> Any:
             for test in tests:
                 signal.setitimer(signal.ITIMER_PROF, TEST_CPU_S)
                 signal.alarm(TEST_WALL_S)
-                run(test)
+                if not passes(test):
+                    break
                 os.write(writing, b".")
         finally:
             os._exit(0)
@@ -157,7 +156,8 @@ class MutationRun:
             for test in session.items:
                 self._coverage.switch_context(test.nodeid)
                 began_s = time.process_time()
-                run(test)
+                if not passes(test):
+                    pytest.exit(f"{test.nodeid} fails without any mutant", returncode=1)
                 self._cost_s[test] = time.process_time() - began_s
                 for cache in caches:
                     cache.cache_clear()
@@ -222,7 +222,9 @@ def main() -> int:
         paths.update(each.resolve() for each in found)
     tests = sorted({*map(str, options.tests or map(tests_of, options.sources))})
     plugin = MutationRun(sorted(paths), range(*options.percent))
-    return pytest.main([*tests, "-qs", "-m", "not slow and not long"], plugins=[plugin])
+    return pytest.main(
+        [*tests, "-qs", "--tb=native", "-m", "not slow and not long"], plugins=[plugin]
+    )
 
 
 if __name__ == "__main__":
