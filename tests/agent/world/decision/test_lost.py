@@ -318,3 +318,67 @@ def test_distant_objects_make_room_for_a_near_one():
     assert len(memory.failed()) == LOST_MAX
     assert PERSON in [each.track for each in memory.lose().failed()]
     assert len(memory.failed()) < LOST_MAX
+
+
+def test_lost_walkers_expire_one_after_the_other():
+    memory = Memory(MISS_NS).drive_past(WALKER)
+    memory.wait(2)
+    memory.drive_past(thing(2, X, Y - 2, vx=1), "robot")
+    held = []
+    for seconds in (0.1, 2.5, 2.5, 6, 2.5):
+        memory.wait(seconds)
+        held.append(tuple(map(len, memory.by_frame().get("hall", Remembered()))))
+    assert held == [(2, 2), (1, 2), (0, 2), (0, 1), (0, 0)]
+
+
+def test_held_walker_stands_still_and_is_found_at_each_of_its_places():
+    memory = Memory().lose(track=WALKER)
+    ((circle, held),) = memory.by_frame()["hall"].held
+    assert (held.object.vx_mps, held.object.vy_mps) == (0, 0)
+    assert all(circle.touches(place, 0.01) for place in held.places(memory.now_ns + 10**10))
+
+
+def test_somebody_elsewhere_does_not_keep_a_place_from_looking_empty():
+    assert Memory().lose().hear("camera", thing(2, X + 3, Y), times=12) == GONE
+
+
+def test_neighbour_under_another_id_is_no_witness():
+    memory = Memory()
+    memory.hear("b", thing(2, X + 0.7, Y))
+    assert memory.lose().hear("b", thing(2, X + 0.7, Y), times=12) == HELD
+
+
+def test_observer_on_another_floor_hides_no_observer_that_has_overlooked_somebody():
+    memory = Memory()
+    memory.hear("upstairs", frame="yard")
+    memory.hear("b")
+    assert memory.lose().hear("b", times=12) == HELD
+
+
+def test_ended_and_foreign_tracks_hide_no_other_track_of_their_report():
+    memory, ended = Memory(), replace(thing(2, 0, 0, kind="dust"), state="hidden", age_ms=2_000)
+    memory.hear("camera", ended, PERSON, times=4)
+    memory.on_silence("camera")
+    assert memory.state == HELD
+    assert memory.hear("b", thing(3, 0, 0, kind="dust"), thing(4, X, Y), times=4) == GONE
+
+
+def test_detection_without_a_place_keeps_an_object_only_while_it_is_reported():
+    memory = Memory().lose()
+    memory.hear("b", unplaced=Unplaced(), covers=east_of(3))
+    assert memory.hear("camera", times=12) == HELD
+    memory.hear("b", covers=east_of(3))
+    assert memory.hear("camera", times=12) == GONE
+
+
+def test_fixed_scanner_that_never_had_the_object_only_ends_the_hold():
+    memory = Memory().drive_past(PERSON)
+    assert memory.hear("radar", times=20, covers=NOMINAL) == DOUBTED
+
+
+@pytest.mark.parametrize("name", ["camera", "camera/door"])
+def test_stored_track_names_its_observer(name):
+    memory = Memory()
+    memory.hear(name, PERSON)
+    memory.on_silence(name)
+    assert [each.observer for each in memory.failed()] == [name]
