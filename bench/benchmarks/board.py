@@ -16,8 +16,11 @@ from bench.warehouse.rows import SECONDS, Row, measure_rows
 __all__ = ["run"]
 
 ROWS: Final = ("robot-5", "robot-25", "robot-100")
-CPU_PERCENT_MAX: Final = 60
-"""A hall is carried while the robot takes at most this much of one core. The rest is room for bursts (an estimate)."""
+CPU_PERCENT_MAX: Final = 50
+"""A hall is carried while the robot takes at most this much of one core.
+
+On real time it takes about half as much again, for waking up and for its threads. The rest is room for bursts.
+"""
 
 
 async def run(
