@@ -60,7 +60,9 @@ class Backbone:
         self._send[name] = frames_to(node, NAME, pipe)
         node.links.link_attached(NAME, pipe)
         clock, stamp = time.time_ns() // 10**6 << 16, time.monotonic_ns()
-        hello = control.Hello(frame.PROTOCOL, NAME, 1, 0, clock, True, True, stamp)  # noqa: FBT003
+        hello = control.Hello(
+            frame.PROTOCOL, NAME, 1, 0, clock, heard=True, unpacks=True, stamp=stamp
+        )
         self._tell(name, hello)
         self._reply(name, frame.encode_credit(2**50))
         if listens:

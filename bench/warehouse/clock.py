@@ -60,7 +60,7 @@ class HallLoop(VirtualLoop):
     def as_measured(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine as part of the measured device, together with all that it starts."""
         context = copy_context()
-        context.run(IS_MEASURED.set, True)  # noqa: FBT003
+        context.run(IS_MEASURED.set, True)  # noqa: FBT003 - `set` takes no keyword
         return self.create_task(coroutine, context=context)
 
     @contextlib.contextmanager
