@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import flockmq
-from tests.agent.fleet.settings.test_hall import HALL, SHELF, WALLS, set_to
+from tests.agent.fleet.settings.halls import HALL, SHELF, WALLS, set_to
 from tests.support.program import started
 from tests.support.releases import environment
 from tests.support.waiting import until

@@ -12,31 +12,15 @@ from flockmq.testing import LocalFleet, until
 from flockmq_agent.cli.commands.hall.hall import _toml_lines, read_hall
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.payloads.hall import hall_setting
-from flockmq_agent.fleet.settings.part import SettingsPart
-from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting, check_name
-from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_broker.api.security import write_envelope
+from tests.agent.fleet.settings.halls import HALL, SHELF, WALLS, box, set_to
 from tests.support.program import poll_until
-
-HALL = "flockmq-hall-map"
-
-
-def box(west, south, east, north):
-    return [[west, south], [east, south], [east, north], [west, north]]
-
-
-WALLS, SHELF = box(0, 0, 30, 19), box(4, 1, 5, 9)
 
 
 def read(tmp_path, text):
     (tmp_path / "hall.toml").write_text(text)
     return read_hall(tmp_path / "hall.toml")
-
-
-async def set_to(device, value, /, name=HALL, **options):
-    access = NodeAccess(device.node, None, device._parts.require(SettingsPart).current)
-    await publish_setting(access, SettingChange(name, json.dumps(value), **options))
 
 
 def problems(device, kind):
