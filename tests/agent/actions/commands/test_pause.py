@@ -21,7 +21,7 @@ class Vehicle:
     def __init__(self, folder):
         self._folder, self._now_s, self._answers = folder, 0.0, []
         self.is_paused, self.loses, self.got = False, 0, []
-        self.deliver = lambda _: None
+        self.deliver, self.expires = lambda _: None, {}
         self.silent_until_s = 0.0
         self.state_of = lambda paused: {"paused": paused}
 
@@ -36,7 +36,8 @@ class Vehicle:
     def subscribe(self, callback, **_):
         self.deliver = callback
 
-    def publish_nowait(self, _topic, payload, **_):
+    def publish_nowait(self, _topic, payload, properties=b""):
+        self.expires[json.loads(payload)["do"]] = bool(properties)
         if self.loses:
             self.loses -= 1
             return
@@ -79,6 +80,12 @@ def test_pause_has_hysteresis(vehicle, pause):
     assert [vehicle.is_paused_at(each) for each in (0.2, 0.3, 0.1, 0)] == [True, False, False, True]
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT[\d:]{8}\.\d{3}Z", vehicle.got[0]["at"])
     assert (vehicle.got[0]["by"], vehicle.problems) == ("r1", "[]")
+
+
+def test_resumption_expires_on_its_way_but_a_pause_does_not(vehicle):
+    vehicle.start()
+    vehicle.is_paused_at(1)
+    assert vehicle.expires == {"pause": False, "resume": True}
 
 
 def test_lost_orders_are_repeated_until_they_are_confirmed(vehicle):

@@ -93,3 +93,14 @@ async def test_observer_without_a_coverage_is_evidence_for_its_kinds():
     drive = Drive()
     drive.sees("radar", covers=None, kinds=("person",))
     assert await drive.speed() == FULL
+
+
+async def test_model_that_is_told_what_is_watched_answers_for_a_failed_camera_itself():
+    drive = Drive([NEAR, "floor/hall/zones.press.watched"], safe="low")
+    drive.pose = -20, 0, 0
+    drive.hear(layout("far", fixed=(3, 0, 0)))
+    drive.sees("near", covers=area(-30, -9, -10, 9))
+    drive.sees("far", covers=area(2, -9, 9, 9))
+    assert await drive.speed(0.7) == FULL
+    del drive.scans["far"]
+    assert await drive.speed(5) == FULL

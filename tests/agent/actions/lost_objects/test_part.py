@@ -30,6 +30,8 @@ def problems(vehicle, kind):
 async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
     async with LocalFleet() as fleet:
         vehicle = await fleet.add_device(VEHICLE)
+        # A retained release must not act again at the restart.
+        await vehicle.publish(RELEASE_TOPIC, "now", qos=1, retain=True)
         assert await is_paused_after(12, vehicle, "person")
         assert await is_paused_after(15, vehicle)
         assert problems(vehicle, "lost_object") == ["a person is assumed at (2.0, 0.0)"]

@@ -8,7 +8,9 @@ import pytest
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.fleet.interest.wanted import Surroundings
+from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.ground import Need, Sector
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
 from tests.agent.world.floor_messages import pose, scan, thing
 from tests.agent.world.world_inputs import SITE, clock, delivered
@@ -67,3 +69,18 @@ def test_required_observers_and_readings_are_wanted_wherever_they_are():
         "tracks/far/door",
         "sensor/gate/gap",
     }
+
+
+@pytest.mark.parametrize("heading", [0, math.pi / 2, math.pi, -2])
+def test_moving_robot_wants_observers_further_away_whichever_way_it_drives(heading):
+    world, own = (
+        hall(),
+        OwnPose("hall", NOW_NS - 10**9, (*from_pose((0, 0, heading), -2, 0), heading)),
+    )
+    world.own_pose = OwnPose("hall", NOW_NS, (0, 0, heading))
+    assert "tracks/soon/door" not in wanted(world, watched={"range_m": 1})
+    for step in range(1, 6):
+        place = from_pose((0, 0, heading), 0.4 * step - 2, 0)
+        own = own.followed_by(own.at_ns + 2 * 10**8, (*place, heading))
+    world.own_pose = own
+    assert "tracks/soon/door" in wanted(world, watched={"range_m": 1})

@@ -31,3 +31,14 @@ def test_more_frequent_scans_never_make_the_evidence_older(jitter_ms):
 @pytest.mark.parametrize("rate", [5, 10, 30])
 def test_unchanged_scans_give_five_reports_a_second(rate):
     assert len(gaps_ms(rate, 2)) == 24
+
+
+@pytest.mark.parametrize("partials", [(False, False, True), (True, True, False)])
+def test_scan_that_turns_partial_or_whole_is_reported_at_once(partials):
+    pacer, sent = ReportPacer(10_000), []
+    for number, is_partial in enumerate(partials):
+        scan = PlacedScan(
+            "hall", number * 10**7, None, None, [], [], is_camera=False, is_partial=is_partial
+        )
+        sent.append(pacer.report(scan, (), scan.at_ns) is not None)
+    assert sent == [True, False, True]

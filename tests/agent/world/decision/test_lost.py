@@ -382,3 +382,21 @@ def test_stored_track_names_its_observer(name):
     memory.hear(name, PERSON)
     memory.on_silence(name)
     assert [each.observer for each in memory.failed()] == [name]
+
+
+def test_observer_has_not_failed_because_somebody_has_vanished_in_its_view():
+    memory = Memory(MISS_NS)
+    memory.hear("camera", PERSON, times=4)
+    memory.hear("camera", replace(PERSON, age_ms=100))
+    assert (memory.hear("camera"), memory.failed()) == (DOUBTED, [])
+
+
+def test_object_that_is_lost_after_another_is_released_like_it():
+    memory = Memory().lose(track=thing(2, X, Y + 99))
+    memory.hear("b", covers=east_of(3))
+    memory.lose().hear("b", times=12)
+    assert [each.track.object for each in memory.failed()] == ["2-a"]
+
+
+def test_distant_track_does_not_keep_a_later_one_from_taking_over():
+    assert Memory().lose().hear("b", thing(3, X + 30, Y), thing(4, X, Y), times=4) == GONE
