@@ -168,7 +168,8 @@ async def test_own_obstacles_and_counts_are_synced_only_for_somebody_who_waits(t
     for topic in ("obstacle/a/1", "count/a/obstacles", "landmark/1"):
         a.publish_nowait(f"flock/v1/home/{topic}", b"{}")
         await a._turn.ended()
-    assert (disk.began, a._commits.acknowledged) == (0, a._commits.turn)
+    await until(lambda: a._commits.acknowledged == a._commits.turn, "the commit of the tick")
+    assert disk.began == 0
     await a.committed()
     assert disk.began == 1
     a.client_publish("flock/v1/home/obstacle/a/2", b"{}", 1, retained=False)

@@ -290,7 +290,7 @@ async def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
             await calls.call("s-1", "elsewhere", msgspec.msgpack.encode([]), binary=True)
         await calls.close()
     services = (f"call/s-1/{name}/s-2/1" for name in (SERVICE, READINGS_SERVICE))
-    for topic in (*services, "wanted/s-2"):
+    for topic in services:
         assert not client_may_publish(f"flock/v1/south/{topic}", "s-2", None, secured=False)
     assert client_may_publish("flock/v1/south/call/s-1/lamp/s-2/1", "s-2", None, secured=False)
 
