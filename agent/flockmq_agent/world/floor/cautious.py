@@ -40,7 +40,6 @@ MISSED_MS: Final = 1_000
 misses them for longer less than 0.1 % of the time."""
 MISSED_PERIODS: Final = 2.5
 """The same limit for a slow observer, in its periods: a track outlasts two misses."""
-ONE_MISS_PERIODS: Final = 1.5
 SAME_PLACE_M: Final = 0.5
 """Two detections that are nearer than this cannot be two people."""
 SAME_OBJECT_M: Final = 1.5
@@ -131,7 +130,7 @@ def cautious_objects(
     """Return the cautious view of one id, from its tracks, its object on the map, and their observers' periods."""
     if shown is not None and len(shown.observers) == len(members):
         return [CautiousObject(shown, members)]
-    found, counted = [], [m for m in members if _counts(m, members, period_ms(m))]
+    found, counted = [], [m for m in members if is_recent(m.track, period_ms(m))]
     if shown is not None:
         found.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
         counted = [m for m in counted if m not in found[0].members]
@@ -160,19 +159,6 @@ def _predicted(member: Member, at_ns: int) -> Point:
 def _moved(place: Point, velocity: Point, passed_ns: int) -> Point:
     seconds = min(max(passed_ns / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
     return place[0] + velocity[0] * seconds, place[1] + velocity[1] * seconds
-
-
-def _counts(member: Member, group: Sequence[Member], period_ms: float) -> bool:
-    """Return whether a track counts. After a second miss it does not if another observer has followed the object."""
-    if member.track.state != "hidden" or member.track.age_ms <= ONE_MISS_PERIODS * period_ms:
-        return True
-    return is_recent(member.track, period_ms) and not any(
-        detected_ns(other) > detected_ns(member)
-        and other.track.state != "hidden"
-        and other.track.kind == member.track.kind
-        and gap_m(member, other) <= SAME_PLACE_M
-        for other in group
-    )
 
 
 def _belongs(member: Member, shown: FloorObject) -> bool:

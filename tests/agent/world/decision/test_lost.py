@@ -400,3 +400,9 @@ def test_object_that_is_lost_after_another_is_released_like_it():
 
 def test_distant_track_does_not_keep_a_later_one_from_taking_over():
     assert Memory().lose().hear("b", thing(3, X + 30, Y), thing(4, X, Y), times=4) == GONE
+
+
+def test_observer_whose_small_view_has_the_place_at_its_edge_has_overlooked_the_object():
+    memory, small = Memory(), Coverage(box(X - 0.1, Y - 0.1, X + 0.7, Y + 0.7))
+    memory.hear("b", covers=small)
+    assert memory.lose().hear("b", times=12, covers=small) == HELD

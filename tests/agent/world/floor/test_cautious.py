@@ -45,12 +45,12 @@ def test_prediction_only_adds_places_to_the_detection(fields, after_s, expected)
     [
         (track("1-a", 6, 7, state="doubted"), [{(5, 7), (6, 7)}]),
         (track("1-a", 7, 7, state="doubted"), [{(5, 7)}, {(7, 7)}]),
-        (replace(HIDDEN, position=(5.4, 7)), [{(5, 7)}]),
+        (replace(HIDDEN, position=(5.4, 7)), [{(5, 7), (5.4, 7)}]),
         (replace(HIDDEN, position=(5.6, 7)), [{(5, 7), (5.6, 7)}]),
         (replace(HIDDEN, kind="pallet"), [{(5, 7)}, {(5, 7)}]),
     ],
 )
-def test_track_with_the_id_of_another_keeps_its_place_unless_it_was_followed(other, expected):
+def test_track_with_the_id_of_another_keeps_its_place(other, expected):
     objects = floor_of(report("a", SEEN), report("b", other)).cautious
     assert places(objects) == expected
     assert len({each.object.id for each in objects}) == len(expected)
