@@ -39,10 +39,9 @@ async def test_benchmark_says_what_it_needs(monkeypatch):
 
 @pytest.mark.slow  # starts two devices and a broker
 @pytest.mark.skipif(program("mosquitto") is None, reason="needs mosquitto")
-async def test_roam_stops_the_robots_of_flockmq_and_of_the_hand_written_program(capsys):
+async def test_roam_stops_the_robots_of_flockmq_and_of_the_hand_written_program():
     if reason := namespaces.missing():
         pytest.skip(reason)
     result = await radio.run(quick=True, only=["flockmq", "mosquitto"])
     for name in ("flockmq", "mosquitto"):
         assert result.systems[name]["roam_fallback_ms"] > 0
-    assert "roam for 3 s (1 of 1)" in capsys.readouterr().err

@@ -35,6 +35,7 @@ NAMED_OTHERWISE = {
 }
 """Packages whose modules have another name."""
 FROM_ELSEWHERE = {
+    "_pytest": "is part of pytest",
     "hatchling": "builds the wheel",
     "mypyc": "is part of mypy",
     "picamera2": "is a package of Raspberry Pi OS",

@@ -86,9 +86,9 @@ class BuiltInInputs(InputAdapter):
         if self._floor_trigger is not None and basis is not None:
             self._floor_trigger.decided(basis)
         fields.fit(into.tensors)
-        inputs, lacks = fields.known_inputs()
-        into.update(inputs)
         runs_anyway = self.drives_commands and basis is not None
+        inputs, lacks = fields.known_inputs() if runs_anyway else (fields.inputs(), "")
+        into.update(inputs)
         age = InputAge(
             trigger.observation.captured_ns,
             fields.state_age_ns(),

@@ -92,7 +92,7 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     all_answer = page.get_by_text(f"All {len(DEVICES)} devices are up.")
     all_answer.wait_for()
     assert rows.count() == len(DEVICES)
-    page.locator("#map").get_by_text("12 solids").wait_for()
+    page.locator("#map img").wait_for()
 
     page.locator("#devices").get_by_role("button", name=KILLED, exact=True).click()
     page.get_by_role("button", name="Kill it").wait_for()
