@@ -150,7 +150,8 @@ class Journal:
         """Preallocate zeros after the last record, up to a page boundary. On a full disk there are fewer, or none."""
         ahead = min(self._syncs * AHEAD_BYTES_PER_SYNC, AHEAD_BYTES_MAX)
         ahead += -(self.size_bytes + ahead) % PAGE_BYTES
-        is_useful = self.size_bytes - self._due_bytes < self._syncs * AHEAD_BYTES_PER_SYNC
+        # Zeros cause each page to be written twice, which pays only if several syncs share a page.
+        is_useful = self.size_bytes - self._due_bytes < self._syncs * PAGE_BYTES
         self._file_bytes = self._due_bytes = self.size_bytes
         self._syncs = 0
         if is_useful:
