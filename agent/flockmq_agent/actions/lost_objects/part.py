@@ -56,7 +56,7 @@ class LostObjectsPart(Part):
         self._saved = self._read()
         self._write_error = ""
         self._lost = self._floor.remember_lost(
-            self._saved, time.monotonic_ns(), doubts_misses=context.config.doubts_misses
+            self._saved, time.monotonic_ns(), reach_age_ms=context.config.reach_age_ms
         )
 
     def listens(self) -> Listeners:

@@ -310,9 +310,10 @@ class Config(ConfigTable, frozen=True):
         )
 
     @property
-    def doubts_misses(self) -> bool:
-        """Whether the place at which somebody has vanished counts as unwatched: for a command with `reach`."""
-        return any(each.watched and each.watched.reach for each in self.command)
+    def reach_age_ms(self) -> int:
+        """The greatest `age_max_ms` of the commands with `reach`, which doubt a detector's misses; 0 without any."""
+        ages_ms = (each.age_max_ms for each in self.command if each.watched and each.watched.reach)
+        return max(ages_ms, default=0)
 
     @property
     def links_port(self) -> int:

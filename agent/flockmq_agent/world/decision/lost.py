@@ -156,9 +156,11 @@ class LostObjects:
         device: This device's id.
         decider: Says which objects matter to it.
         miss_ns: How long a place is doubted although it looks empty; 0 if detectors are believed.
+        age_ns: How long a scan is evidence. A detection is held for as long, if that exceeds `EMPTY_NS`.
     """
 
-    def __init__(self, device: str, decider: Decider, miss_ns: int = 0) -> None:
+    def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
+        self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
         self._following = Following()
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
@@ -252,7 +254,6 @@ class LostObjects:
         lost.has_failed = has_failed
         if has_vanished and before:
             lost.empty[lost.last.observer] = followed.detected_ns, before
-            self._doubt(lost, lost.last.at_ns)
         self._add(lost)
 
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
@@ -271,7 +272,7 @@ class LostObjects:
             since_ns = observer.scanned_ns
         lost.empty[name], empty_ns = (since_ns, observer), observer.scanned_ns - since_ns
         two_misses_ns = 2e6 * observer.report.period_ms
-        if empty_ns < max(EMPTY_NS, two_misses_ns):
+        if empty_ns < max(self._hold_ns, two_misses_ns):
             return True
         self._doubt(lost, observer.published_ns)
         is_conclusive = self._is_witness(observer, lost) or not stored.has_stood

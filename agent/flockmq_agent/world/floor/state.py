@@ -131,10 +131,14 @@ class FloorState:
         self._body, self._floors = OwnBody(self._device, kind_name(kind), radius_m), None
 
     def remember_lost(
-        self, earlier: Iterable[LostTrack], now_ns: int, *, doubts_misses: bool = False
+        self, earlier: Iterable[LostTrack], now_ns: int, *, reach_age_ms: int = 0
     ) -> LostObjects:
         """Keep lost objects from now on, beginning with those from before the device's start."""
-        self._lost, self._floors = LostObjects(self._device, self, MISS_NS * doubts_misses), None
+        miss_ns = MISS_NS if reach_age_ms else 0
+        self._lost = LostObjects(
+            self._device, self, miss_ns, min(reach_age_ms * 1_000_000, miss_ns)
+        )
+        self._floors = None
         self._lost.restore(earlier, now_ns)
         return self._lost
 

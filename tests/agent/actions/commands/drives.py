@@ -48,7 +48,9 @@ class Drive:
         self.world.floor_state.set_hall("hall", hall_in_force(floor, HallPlan("hall")))
         if config.safe:
             self.world.floor_state.remember_lost(
-                (), 0, doubts_misses=bool(config.watched and config.watched.reach)
+                (),
+                0,
+                reach_age_ms=config.age_max_ms * bool(config.watched and config.watched.reach),
             )
         if floor.body:
             self.world.floor_state.set_own_body(floor.body.kind, floor.body.radius_m)

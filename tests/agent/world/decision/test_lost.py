@@ -23,8 +23,8 @@ def east_of(gap_m):
 class Memory(LostObjects):
     """The lost objects of `robot`, with a clock that each report advances. The devices `robot` and `r2` drive."""
 
-    def __init__(self, miss_ns=0):
-        super().__init__("robot", self, miss_ns)
+    def __init__(self, miss_ns=0, age_ns=0):
+        super().__init__("robot", self, miss_ns, age_ns)
         self.now_ns, self.near_m = 10**10, 99
         for device in ("robot", "r2"):
             self.hear(f"{device}/{POSE_REPORT}", covers=None)
@@ -388,7 +388,7 @@ def test_observer_has_not_failed_because_somebody_has_vanished_in_its_view():
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=4)
     memory.hear("camera", replace(PERSON, age_ms=100))
-    assert (memory.hear("camera"), memory.failed()) == (DOUBTED, [])
+    assert (memory.hear("camera", times=12), memory.failed()) == (DOUBTED, [])
 
 
 def test_object_that_is_lost_after_another_is_released_like_it():
@@ -406,3 +406,11 @@ def test_observer_whose_small_view_has_the_place_at_its_edge_has_overlooked_the_
     memory, small = Memory(), Coverage(box(X - 0.1, Y - 0.1, X + 0.7, Y + 0.7))
     memory.hear("b", covers=small)
     assert memory.lose().hear("b", times=12, covers=small) == HELD
+
+
+def test_missed_person_is_held_for_as_long_as_a_scan_is_evidence():
+    memory = Memory(MISS_NS, 1_500_000_000)
+    memory.hear("camera", PERSON, times=4)
+    for age_ms in range(100, 1_200, 100):
+        memory.hear("camera", replace(PERSON, state="hidden", age_ms=age_ms))
+    assert (memory.hear("camera", times=3), memory.hear("camera")) == (HELD, DOUBTED)

@@ -85,7 +85,7 @@ class RecordedDevice:
         if body := self._floor_config.body:
             self._world.floor_state.set_own_body(body.kind, body.radius_m)
         if config.keeps_lost_objects:
-            self._world.floor_state.remember_lost((), 0, doubts_misses=config.doubts_misses)
+            self._world.floor_state.remember_lost((), 0, reach_age_ms=config.reach_age_ms)
         self._poses = PoseHistory(self._floor_config, config.command)
         self._versions = [
             (_fields_for(config.model, device, name, backend), backend)
