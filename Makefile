@@ -19,7 +19,7 @@ BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle mem
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices check lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices check reference lock compiled wheels clean
 
 help:
 	@echo "make demo      three robots and two cameras on this machine; at a terminal, Ctrl-C ends them"
@@ -34,6 +34,7 @@ help:
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
 	@echo "make sweep     simulated meshes, devices and robots under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
+	@echo "make reference write docs/reference again after a change of keys, limits, metrics, options or the Python API"
 	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
 	@echo "make compiled  broker and mesh as machine code, into .compiled, for make bench; takes minutes"
 	@echo "make wheels    into dist, with machine code, for this machine's architecture and each Python from 3.11 to 3.14 here"
@@ -95,6 +96,9 @@ check: develop
 	$(BIN)/mypy
 	@if $(BIOME) --version >/dev/null 2>&1; then $(BIOME) lint --error-on-warnings; \
 	else echo "not linted: the page's JavaScript, for which Biome needs npx (Debian: npm) and its registry"; fi
+
+reference: develop
+	$(BIN)/python -m tools.reference
 
 # Versions stay as they are unless pyproject.toml or OPTIONS ask for others. It does not depend on `develop`, which
 # fails while the two files disagree. The extras that are left out have environments of their own, in tools/.

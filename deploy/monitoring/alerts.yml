@@ -1,4 +1,4 @@
-# Prometheus warns of what docs/reference/monitoring.md says one should worry about. `flockmq status` on the device has the details.
+# When to worry about the metrics of docs/reference/metrics.md. `flockmq status` on the device has the details.
 groups:
   - name: flockmq
     rules:

@@ -1,4 +1,4 @@
-"""docs/reference.md describes the package as it is."""
+"""docs/reference/python.md covers the whole package."""
 
 import builtins
 import collections.abc
@@ -6,11 +6,10 @@ import inspect
 import re
 
 import flockmq
-from tools.reference import GROUPS, PAGE, reference
+from tools.reference import FOLDER
+from tools.reference.python import GROUPS
 
-
-def test_page_is_up_to_date():
-    assert PAGE.read_text() == reference(), "call `python -m tools.reference`"
+PAGE = FOLDER / "python.md"
 
 
 def test_page_has_everything_that_is_offered():

@@ -48,8 +48,12 @@ class HealthCheck:
             "healthy", "1 if /healthz answers 200, 0 if it names a problem", not self._failing()
         )
         counted = Counter((each.device, each.kind, each.level) for each in self._problems())
-        about = "What needs a person anywhere in the fleet, as `flockmq status` lists it"
-        yield gauges("problems", about, "device kind level", counted)
+        yield gauges(
+            "problems",
+            "What needs a person anywhere in the fleet, as `flockmq status` lists it",
+            "device kind level",
+            counted,
+        )
 
     def _failing(self) -> list[str]:
         """Return the texts of the problems that make this device unhealthy."""

@@ -59,8 +59,12 @@ class _SitesCollector(Collector):
             for model, versions in each.models.items():
                 for version, n in versions.items():
                     running[name, model, version] = n
-        about = "Devices of each site that run a version"
-        yield gauges("site_model_devices", about, "site model version", running)
+        yield gauges(
+            "site_model_devices",
+            "Devices of each site that run a version",
+            "site model version",
+            running,
+        )
 
 
 class SiteRoutes:

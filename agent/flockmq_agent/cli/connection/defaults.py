@@ -1,11 +1,8 @@
 """Per-user defaults for the connection options, so that host and credentials need not be typed each time.
 
-    # ~/.config/flockmq.toml
-    host = "192.0.2.7"
-    identity = "~/identity-anna"
-
-Each key is a command's option. The command line takes precedence, then the environment (`FLOCKMQ_HOST`), then this
-file. Paths are relative to the file.
+# ~/.config/flockmq.toml
+host = "192.0.2.7"
+identity = "~/identity-anna"
 """
 
 from __future__ import annotations
@@ -21,18 +18,31 @@ from flockmq_agent.contract.text.typed_values import exists, expanded, whole_num
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["use_defaults"]
+__all__ = ["ConnectionDefaults", "use_defaults"]
 
 FILE: Final = "flockmq.toml"
 _PATHS: Final = frozenset({"identity", "password_file"})
 
 
-class _Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class ConnectionDefaults(
+    msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True
+):
+    """`~/.config/flockmq.toml`: the device to which commands connect by default.
+
+    An environment variable such as `FLOCKMQ_HOST` overrides the file, even if it is empty. An option such as `--host`
+    overrides both. Paths are relative to the file.
+    """
+
     host: str = ""
+    """The device's host name or address."""
     port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
+    """Its port; 0 means 1883, or 8883 with an identity."""
     identity: str = ""
+    """Your identity folder."""
     user: str = ""
+    """Your user name on that device."""
     password_file: str = ""
+    """File with that user's password; mode 0600."""
 
 
 def use_defaults(path: Path | None = None) -> None:
@@ -48,10 +58,10 @@ def use_defaults(path: Path | None = None) -> None:
     from flockmq_agent.core.config.file import read_table  # noqa: PLC0415 - many people have no defaults file
 
     try:
-        defaults = msgspec.convert(whole_numbers(read_table(path)), _Defaults)
+        defaults = msgspec.convert(whole_numbers(read_table(path)), ConnectionDefaults)
     except msgspec.ValidationError as error:
         raise ConfigError(
-            f"{path}: {ValidationExplainer({'': _Defaults}, {}).explain(str(error))}"
+            f"{path}: {ValidationExplainer({'': ConnectionDefaults}, {}).explain(str(error))}"
         ) from None
     for name, value in msgspec.to_builtins(defaults).items():
         text = str(path.parent / expanded(value) if name in _PATHS else value)

@@ -27,7 +27,7 @@ class SolidPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
 
 
 class HallPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The walls, shelves and zones of one frame, for all devices of a site."""
+    """The file of `flockmq hall set`: the walls, shelves and zones of one frame, for all devices of a site."""
 
     frame: Frame = "map"
     """The frame's name, as in `[floor]`."""
@@ -38,7 +38,8 @@ class HallPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     zones: dict[str, Outline] = msgspec.field(default_factory=dict)
     """Polygons by name. They replace the zones of that name that devices define."""
     size_max_m: Annotated[float, Meta(ge=1, le=1e5)] = 500.0
-    """How wide the hall may be. A larger one is refused, since it is probably not in metres."""
+    """How wide the hall may be. A larger one is refused, since it is probably not in metres. So is one whose narrowest
+    solid is wider than 4 % of this. Feet cannot be told from metres, so check the size that the command prints."""
 
 
 def hall_setting(frame: str) -> str:

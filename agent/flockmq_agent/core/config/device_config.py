@@ -118,7 +118,10 @@ class BrokerConfig(ConfigTable, frozen=True):
     plain_listen: bool = False
     """Allow unencrypted connections from and to other machines. Only for closed networks."""
     plugins: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
-    """amqtt plugins that authenticate plain clients or check their topics, as a map from class path to options."""
+    """amqtt's plugins for authentication and topic access: a table of options under the path of each class, with paths
+    relative to the working directory. They decide about plain clients and links, in addition to `[users]`. A plugin
+    that fails or takes over 5 s refuses the client. A decision holds until the client disconnects or the users file is
+    read again."""
     proxies: tuple[str, ...] = ()
     """Addresses or networks of load balancers that name their clients by the PROXY protocol; default: none."""
     proxy_header_required: bool = False
@@ -145,49 +148,66 @@ class TlsConfig(ConfigTable, frozen=True):
     host: str = "0.0.0.0"  # noqa: S104 - only certificates of the fleet are accepted
     """Address to listen on."""
     port: Port = 8883
-    """Port for MQTT over TLS; 0 chooses a free port."""
+    """Port for MQTT over TLS, and for datagrams over UDP; 0 chooses a free port."""
     tags: Literal["mac", "signed"] = "mac"
-    """How bundles are authenticated. The control lane is always signed. Use the same value on all devices."""
+    """How a message proves its origin. `mac` uses a key that all devices share, and stops strangers and hubs. `signed`
+    uses each device's own key, costs more, and stops a stolen device too. Statuses, models and certificates are always
+    signed. Change it on all devices at once. After you add `[tls]` or `signed`, publish retained values again, or new
+    devices lack them."""
     tls_1_2: bool = False
     """Accept clients with TLS 1.2 too, such as microcontrollers. Links between devices always use 1.3."""
     steady_kbit_s: Annotated[int, Meta(ge=KBIT_S_MIN, le=KBIT_S_MAX)] | None = None
-    """Constant-rate padding: each link always sends at this rate, to hide when events happen. Default: no padding."""
+    """Pads each link to this constant rate, to hide when events happen. Set it on all devices. 40 suits a home with 20
+    devices, and takes 1 GB a day. Messages are then delayed by up to 0.2 s plus a second for each 5 KB, and no
+    datagrams are used. Messages over 50 KB, rollouts and the links themselves still show."""
 
 
 class UsersConfig(ConfigTable, frozen=True):
-    """`[users]`: names and passwords for the unencrypted listeners."""
+    """`[users]`: names and passwords for the unencrypted listeners.
+
+    A client without a name gets CONNACK 5, and one with a wrong login CONNACK 4.
+    """
 
     file: str = "users"
-    """The users file, created by `flockmq user add`; mode 0600."""
+    """The users file, created by `flockmq user add`; mode 0600. Changes apply while the device runs, and disconnect the
+    user. While the file is damaged or missing, its last valid content applies."""
     anonymous: Literal["refused", "viewer", "device"] = "refused"
     """Rights of clients without a name: none, read only, or those of any program on the device."""
 
 
 class TopologyConfig(ConfigTable, frozen=True):
-    """`[topology]`: which known devices this one dials."""
+    """`[topology]`: which known devices this one dials.
+
+    A link is closed only when all links that the device needs are up, so a change never splits the mesh.
+    """
 
     kind: TopologyKind | None = None
-    """The kind of topology. Default: `nearest` if discovery is on, otherwise `static`, which dials every [[neighbour]].
-    """
+    """`static` dials every `[[neighbour]]`. `ring` dials the previous and the next device on a circle of all names.
+    `full` dials the next 32. `nearest` dials the next one, and those of `near` and `far`. Default: `nearest` with
+    discovery, otherwise `static`."""
     near: Annotated[int, Meta(ge=0, le=NEAR_MAX)] = 3
     """For `nearest`: the number of links to the devices with the shortest round-trip time."""
     far: Annotated[int, Meta(ge=0, le=FAR_MAX)] = 2
     """For `nearest`: the number of links to randomly chosen devices."""
     wireless: bool | None = None
-    """Whether this device is connected by radio, and so uses one uplink to a wired device and relays nothing. Default:
-    what its network interface says. Set it in a container, or behind a Wi-Fi bridge."""
+    """A wireless device is a leaf: it uses one uplink to a wired device, keeps its other links as spares, and relays
+    only if it is the only way between two parts of the mesh. Default: what its network interface says. Set it in a
+    container, or behind a Wi-Fi bridge."""
 
 
 class DiscoveryConfig(ConfigTable, frozen=True):
     """`[discovery]`: how this device finds others of its site, besides [[neighbour]]."""
 
     mdns: bool = False
-    """Announce this device, and find others, on the networks that its broker listens on."""
+    """Announces this device, and finds others, within one IPv4 network segment. Guest networks and Docker's bridge
+    networks block it (UDP port 5353). Anybody in the segment can announce devices, so use `[tls]`. Clients find the
+    services `_mqtt._tcp` and `_secure-mqtt._tcp`."""
     seeds: Annotated[tuple[str, ...], Meta(max_length=SEEDS_MAX)] = ()
-    """`host:port` of devices to contact; their ids need not be known."""
+    """`host:port` of devices to contact, whose ids need not be known. Devices do not pass addresses on, so name two or
+    three, and let these name each other."""
     mqtt_name: Annotated[str, Meta(pattern=MQTT_NAME_PATTERN)] | None = None
     """The mDNS name, without `.local`, under which MQTT clients find a running device; empty disables it. Default:
-    `mqtt` with `plain_listen`."""
+    `mqtt` with `plain_listen`. Sites that share a network need different names."""
 
     def __post_init__(self) -> None:
         """Accept `mqtt_name` with the suffix `.local`, as clients write it."""
@@ -196,7 +216,7 @@ class DiscoveryConfig(ConfigTable, frozen=True):
 
 
 class NeighbourConfig(ConfigTable, frozen=True):
-    """`[[neighbour]]`: a known device, which a `static` topology dials."""
+    """`[[neighbour]]`: a known device. Only one of two devices needs to name the other."""
 
     name: Id
     """The neighbour's id. It must be unique, and differ from this device's id."""
@@ -223,13 +243,18 @@ class HttpConfig(ConfigTable, frozen=True):
     grpc_port: Port | None = None
     """Port for the Open Inference Protocol over gRPC, with [share] or [ask]; default: none."""
     operator: str | None = None
-    """Identity folder of an operator, which the web page uses to roll back models; default: none."""
+    """Identity folder of an operator, with which the page saves zones and calibrations, and rolls models back. For a
+    rollback, the folder must have the earlier version and all that were published since."""
     names: Annotated[tuple[HostName, ...], Meta(max_length=HOST_NAMES_MAX)] = ()
     """Host names under which a reverse proxy serves the web page."""
 
 
 class HistoryConfig(ConfigTable, frozen=True):
-    """`[history]`: stores readings, events and the stops of commands, across restarts."""
+    """`[history]`: stores readings, events and the stops of commands, across restarts.
+
+    It records the numbers and booleans of readings, and of results with up to eight values. A device that is killed
+    loses the last minute, and a damaged file loses the whole history.
+    """
 
     days: Annotated[int, Meta(ge=1, le=3_650)] = 7
     """Retention period in days."""
@@ -247,18 +272,25 @@ class Config(ConfigTable, frozen=True):
     device: Id
     """The device's id, unique in the fleet."""
     site: Id = "home"
-    """The device's site. It is part of every topic of the contract; devices ignore the topics of other sites."""
+    """The same on all devices that work together. Devices of different sites relay messages, but ignore each other's
+    data."""
     state: str = ""
     """Folder for the device's state; default: `state/{device}` beside device.toml."""
     broker: BrokerConfig = BrokerConfig()
+    """MQTT without TLS."""
     tls: TlsConfig | None = None
-    """If absent, links are unencrypted, and limited to loopback unless plain_listen is set."""
+    """MQTT with mutual TLS. Without it, links are unencrypted, and stay on this machine unless `plain_listen` is
+    set."""
     users: UsersConfig | None = None
-    """If absent, user names and passwords are not checked."""
+    """Logins. Without it, user names and passwords are not checked."""
     store: StoreConfig = StoreConfig()
+    """What is kept on disk."""
     topology: TopologyConfig = TopologyConfig()
+    """The choice of links."""
     discovery: DiscoveryConfig = DiscoveryConfig()
+    """mDNS and seeds."""
     neighbour: Annotated[tuple[NeighbourConfig, ...], Meta(max_length=NEIGHBOURS_MAX)] = ()
+    """Devices with known addresses."""
     hub: Annotated[tuple[HubConfig, ...], Meta(max_length=HUBS_MAX)] = ()
     """Third-party brokers through which this device reaches others."""
     bridge: Annotated[tuple[BridgeConfig, ...], Meta(max_length=BRIDGES_MAX)] = ()
@@ -266,29 +298,29 @@ class Config(ConfigTable, frozen=True):
     sensor: SensorsConfig = None
     """One sensor, or several with names. Without sensors the device only relays messages and maintains the world."""
     model: ModelConfig | None = None
-    """If absent, the device runs no model."""
+    """The model that this device runs."""
     share: ShareConfig | None = None
-    """If absent, this device runs no inference for other devices."""
+    """Inference for other devices."""
     ask: AskConfig | None = None
-    """If absent, this device does not offload inference to other devices."""
+    """Inference on other devices."""
     learn: LearnConfig | None = None
-    """If absent, this device cannot be taught labels."""
+    """Labels that users teach."""
     rule: Annotated[tuple[RuleConfig, ...], Meta(max_length=RULES_MAX)] = ()
     """Alerts and actions for when a value of the fleet crosses a threshold."""
     hourly: Annotated[tuple[HourlyConfig, ...], Meta(max_length=HOURLY_MAX)] = ()
     """Hourly counts, published with noise for privacy."""
     home_assistant: HomeAssistantConfig | None = None
-    """If absent, nothing is published for Home Assistant."""
+    """Discovery by Home Assistant."""
     http: HttpConfig | None = None
-    """If absent, there is no HTTP server."""
+    """The live page, health and metrics."""
     history: HistoryConfig | None = None
-    """If absent, no history is recorded."""
+    """Records of readings, events and stops."""
     floor: FloorConfig | None = None
-    """If absent, the device has no pose and defines no zones. It still fuses sightings that name a frame."""
+    """The device's pose, observers and zones. Without it, the device still fuses sightings that name a frame."""
     command: Annotated[tuple[ModelCommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
-    """Outputs of the model that are published for actuators, each with a fallback."""
+    """Values for actuators, from a curve or the model, each with a fallback."""
     amqtt: AmqttConfig | None = None
-    """If absent, only flockmq's own broker runs."""
+    """amqtt's own broker, as a second port."""
 
     @property
     def sensors(self) -> tuple[SensorConfig, ...]:

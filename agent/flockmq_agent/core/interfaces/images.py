@@ -59,9 +59,11 @@ class Intrinsics(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A camera's lens. Pairs are shares of the image's width and of its height."""
 
     focal: tuple[_Focal, _Focal]
+    """The focal length."""
     centre: tuple[_Share, _Share] = (0.5, 0.5)
+    """The point at which the optical axis meets the image."""
     bend: Annotated[tuple[_Term, ...], msgspec.Meta(max_length=3)] = ()
-    """The radial distortion; see `sensors/camera/geometry/camera.py`."""
+    """The coefficients of the radial distortion, as `sensors/camera/geometry/camera.py` defines them."""
 
 
 class Geometry(msgspec.Struct, frozen=True):

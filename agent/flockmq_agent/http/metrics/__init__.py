@@ -1,1 +1,1 @@
-"""The metrics of a device, for Prometheus; docs/reference/monitoring.md lists them."""
+"""The metrics of a device, for Prometheus; docs/reference/metrics.md lists them."""

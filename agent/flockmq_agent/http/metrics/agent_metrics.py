@@ -25,7 +25,7 @@ def world_metrics(world: World) -> Families:
     snapshot, counted = world.snapshot(), world.statistics()
     alive = len(snapshot.alive(time.monotonic_ns()))
     devices = {"alive": alive, "silent": len(snapshot.peers) - alive}
-    yield gauges("devices", "Other devices, alive or silent", "state", devices)
+    yield gauges("devices", "Other devices, alive (up) or silent (lost)", "state", devices)
     yield gauge("obstacles", "Objects that the device knows", snapshot.object_count())
     yield counts(
         "world_messages",
@@ -81,7 +81,7 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
     together = report.get("together") or {"serves": {}}
     yield counts(
         "shared_inferences",
-        "Requests of others, by model and outcome",
+        "Inference requests of other devices, by model and outcome",
         "model outcome",
         {
             (model, outcome): n
@@ -113,22 +113,24 @@ def _command_metrics(commands: Sequence[Mapping[str, Any]]) -> Families:
 
 def _sensor_metrics(report: Mapping[str, Any]) -> Families:
     """Return the metrics of the sensors. Named sensors have their name as a label."""
-    delivers = ("sensor_delivering", "1 if the sensor delivers")
-    counted = ("sensor_events", "What it has counted, by kind")
     sensors = report.get("sensors")
     if sensors is None:
         sensor = report.get("sensor") or {"state": None, "counters": {}}
-        yield gauge(*delivers, sensor["state"] and sensor["state"] == "delivering")
-        yield counts(*counted, "event", sensor["counters"])
+        yield gauge(
+            "sensor_delivering",
+            "1 if the sensor delivers",
+            sensor["state"] and sensor["state"] == "delivering",
+        )
+        yield counts("sensor_events", "What the sensor has counted", "event", sensor["counters"])
         return
     states = {name: sensor["state"] == "delivering" for name, sensor in sensors.items()}
-    yield gauges(*delivers, "sensor", states)
+    yield gauges("sensor_delivering", "1 if the sensor delivers", "sensor", states)
     events = {
         (name, event): n
         for name, sensor in sensors.items()
         for event, n in sensor["counters"].items()
     }
-    yield counts(*counted, "sensor event", events)
+    yield counts("sensor_events", "What the sensor has counted", "sensor event", events)
 
 
 def _versions(name: str, model: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:

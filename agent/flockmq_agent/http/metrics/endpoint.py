@@ -66,8 +66,12 @@ class MetricsCollector(Collector):
         yield from identity_metrics(self._node.admission.trust)
         yield from world_metrics(self._world)
         yield from report_metrics(self._report())
-        about = "From a request's headers to its answer, without live streams"
-        yield histograms("http_request_seconds", about, "route", self._durations)
+        yield histograms(
+            "http_request_seconds",
+            "From a request's headers to its answer, without live streams",
+            "route",
+            self._durations,
+        )
         for collect in self._more:
             yield from collect()
 

@@ -1,7 +1,7 @@
 """Builds Prometheus metric families with the prefix `flockmq_` from plain numbers.
 
 Every device exports every metric, some without a value, so that one page describes all devices. Metrics with several
-labels have tuples as keys.
+labels have tuples as keys. Pass names, descriptions and labels as literals, since the reference is generated from them.
 """
 
 from __future__ import annotations

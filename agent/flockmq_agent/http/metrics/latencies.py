@@ -47,12 +47,18 @@ class LatencyHistograms:
 
     def collect(self) -> Families:
         """Return the histograms."""
-        for name, about, histogram in (
-            ("decision_seconds", "From a reading's capture to the result", self._decisions),
-            ("message_wait_seconds", "How long others' messages took to arrive", self._waits),
-            ("store_sync_seconds", "How long the disk took to sync", self._syncs),
-        ):
-            yield histograms(name, about, "", {"": histogram})
+        yield histograms(
+            "decision_seconds", "From a reading's capture to the result", "", {"": self._decisions}
+        )
+        yield histograms(
+            "message_wait_seconds",
+            "How long others' messages took to arrive",
+            "",
+            {"": self._waits},
+        )
+        yield histograms(
+            "store_sync_seconds", "How long the disk took to sync", "", {"": self._syncs}
+        )
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         """Record the latencies of a batch, whose messages share one origin and creation time."""

@@ -103,27 +103,34 @@ def _links(peers: tuple[PeerStatistics, ...], failing: set[str]) -> Families:
         "neighbour",
         {peer.name: peer.queued_bytes for peer in peers},
     )
-    for name, about, field in (
-        ("link_received_bytes", "Bytes from the neighbour", "bytes_in"),
-        ("link_sent_bytes", "Bytes to the neighbour", "bytes_out"),
-        ("link_dropped_bundles", "Bundles that found no room in the neighbour's queue", "dropped"),
-        ("link_suspensions", "How often the neighbour accepted nothing for 2 s", "suspensions"),
-    ):
-        values = {peer.name: getattr(peer, field) for peer in peers}
-        yield counts(name, about, "neighbour", values)
+    received = {peer.name: peer.bytes_in for peer in peers}
+    yield counts("link_received_bytes", "Bytes from the neighbour", "neighbour", received)
+    sent = {peer.name: peer.bytes_out for peer in peers}
+    yield counts("link_sent_bytes", "Bytes to the neighbour", "neighbour", sent)
+    dropped = {peer.name: peer.dropped for peer in peers}
+    yield counts(
+        "link_dropped_bundles",
+        "Batches of messages that found the queue full",
+        "neighbour",
+        dropped,
+    )
+    stalls = {peer.name: peer.suspensions for peer in peers}
+    yield counts(
+        "link_suspensions", "How often the neighbour accepted nothing for 2 s", "neighbour", stalls
+    )
 
 
 def _mesh(node: NodeStatistics) -> Families:
     mesh = node.mesh
-    yield count("losses", "Gaps in streams that no neighbour could fill", node.gaps)
+    yield count("losses", "Gaps in the messages that no device could fill", node.gaps)
     yield counts("mesh_events", "What the mesh has counted, by kind", "event", mesh.counters)
     yield counts(
         "refused_bundles",
-        "Bundles whose authentication failed, by reason",
+        "Batches of messages whose authentication failed, by reason",
         "reason",
         mesh.refused_tags,
     )
-    yield gauge("relay_log_bytes", "Bundles kept for devices that missed them", mesh.log_bytes)
+    yield gauge("relay_log_bytes", "Messages kept for devices that missed them", mesh.log_bytes)
     used = {
         name: max(share.topics / share.topics_max, share.size_bytes / share.bytes_max)
         for name, share in zip(SHARES, node.retained.shares, strict=True)

@@ -29,6 +29,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.tables.inputs import ConstantInput, NamedInput, WindowInput
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import (
     coerce_value,
@@ -398,10 +399,10 @@ def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) 
     if "nearest" in table or "grid" in table:
         return read_floor_table(setting, table)
     if _is_window(table):
-        _check_keys(setting, table, "last", "of", "every_s", "on", "off")
+        _check_keys(setting, table, *WindowInput.__struct_fields__)
         return _read_window(f"inputs.{name}", setting, table, values_max)
     if "of" in table:
-        _check_keys(setting, table, "of", "on", "off")
+        _check_keys(setting, table, *NamedInput.__struct_fields__)
         names = _read_names(setting, table)
         if not names or not isinstance(table["of"], str):
             raise ConfigError(
@@ -409,7 +410,7 @@ def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) 
                 f"{NAMES_EXAMPLE}"
             )
         return LatestValue(_read_path(setting, table["of"]), names)
-    _check_keys(setting, table, "value")
+    _check_keys(setting, table, *ConstantInput.__struct_fields__)
     value = table["value"]
     if isinstance(value, str):
         return value.replace(DEVICE, device)

@@ -20,6 +20,12 @@ import numpy as np
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.floor import kind_name
+from flockmq_agent.core.config.tables.inputs import (
+    DEFAULT_COLUMNS,
+    NEAREST_MAX,
+    GridInput,
+    NearestInput,
+)
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
 from flockmq_agent.world.decision.basis import FloorBasis
@@ -43,13 +49,10 @@ __all__ = [
     "shape_for",
 ]
 
-NEAREST_MAX: Final = 256
-"""Maximum rows of `nearest`, which is the number of tracks that one observer may have."""
 GRID_SIDE_MAX: Final = 128
 """Maximum rows or columns of a grid. A grid is computed for each decision, on the device's event loop."""
 COLUMNS: Final = ("x", "y", "vx", "vy", "distance", "bearing", "error", "age", "present")
 """The columns that the option `of` may name."""
-DEFAULT_COLUMNS: Final = ["x", "y", "vx", "vy", "present"]
 NEAREST_EXAMPLE: Final = '{ nearest = 4, kinds = ["person"], of = ["x", "y", "present"] }'
 GRID_EXAMPLE: Final = "{ grid = [32, 32], cell_m = 0.25 }"
 _ANY_OBJECT: Final = FloorField("", "", "present")
@@ -244,11 +247,7 @@ def read_floor_table(setting: str, table: Mapping[str, Any]) -> NearestObjects |
         ConfigError: The table is invalid.
     """
     is_grid = "grid" in table
-    known = (
-        ("grid", "cell_m", "kinds")
-        if is_grid
-        else ("nearest", "of", "kinds", "range_m", "view_deg")
-    )
+    known = (GridInput if is_grid else NearestInput).__struct_fields__
     example = GRID_EXAMPLE if is_grid else NEAREST_EXAMPLE
     for key in table:
         if key not in known:

@@ -34,7 +34,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """The keys in `[sensor]` of a camera."""
 
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
-    """Number of a camera of this machine, `picamera`, a file, or an address such as `rtsp://...`."""
+    """A USB camera as `/dev/v4l/by-id/...` or its number; a Pi's module as `picamera` or `picamera:1`; an `rtsp`,
+    `rtsps`, `http` or `https` stream; the address of a snapshot, which is fetched twice a second; or a video file,
+    which repeats. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives one frame late."""
     resolution: tuple[Side, Side] | None = None
     """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
     rotate: Literal[0, 90, 180, 270] = 0
@@ -53,17 +55,26 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         "rtdetr-yolo",
         "dfine",
     ] = "ssd"
-    """The input and output layout of `model`. An `ssd` is TFLite, a YOLO is TFLite or ONNX, and the others are ONNX."""
+    """The layout of `model`. `ssd`: TFLite files that end in TFLite_Detection_PostProcess, such as MobileNet-SSD and
+    EfficientDet-Lite. `yolo`: YOLOv5u, v8, v9, 11 and 12, and newer exports of v10 and 26. `yolo5`: YOLOv5.
+    `yolo-end2end`: v10 and 26 that suppress overlaps themselves. `yolox`: exported without `--decode_in_inference`.
+    `rtdetr`: RT-DETR, and Hugging Face's D-FINE. `rtdetr-yolo`: Ultralytics' RT-DETR. `dfine`: D-FINE's own export.
+    YOLOs are TFLite or ONNX, and DETRs are ONNX."""
     size: tuple[Side, Side] | None = None
-    """Width and height of the model's input images, if its file leaves them open."""
+    """Width and height of the model's input images, if its file leaves them open. A YOLO with a 16:9 camera is faster
+    with `[640, 360]`. DETR needs `[1066, 800]`, or `[1333, 750]` for 16:9; RT-DETR and D-FINE take `[640, 640]`."""
     detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None
-    """Name of a detection model that other devices share. `model` is the fallback if no device answers."""
+    """Name of a detection model that other devices share; it needs `[ask]`, and frames leave the device. If none
+    answers within half of `deadline_ms`, `model` runs, which needs the same classes, format and size. Without it, the
+    frame counts as failed."""
     edge_tpu_model: str = ""
     """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used."""
     labels: str = ""
-    """Path of the file with the class names; empty: the names in `model`, or else `class-0` and so on."""
+    """A file with the class names: one on each line, lines such as `0 person`, JSON such as Hugging Face's config.json,
+    YAML with `names`, or TensorFlow's label map. Number them from 1 for a model trained with rfdetr up to 1.4.3.
+    Default: the names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()
-    """Names of the objects that are obstacles; empty: all that the model knows."""
+    """The classes to report, in upper or lower case; default: all."""
     score_min: Part = 0.5
     """Minimum score of a detection that counts. Somewhat lower ones only help an object to keep its id."""
     pixels_min: Annotated[int, Meta(ge=1, le=4096)] = 25
@@ -76,24 +87,30 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     gone_ms: Annotated[int, Meta(ge=0, le=600_000)] = 2_000
     """Time without a detection until an object is gone."""
     lost_ms: Annotated[int, Meta(ge=0, le=600_000)] = 300
-    """Time without a detection until an object no longer counts in readings: one missed frame at five a second."""
+    """Time without a detection until an object no longer counts in readings: one missed frame at five a second. Raise
+    it where things stand and are often hidden."""
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
     """Maximum frames per second that the model processes."""
     rest_ms: Annotated[int, Meta(ge=0, le=20_000)] | None = None
-    """Maximum time for which the model rests while nothing moves; 0: it examines every frame. See `rest_ns`."""
+    """Maximum time for which the model rests while nothing moves; default: 5000, or with `floor` 0, which examines
+    every frame. Somebody who hardly differs from the background can be missed for this long. Mask what keeps changing,
+    such as a clock."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
     """The constant time from a frame's exposure to its arrival, which no time stamp shows."""
     frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
-    """How long a camera on a floor may repeat a picture; default: 1,400, or 20,000 for a video with time stamps."""
+    """How long a camera on a floor may repeat a picture; default: 1,400, or 20,000 for a video with time stamps. An
+    encoder may repeat a still room until its next key frame; with one every second, write 1400. A clock in the picture
+    hides a frozen scene unless it is masked."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
     """Any text, such as a date. A new one says that the calibration fits the present view."""
     approaches: Annotated[
         tuple[Annotated[str, Meta(min_length=1, max_length=8)], ...],
         Meta(min_length=1, max_length=8),
     ] = ("left", "ahead", "right")
-    """Names of the image's vertical strips, from left to right."""
+    """Names of the image's vertical strips, from left to right. A camera with four, or without a name, also publishes
+    the reading of a road junction."""
     zones: dict[str, Points] = {}
     """Polygons by name, as fractions of the image: x and y from the top left. Readings count the objects in each."""
     lines: dict[str, Points] = {}
@@ -105,8 +122,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     lens: Intrinsics | None = None
     """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS."""
     pictures: Literal["off", "device", "fleet"] = "off"
-    """Whether the best image of each object is kept. `device`: no image leaves the device; `fleet`: images may leave
-    it."""
+    """Who sees the live view and the best picture of each object. `device`: programs and browsers on this machine, but
+    no reverse proxy. `fleet`: everybody who may open the page of any device."""
     view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
     """Vertical angle of view, for distances."""
     heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = {}
@@ -114,7 +131,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     mean: Annotated[float, Meta(ge=-1_000, le=1_000)] = 127.5
     """The input of an `ssd` is (pixel - mean) / deviation, with pixels from 0 to 255."""
     deviation: Annotated[float, Meta(ge=0.001, le=1_000)] = 127.5
-    """See mean."""
+    """The divisor of an `ssd`'s input; see `mean`."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the runtime."""
     ttl_ms: Annotated[int, Meta(ge=1_000, le=3_600_000)] = 10_000
@@ -133,7 +150,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     Raises:
         SensorError: An option is invalid.
     """
-    chosen = read_with_lens(options, "docs/reference/camera.md")
+    chosen = read_with_lens(options, "docs/reference/keys.md#camera")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
             "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"

@@ -73,7 +73,11 @@ _FIELD: Final = re.compile(r"\{\D")
 
 
 class ReadingMapping(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One entry of `readings`: maps the messages on a topic to a reading."""
+    """One entry of `readings` in `[sensor]`: maps the messages on a topic to a reading.
+
+    Text such as `"21,5"` becomes a number, and `"ON"` and `"OFF"` become booleans unless the field has other modes too.
+    `null` and NaN are left out. What looks like an id stays text, such as `"00214"` or a field called `serial`.
+    """
 
     topic: Annotated[str, Meta(min_length=1)]
     """A topic, or a filter with `+` and `#`."""
@@ -84,7 +88,8 @@ class ReadingMapping(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     fields: dict[str, str] = {}
     """Selects only these values of a JSON object: maps names in the reading to paths such as `ENERGY.Power`."""
     decimal: Literal["", ".", ",", "none"] = ""
-    """The decimal mark of numbers that come as text; `none` if no text is a number. Empty: infer it from the texts."""
+    """The decimal mark of numbers that come as text; `none` if no text is a number. By default, `"1,250"` stays text
+    until another value shows what the comma means."""
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -28,15 +28,18 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     config_file: str | None = None
     """amqtt's own configuration, in YAML, with its listeners and plugins; by default anybody on 127.0.0.1:1884."""
     inward: Crossings = EVERYTHING
-    """Messages from amqtt's clients into the mesh."""
+    """Messages from amqtt's clients into the mesh; default: all. Entries that are written out cross at QoS 1 at
+    most."""
     outward: Crossings = EVERYTHING
-    """Messages from the mesh to amqtt's clients."""
+    """Messages from the mesh to amqtt's clients; default: all."""
     username: str | None = None
-    """The user of amqtt's plugins whose rights limit what crosses."""
+    """Only what amqtt's plugins let this user subscribe to enters the fleet, and only what it may publish reaches
+    amqtt. Default: the rights of an anonymous client, if the plugins admit one."""
     password_file: str | None = None
     """File with that user's password, for plugins that derive rights from it; mode 0600."""
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
-    """The most messages a second that amqtt gets from the mesh, commands aside; by default unlimited."""
+    """The most messages a second that amqtt gets from the mesh, commands aside; by default unlimited. Beyond it, QoS 0
+    is dropped, and the rest waits on disk."""
 
     def problem(self) -> str:
         """Check filters and login like those of a bridge. Return the first error, or an empty string."""

@@ -73,7 +73,11 @@ class ForeignBrokerConfig(ConfigTable, frozen=True, kw_only=True):
 
 
 class HubConfig(ForeignBrokerConfig, frozen=True):
-    """`[[hub]]`: a third-party broker that relays between devices that cannot reach each other directly."""
+    """`[[hub]]`: a third-party broker that relays between devices that cannot reach each other directly.
+
+    In the hub's access rules, allow only devices on `mesh/v1/#`. Device `X` has the client id `flockmq-X`, subscribes
+    to `mesh/v1/X/+` and `mesh/v1/+`, and publishes on `mesh/v1/X` and `mesh/v1/+/X`.
+    """
 
     host: str
     """Address or name of the broker; with TLS the name in its certificate."""
@@ -86,6 +90,7 @@ class HubConfig(ForeignBrokerConfig, frozen=True):
     peers: tuple[Id, ...] = ()
     """Devices to link to; empty: every device at the hub that has the key."""
     username: str | None = None
+    """The user name at the broker; default: anonymous."""
     password_file: str | None = None
     """File with the password; mode 0600."""
 
@@ -144,7 +149,15 @@ class BackboneSettings(NamedTuple):
 
 
 class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "outward": "out"}):
-    """`[[bridge]]`: a third-party broker whose clients take part in the mesh."""
+    """`[[bridge]]`: a third-party broker whose clients take part in the mesh.
+
+    Topics below `$`, `local/` and `mesh/` never cross. An incoming message has the rights of a program on the device.
+    Properties and expiry cross if the broker has MQTT 5.
+
+    A message that the broker refuses is tried again, while other topics go on. It is dropped if no retry can succeed,
+    as with "packet too large", or once the broker has refused it for ten minutes while accepting others. One minute
+    suffices if it holds up other topics. `flockmq status` names the topic.
+    """
 
     name: Id
     """The bridge's name. Use the same name on all devices that connect to this broker; only one of them is active."""
@@ -157,6 +170,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     outward: Crossings = ()
     """Messages from the mesh to that broker."""
     username: str | None = None
+    """The user name at the broker; default: anonymous."""
     password_file: str | None = None
     """File with the password; mode 0600."""
     sites: bool = False
@@ -164,19 +178,24 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     mbit_s: Annotated[float, Meta(ge=0.01, le=1_000)] | None = None
     """The maximum rate at which the device sends to this broker; by default unlimited, but 1 with `sites`."""
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
-    """The maximum number of messages a second that the device sends to this broker; by default unlimited."""
+    """The maximum number of messages a second that the device sends to this broker; by default unlimited. Set it below
+    a broker's quota: a refusal repeats messages out of order, and the bridge cannot notice a silent discard."""
     local_prefix: str = ""
     """Precedes the topics of `in` and `out` in the mesh, such as "plant/"."""
     remote_prefix: str = ""
     """Precedes the topics of `in` and `out` at the broker, such as "shops/north/"."""
     client_id: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
-    """The client id at the broker, which must differ between gateways; by default "flockmq-{device}-{name}"."""
+    """The client id at the broker, which must differ between gateways; by default "flockmq-{device}-{name}". Access
+    rules must also allow this id plus `-ask`, which reads retained values. Otherwise the bridge sends all of the mesh's
+    values, and may overwrite newer ones."""
     alpn: Annotated[str, Meta(pattern=r"^[!-~]{1,255}\Z")] | None = None
     """The protocol name for the TLS handshake, such as "x-amzn-mqtt-ca" on port 443 of AWS IoT Core."""
     keep_alive_s: Annotated[int, Meta(ge=5, le=65_535)] | None = None
-    """The MQTT keep-alive, by default 30. An idle bridge without a standby pings about once in this time."""
+    """The MQTT keep-alive, by default 30. An idle bridge without a standby pings about once in this time. That takes 23
+    MB a month, or 0.6 MB with 1200. Noticing a dead connection takes as long as the keep-alive."""
     timeout_s: Annotated[float, Meta(ge=1, le=600)] | None = None
-    """The time for connecting and for the answer to a ping, by default 5."""
+    """The time for connecting and for the answer to a ping, by default 5. After a timeout, the time for connecting
+    doubles, up to 20 s."""
 
     def __post_init__(self) -> None:
         """Set the default port, except for a backbone, whose port also depends on the device's identity."""

@@ -62,16 +62,18 @@ class WatchedConfig(ConfigTable, frozen=True):
     """The longest way on foot from which the ground must be watched. Allow for the braking distance, and for the way of
     the robot and a person within `age_max_ms`."""
     view_deg: Annotated[float, Meta(ge=10, le=360)] = 360.0
-    """The sector's angle, centred on the device's heading."""
+    """The sector's angle, centred on the device's heading. A robot that reverses needs 360."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """The kinds that observers must detect there; default: those of the model's inputs."""
+    """The kinds that observers must detect there; default: those of the inputs. Leave out robots if their poses make
+    them known."""
     reach: bool | _Curve = False
     """With true, unwatched ground slows the robot down like an object at its nearest point, but not below `fallback`.
-    So does a place at which somebody has just vanished. A command with a model gives a curve of its own here."""
+    So does a place at which somebody has just vanished. All ground up to the curve's first point must still be watched.
+    A command with a model gives a curve of its own here, such as `[[1, 0], [4, 1.5]]`."""
 
 
 class NearestConfig(ConfigTable, frozen=True):
-    """`input` in `[[command]]` as a table: the distance to the nearest object in a sector."""
+    """`input` in `[[command]]` as a table: the way in metres to the nearest object, up to the curve's last point."""
 
     nearest: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)]
     """The kinds that count; empty for all."""
@@ -83,6 +85,7 @@ class PauseStateConfig(ConfigTable, frozen=True):
     """`state` in `[command.pause]`: where the machine says whether it is paused."""
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
+    """The topic on which the machine publishes its state."""
     field: str = ""
     """The JSON field that is true during a pause, with dots for nested fields; default: the whole payload."""
     request: Annotated[str, Meta(max_length=ORDER_CHARACTERS_MAX)] = ""
@@ -97,6 +100,7 @@ class PauseConfig(ConfigTable, frozen=True):
     """`[command.pause]`: orders for a machine that takes no number, but can pause and resume."""
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
+    """The topic on which the machine takes orders."""
     at: float
     """The pause begins at this value of the command, or at a safer one."""
     until: float
@@ -106,6 +110,7 @@ class PauseConfig(ConfigTable, frozen=True):
     off: Annotated[str, Meta(min_length=1, max_length=ORDER_CHARACTERS_MAX)]
     """The payload that resumes."""
     state: PauseStateConfig | None = None
+    """Where the machine confirms the orders."""
 
     def for_device(self, device: str) -> PauseConfig:
         """Return a copy with a device's id in place of `{device}`."""
@@ -121,34 +126,41 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """`[[command]]`: publishes one number of each result, or a fallback while there is no result to rely on."""
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
-    """Where the command is published. A topic below `local/` stays on this device."""
+    """Where the command is published. Give each command its own topic; `{device}` stands for the device's id. A topic
+    below `local/` stays on this device."""
     fallback: float
     """The value that is safe without a result. `min` and `max` do not apply to it."""
     output: Annotated[str, Meta(max_length=160)] = ""
-    """An output of the model, followed by `.` and an index or a class if it has several numbers. The name may be left
-    out if the model has one output."""
+    """Which number of the model's result to publish: `speed` is an output with one number, `wheels.1` the second number
+    of an output, and `probabilities.blocked` that of a class. The name may be left out if the model has one output."""
     template: str = VALUE
-    """The payload: JSON with `{value}` for the number."""
+    """The payload: JSON with `{value}` for the number, such as `'{"linear": {"x": {value}}}'`."""
     min: float | None = None
-    """A lower result is raised to this value."""
+    """A lower result is raised to this value. Default: a curve's lowest result."""
     max: float | None = None
-    """A higher result is lowered to this value."""
+    """A higher result is lowered to this value. Default: a curve's highest result."""
     age_max_ms: Annotated[int, Meta(ge=10, le=3_600_000)] = 1_000
-    """How long a result holds after the oldest scan, pose or triggering reading behind it was made."""
+    """How long a result holds after the oldest scan, pose or triggering reading behind it was made. It must exceed the
+    time between two poses."""
     requires: Annotated[tuple[str, ...], Meta(max_length=REQUIRED_MAX)] = ()
-    """Observers without which no result is used, as `device` or `device/sensor`. The latter may also name a reading."""
+    """Observers without which no result is used, wherever the robot is. `"camera-1"` needs scans of any observer of
+    that device, in this frame. `"{device}/lidar"` needs that observer, or else a reading of that name. Heartbeats do
+    not count. For the cameras of a hall, use `watched`."""
     watched: WatchedConfig | None = None
     """The ground that recent scans must cover, by whichever observers, for a result to be used."""
     safe: Literal["low", "high", "zero"] | None = None
-    """The direction in which values are safer. With it, losing knowledge never moves the value the other way."""
+    """The direction in which values are safer. With it, losing knowledge never moves the value the other way. The
+    safest value is `min` for `low` (a speed limit), `max` for `high` (a brake), and 0 for `zero` (a velocity with a
+    sign)."""
     input: str | NearestConfig | None = None
-    """The value of the floor that `curve` takes: a `floor/` path, or the distance to the nearest object."""
+    """What `curve` takes: the distance to the nearest object, or a path such as `floor/hall/zones.press.person`. True
+    is 1, and false is 0."""
     curve: _Curve = ()
     """Pairs of an input and its result, joined by straight lines. A command with a curve uses no model."""
     pause: PauseConfig | None = None
     """Orders for a machine that takes no number."""
     rise_per_s: Annotated[float, Meta(gt=0)] | None = None
-    """By how much the value may become less safe in a second. It always becomes safer at once."""
+    """By how much the value may become less safe in a second. It always becomes safer at once. It needs `safe`."""
 
     @property
     def takes_distance(self) -> bool:

@@ -51,7 +51,12 @@ SOLIDS_MAX: Final = 10_000
 
 
 class ObserverConfig(ConfigTable, frozen=True):
-    """`[floor.observers.NAME]`: one sensor, or one program that publishes scans."""
+    """`[floor.observers.NAME]`: one sensor, or one program that publishes scans.
+
+    Walls and shelves end the view of an observer that has a pose or a `mount`. Give neither to one that sees through
+    them, as UWB does. An observer covers nothing if it is over 0.3 m inside a solid or outside of the walls, or with a
+    height over 1 m.
+    """
 
     mount: Place | None = None
     """x, y and heading in radians: relative to the device's `pose`, or on the floor if the device has none."""
@@ -75,7 +80,7 @@ class ObserverConfig(ConfigTable, frozen=True):
     rename: Annotated[dict[Kind, Kind], Meta(max_length=KINDS_MAX)] = msgspec.field(
         default_factory=dict
     )
-    """By the observer's own word for a kind: the fleet's word, as in `{ pedestrian = "person" }`."""
+    """The fleet's words for the observer's kinds or class numbers, as in `{ pedestrian = "person", 0 = "person" }`."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point."""
@@ -125,9 +130,9 @@ class FloorConfig(ConfigTable, frozen=True):
     )
     """By the name of a sensor or of a scan topic. A sensor without a name is `sensor`."""
     plan: PlanConfig | None = None
-    """If absent, the map has no floor plan."""
+    """A picture to draw below the map."""
     body: BodyConfig | None = None
-    """If absent, the device's pose is no object, and sightings of the device count like any other."""
+    """Makes a robot an object for the other devices. Without it, sightings of the robot count like any other."""
     walls: Points | None = None
     """The outline of the hall, for this device alone. The `walls` of the site's hall replace it."""
     solid: Annotated[tuple[Points, ...], Meta(max_length=SOLIDS_MAX)] = ()

@@ -20,7 +20,11 @@ HOURLY_MAX: Final = 100
 
 
 class HourlyConfig(ConfigTable, frozen=True):
-    """`[[hourly]]`: a count that is published once an hour, with noise that hides individual people and vehicles."""
+    """`[[hourly]]`: a count that is published once an hour, with noise that hides individual people and vehicles.
+
+    An hour has no value if the device was off or its sensor silent throughout. A kill loses the last minute. Delete
+    `hourly.json` from a state folder that you restore from a backup, or an hour may get a second value.
+    """
 
     name: Id
     """The count's name. It is published on `flock/v1/{site}/hourly/{device}/{name}`."""

@@ -16,12 +16,20 @@ EDGE_TPU_PATTERN: Final = r"^(auto|off|usb(:\d+)?|pci(:\d+)?|:\d+)\Z"
 
 
 class ModelConfig(ConfigTable, frozen=True):
-    """`[model]`: the model that this device runs."""
+    """`[model]`: the model that this device runs.
+
+    Most models need `inputs` in place of `features` and `options`. It gives each input of the model a path as in
+    `[[rule]]`, one of the tables of inputs, or a list of them: `inputs.X = ["sensor/pump/motor/rms", { value = 1 }]`.
+
+    The model gives no result while a value is missing or too old. Unwatched ground is not empty, so it gives none on
+    the count of an unwatched zone, unless it also takes the zone's `watched`. It gives none on `nearest` while the
+    floor has no observer, unless it also takes a `watched` or a grid.
+    """
 
     name: Id = default_application.MODEL_NAME
-    """The model whose versions this device tracks, on `flock/v1/{site}/model/{name}`."""
+    """The model whose versions this device tracks, on `flock/v1/{site}/model/{name}`. It is required with `inputs`."""
     features: Factory = default_application.FEATURES_FACTORY
-    """Factory of the model's input features, as `module:callable`; see flockmq_agent/core/interfaces/features.py."""
+    """Python code that fills the model's input, as `module:callable`. The default is that of the city demo."""
     directory: str | None = None
     """Folder with the packages that `flockmq model pack` has written; default: the models that ship with flockmq."""
     unsigned: bool = False
@@ -34,7 +42,9 @@ class ModelConfig(ConfigTable, frozen=True):
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime. More than the number of cores minus one slow everything down."""
     edge_tpu: Annotated[str, Meta(pattern=EDGE_TPU_PATTERN)] = "auto"
-    """Coral Edge TPU: `auto` uses one if present, `off` none; otherwise its name for libedgetpu."""
+    """`auto` uses a free Coral Edge TPU, and `off` none; `usb` or `pci:1` names one, counting from 0. Each runs one
+    model. A model that names one comes first, then cameras in the file's order, then `auto`, then `[share]`; the rest
+    use the CPU. Write `off` beside another program that uses it, such as Frigate."""
     edge_tpu_library: str = ""
     """Path of libedgetpu; if empty, the linker's search path is used."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)

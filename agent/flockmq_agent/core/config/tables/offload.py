@@ -23,7 +23,11 @@ Penalty: TypeAlias = Annotated[float, Meta(ge=0, le=60_000)]
 
 
 class ShareConfig(ConfigTable, frozen=True):
-    """`[share]`: makes this device a remote worker, which offers its CPU and accelerator to other devices."""
+    """`[share]`: makes this device a remote worker, which offers its CPU and accelerator to other devices.
+
+    A shared model has one input and one output, of float32 or 8-bit values. Stages of an ONNX model pass on only
+    float32. A program can use other models if it asks the device that runs them.
+    """
 
     models: Annotated[tuple[Shared, ...], Meta(max_length=SERVED_MAX)] = ()
     """Models to run for others, or stages of them (`forecaster/encode`); default: the one in [model]."""
@@ -59,7 +63,11 @@ class PrivacyConfig(ConfigTable, frozen=True):
 
 
 class AskConfig(ConfigTable, frozen=True):
-    """`[ask]`: offloads inference to other devices, for all or part of [model] and for sensors and programs."""
+    """`[ask]`: offloads inference to other devices, for all or part of [model] and for sensors and programs.
+
+    If a helper is busy, the next one is asked, up to three. One that fails is avoided for 10 s, and twice as long after
+    each further failure, up to ten minutes. An answer never mixes two versions of a model.
+    """
 
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 100
     """Deadline for an answer. If no remote worker answers in time, this device does."""

@@ -32,7 +32,8 @@ class CommandConfig(ConfigTable, frozen=True):
     """A message that a rule publishes with QoS 1."""
 
     topic: Annotated[str, Meta(max_length=256)]
-    """The topic. It may contain `{rule}`, `{device}` and `{name}`, but not in the first level."""
+    """The topic. It may contain `{rule}`, `{device}` and `{name}`, but not in the first level. It may not begin with
+    `flock/`, `mesh/`, `local/` or `$`."""
     on: Scalar | None = None
     """The payload to send when the condition becomes true; by default nothing is sent. It may contain the topic's
     placeholders, and `{value}`, `{state}` and `{id}`."""
@@ -43,7 +44,21 @@ class CommandConfig(ConfigTable, frozen=True):
 
 
 class RuleConfig(ConfigTable, frozen=True):
-    """`[[rule]]`: a condition on values of any device, with its actions. Copy it to a second device for redundancy."""
+    """`[[rule]]`: a condition on values of any device, with its actions. Copy it to a second device for redundancy.
+
+    A rule acts as soon as a value arrives, or under a flood of values every 200 ms. Each relay may hold a reading for
+    100 ms, so put an urgent rule on the sensor's device or its neighbour. These are examples of paths:
+
+    - `sensor/pump/motor/rms` is the field `rms` of the reading `motor` of the device `pump`.
+    - `sensor/+/+/zones.till.person` is a nested field, and `inference/+/vibration/forecast.0` an item of a list.
+    - `status/+/state`, `resources/+/temperature_c` and `hourly/shop/visitors/count` are fields of other topics.
+    - `count/entry` is the total of a count over all devices.
+    - `floor/hall/zones.press.count` counts the objects in a zone, and has no value while the zone is not watched.
+      `at_least` counts the known objects even then, and `watched` is a boolean. For one kind, write
+      `zones.press.person`, `zones.press.person.at_least` or `zones.press.person.watched`.
+    - `floor/hall/nearest.person.distance_m` is the distance from this device, or 100 if nobody is nearer. `bearing_rad`
+      is the direction to the left, and `present` says whether anybody is known.
+    """
 
     name: Id
     """The rule's name. Its alerts are published on `flock/v1/{site}/alert/{name}/#`."""
@@ -54,9 +69,11 @@ class RuleConfig(ConfigTable, frozen=True):
     below: Number | None = None
     """True for numbers below this."""
     equals: Scalar | None = None
-    """True for exactly this text, number or boolean."""
+    """True for this text, number or boolean. `3` equals `"3"`, and `true` equals `"ON"`. Ids and versions are compared
+    as they are written."""
     silent_s: Annotated[float, Meta(ge=1, le=1e6)] | None = None
-    """True if a value that arrived earlier has not been updated for this long."""
+    """True if a value that arrived earlier has not been updated for this long. The texts `unavailable` and `unknown`
+    are no updates."""
     until: Number | None = None
     """Hysteresis for `above` or `below`: the condition stays true until the value passes this threshold. Default: the
     same threshold."""
@@ -65,11 +82,12 @@ class RuleConfig(ConfigTable, frozen=True):
     publish: Annotated[tuple[CommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
     """Messages to publish for other programs and devices."""
     webhook: str = ""
-    """URL to which each alert is sent as JSON by POST, at least once. Redirects are not followed."""
+    """URL to which each alert is sent as JSON by POST, in order and at least once; its `id` reveals a repeat. The
+    newest alert about a value is never given up. Redirects are not followed."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
     pause_s: Annotated[float, Meta(ge=0, le=1e6)] = 10.0
-    """Minimum time between two alerts about the same reading."""
+    """Minimum time between two alerts about the same value. The end of an alert is never delayed."""
 
 
 def rules_problem(rules: Sequence[RuleConfig]) -> str:

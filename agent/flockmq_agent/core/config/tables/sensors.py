@@ -31,16 +31,24 @@ Factory: TypeAlias = Annotated[str, Meta(pattern=FACTORY_PATTERN)]
 
 
 class SensorConfig(ConfigTable, frozen=True):
-    """`[sensor]`, or one `[[sensor]]`: a source of observations."""
+    """`[sensor]`, or one `[[sensor]]`: a source of observations.
+
+    In place of `factory` and `options`, a sensor may have the keys of a camera with its `source`, a list of `readings`,
+    or a mapping in `scan` or `pose`.
+
+    A reading that has come at regular intervals is reported as silent after five of them, and no sooner than after 60
+    s. An irregular one needs a rule with `silent_s`.
+    """
 
     factory: Factory = default_application.SENSOR_FACTORY
-    """The sensor's factory, as `module:callable`; see flockmq_agent/core/interfaces/sensor.py."""
+    """Python code that makes the sensor, as `module:callable`. The default plays a recorded trace of the city demo."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
     """Passed to the factory."""
     name: Annotated[str, Meta(pattern=SENSOR_NAME_PATTERN)] = ""
-    """Prefix of the names of the sensor's readings and obstacles. Optional for a single `[sensor]`."""
+    """Prefix of the names of the sensor's readings and obstacles: 1 to 15 of a-z, 0-9 and -. Optional for a single
+    `[sensor]`."""
     keep: str | None = None
-    """How long readings are stored for reliable delivery, such as "7d". By default they are best-effort, and may be
+    """How long readings are stored for bridges, such as "7d". By default, readings that cannot be sent at once are
     dropped."""
 
     @property

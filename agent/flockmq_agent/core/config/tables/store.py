@@ -17,19 +17,24 @@ KEEP_TOPICS_MAX = 256
 
 
 class StoreConfig(ConfigTable, frozen=True):
-    """`[store]`: what this device stores, and how safely."""
+    """`[store]`: what this device stores, and how safely.
+
+    Each message of 100 bytes that is kept, or waits on disk for a client or a bridge, writes 0.2 kB. At 100 a second,
+    that is 1.7 GB a day, so choose a high-endurance SD card.
+    """
 
     durability: Literal["power", "process"] = "power"
-    """The failure that an acknowledged publish survives: a power cut, or only the end of the process."""
+    """The failure that an acknowledged publish survives: a power cut, or only the end of the process. With `process`, a
+    power cut loses the last five seconds."""
     relay_log: Literal["memory", "disk"] = "memory"
-    """Where other devices' bundles are stored for devices that missed them. On disk they survive a restart."""
+    """Where other devices' messages wait for devices that missed them. On disk they survive a restart."""
     keep: str | int | float | None = None
-    """How long messages are stored for late subscribers, such as "24h"; default: not at all."""
+    """How long messages are stored for subscriptions such as `$past/1h/home/#`, as in "24h"; default: not at all."""
     keep_topics: Annotated[tuple[str, ...], Meta(max_length=KEEP_TOPICS_MAX)] | None = None
-    """Filters of the topics that `keep` applies to; default: all topics."""
+    """Filters of the topics that `keep` applies to; default: all, including flockmq's own."""
     log_mb: Annotated[int, Meta(ge=16, le=100_000)] = 1000
-    """Disk quota for queued and stored messages. Above it, the reader with the largest backlog loses its oldest
-    messages."""
+    """Disk quota for queued and stored messages; 128 MB of the disk always stay free. Above it, expired and superseded
+    messages are dropped, and then the oldest of the largest backlog."""
 
     @property
     def keep_s(self) -> float:

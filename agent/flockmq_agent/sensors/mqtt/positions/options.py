@@ -17,7 +17,7 @@ from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-__all__ = ["PAGE", "PositionOptions", "ScanOptions", "read_position_options"]
+__all__ = ["PAGE", "MappingOptions", "PositionOptions", "ScanOptions", "read_position_options"]
 
 PAGE: Final = "docs/mappings.md"
 TOPICS_MAX: Final = 16
@@ -30,19 +30,23 @@ class Availability(ConfigTable, frozen=True):
     """`available`: where a source says whether it works."""
 
     topic: str
+    """The topic of the source's status."""
     jq: str = '. == "online"'
-    """Gives true for a message that says so."""
+    """Gives true if the source works. Any other message ends its pose or its coverage until then."""
 
 
 class PositionOptions(ConfigTable, frozen=True):
     """`[sensor.pose]`, whose keys `[sensor.scan]` has too."""
 
     topics: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TOPICS_MAX)]
+    """The topics to read. Wildcards need `hold`, and so do several topics of a scan."""
     jq: str
+    """The jq expression that turns a message into a scan or a pose."""
     available: Availability | Annotated[tuple[Availability, ...], Meta(max_length=TOPICS_MAX)] = ()
     """The source works unless one of these says otherwise."""
     frames: dict[str, tuple[Coordinate, Coordinate, float]] = msgspec.field(default_factory=dict)
-    """By frame of the source: the x, y and heading of its origin on the floor."""
+    """For a source with maps of its own: the x, y and heading of each map's origin on the floor, as in `{ hall = [2, 1,
+    1.57] }`. The expression must then give one of these names as `frame`."""
 
     @property
     def availabilities(self) -> tuple[Availability, ...]:
@@ -54,23 +58,29 @@ class ScanOptions(PositionOptions, frozen=True):
     """`[sensor.scan]`."""
 
     hold: Literal["id", "topic"] | None = None
-    """By what the last values are held; None if each message is a whole scan."""
+    """For messages with only a part of the view: keeps the last value of each id, or of each topic. By default each
+    message is a whole scan."""
     hold_s: Annotated[float, Meta(ge=0.1, le=HOLD_S_MAX)] | None = None
     """The time within which a working source sends a message, repeats each id, and reports each change."""
     camera: dict[str, Any] | None = None
-    """The calibration that places boxes; see `boxes.py`."""
+    """For a fixed camera: the image's width and height in `pixels`, and a camera's keys `floor`, `lens`, `masks` and
+    `heights_m`. Each sighting then has a `box` in place of `x` and `y`: left, top, right and bottom in pixels."""
 
 
-class _Options(ConfigTable, frozen=True):
+class MappingOptions(ConfigTable, frozen=True):
+    """The keys in `[sensor]` that map another product's MQTT messages to positions. A sensor has one of them."""
+
     scan: ScanOptions | None = None
+    """Makes the product an observer."""
     pose: PositionOptions | None = None
+    """Gives a robot's pose."""
 
 
 def read_position_options(options: Mapping[str, Any]) -> PositionOptions:
     """Return a sensor's `scan` or `pose`. Raises SensorError."""
     given = read_options(
         options,
-        _Options,
+        MappingOptions,
         PAGE,
         {"scan": ScanOptions, "pose": PositionOptions, "available": Availability},
     )

@@ -1,24 +1,21 @@
-"""Writes docs/reference.md from the docstrings of the package `flockmq`: `python -m tools.reference`.
+"""python.md: the signatures and docstrings of the package `flockmq`.
 
 Docstrings are read in Google's style. Those below a field describe the field.
 """
 
 from __future__ import annotations
 
-import ast
 import inspect
 import re
 import textwrap
-from itertools import pairwise
 from operator import attrgetter
-from pathlib import Path
 from typing import Any, Final, get_origin
 
 import flockmq
+from tools.reference.source import declarations
 
-__all__ = ["GROUPS", "PAGE", "reference"]
+__all__ = ["GROUPS", "paragraphs"]
 
-PAGE: Final = Path(__file__).parent.parent / "docs" / "reference.md"
 GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "A broker": {
         "Node": ("start", "stop", "publish", "messages", "dial", "linked", "retained_value"),
@@ -94,11 +91,9 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     },
 }
 """The public names by subject, each with its methods for programs. Other methods are for flockmq itself."""
-HEAD: Final = """# Reference
+HEAD: Final = """# The Python API
 
-Everything in the Python package `flockmq`. [python.md](python.md) shows how to use it.
-
-`python -m tools.reference` writes this page from the docstrings.
+This page lists everything in the package `flockmq`. [python.md](../features/python.md) shows how to use it.
 """
 LISTS: Final = {"Args": "Parameters", "Attributes": "Attributes", "Raises": "Raises"}
 """The sections of a docstring that are lists, and their titles on the page."""
@@ -160,19 +155,13 @@ def _docstring(member: Any, *, omit: str = "") -> list[str]:
 
 def _fields(owner: type) -> str:
     """Return the fields that a class declares as a list, each with the text below it."""
-    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(owner))).body
-    assert isinstance(definition, ast.ClassDef)
     defaults = getattr(owner, "_field_defaults", {})
     found = []
-    for node, below in pairwise([*definition.body, ast.Pass()]):
-        if isinstance(node, ast.AnnAssign):
-            name = ast.unparse(node.target)
-            if name.startswith("_"):
-                continue
+    for name, field in declarations(owner).items():
+        if not name.startswith("_"):
             default = f" = {defaults[name]!r}" if name in defaults else ""
-            found.append(f"- `{name}: {ast.unparse(node.annotation)}{default}`")
-            if isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant):
-                found[-1] += ": " + " ".join(str(below.value.value).split())
+            text = field.docstring and f": {field.docstring}"
+            found.append(f"- `{name}: {field.annotation}{default}`{text}")
     return "\n".join(found)
 
 
@@ -215,15 +204,11 @@ def _errors() -> list[str]:
     return ["## Errors", "\n".join(rows)]
 
 
-def reference() -> str:
+def paragraphs() -> list[str]:
     """Return the page."""
-    parts = [HEAD.strip()]
+    parts = [HEAD]
     for title, names in GROUPS.items():
         parts.append(f"## {title}")
         for name, methods in names.items():
             parts += _entry(name, methods)
-    return "\n\n".join([*parts, *_errors()]) + "\n"
-
-
-if __name__ == "__main__":
-    PAGE.write_text(reference())
+    return [*parts, *_errors()]

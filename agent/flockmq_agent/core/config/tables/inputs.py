@@ -1,0 +1,99 @@
+"""The tables that `inputs` in `[model]` may have.
+
+`inference/local/` accepts the keys of these classes. It checks the values itself, so that its errors can show examples.
+"""
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from flockmq_agent.core.config.tables.types import ConfigTable
+
+__all__ = [
+    "DEFAULT_COLUMNS",
+    "NEAREST_MAX",
+    "ConstantInput",
+    "GridInput",
+    "NamedInput",
+    "NearestInput",
+    "WindowInput",
+]
+
+NEAREST_MAX: Final = 256
+"""Maximum rows of `nearest`, which is the number of tracks that one observer may have."""
+DEFAULT_COLUMNS: Final = ("x", "y", "vx", "vy", "present")
+
+
+class ConstantInput(ConfigTable, frozen=True):
+    """A constant, as in `inputs.room = { value = "hall" }`."""
+
+    value: float | str
+    """The constant. `{device}` in a text stands for the device's id."""
+
+
+class NamedInput(ConfigTable, frozen=True):
+    """A boolean for a model that expects text."""
+
+    of: str
+    """The path of the value."""
+    on: str
+    """The text for true."""
+    off: str
+    """The text for false."""
+
+
+class WindowInput(ConfigTable, frozen=True):
+    """A sliding window, as in `inputs.X = { last = 64, of = ["sensor/pump/motor/x", "sensor/pump/motor/y"] }`.
+
+    This one fits the shapes (1, 64, 2), (1, 2, 64), (1, 128) and (any, 2). The model first runs when the window is
+    full. Run it on the device that has the sensor, since others may miss readings.
+    """
+
+    last: Annotated[int, Meta(ge=1)]
+    """The number of rows. A reading that lacks one of the values is skipped."""
+    of: str | tuple[str, ...]
+    """The path of each column."""
+    every_s: float | None = None
+    """Samples the newest values at this interval, which combines sensors with different rates. By default each reading
+    is a row."""
+    on: str | None = None
+    """The text for true, in place of 1."""
+    off: str | None = None
+    """The text for false, in place of 0."""
+
+
+class NearestInput(ConfigTable, frozen=True):
+    """The objects around the device's pose, as in `inputs.near = { nearest = 4, kinds = ["person"] }`.
+
+    This one fits the shapes (1, 4, 5), (4, 5), (1, 20), (20), (1, 4, 5, 1) and (1, 1, 4, 5). In a list with paths, it
+    gives 20 values, row by row.
+    """
+
+    nearest: Annotated[int, Meta(ge=1, le=NEAREST_MAX)]
+    """The number of rows: one for each object, the nearest first, and then rows of zeros."""
+    of: tuple[str, ...] = DEFAULT_COLUMNS
+    """The columns. `x`, `y`: metres ahead and to the left. `vx`, `vy`: the velocity over the ground along these axes,
+    in m/s. `distance`: metres. `bearing`: radians to the left. `error`: the position's standard deviation. `age`:
+    seconds since the newest scan. `present`: 1, which tells an object from a row of zeros."""
+    kinds: tuple[str, ...] = ()
+    """The kinds that count; default: all, including the robot itself unless it has a `body`."""
+    range_m: Annotated[float, Meta(ge=0.5, le=100)] | None = None
+    """Objects that are further away are left out."""
+    view_deg: Annotated[float, Meta(ge=10, le=360)] | None = None
+    """Limits the objects to this angle around the heading. Without it, people behind a robot can fill the rows and hide
+    the one ahead. Allow for turns and reversing."""
+
+
+class GridInput(ConfigTable, frozen=True):
+    """An occupancy grid around the device, as in `inputs.around = { grid = [32, 32], cell_m = 0.25 }`.
+
+    A cell is 1 if an object's centre is in it, 0 if it is watched and empty, and -1 if it is not watched. This grid
+    fits the shapes (1, 32, 32), (32, 32), (1, 1024), (1024), (1, 32, 32, 1) and (1, 1, 32, 32).
+    """
+
+    grid: tuple[int, int]
+    """Rows and columns, up to 128 each. Row 0 is farthest ahead, and column 0 farthest to the left."""
+    cell_m: Annotated[float, Meta(ge=0.01, le=100)]
+    """The side of a cell."""
+    kinds: tuple[str, ...] = ()
+    """The kinds that count; default: all."""
