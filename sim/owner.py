@@ -27,7 +27,7 @@ __all__ = ["SITES", "SitesFaultRun"]
 SITES: Final = ("east", "north", "south")
 FAULTS_MS: Final = 60_000
 SETTLED_MS: Final = 15_000
-"""The recovery time that docs/reference/bridges.md promises: 10 s to notice a broken path, and 5 s for a failover."""
+"""The recovery time that docs/features/sites.md promises: 10 s to notice a broken path, and 5 s for a failover."""
 DELAYS_MS: Final = (1, 30, 300)
 """One-way delays to the broker: on the same network, over the internet, and over a satellite."""
 JOINED_MS: Final = 3_000

@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -93,7 +94,8 @@ def _type(kind: types.Type, names: dict[type, str]) -> str:
     """Return a type in the words of TOML, with its range."""
     match kind:
         case types.UnionType():
-            text = " or ".join(_type(one, names) for one in kind.types if one != types.NoneType())
+            forms = {_type(one, names) for one in kind.types if one != types.NoneType()}
+            text = " or ".join(sorted(forms))
         case types.LiteralType():
             text = ", ".join(f"`{json.dumps(each)}`" for each in kind.values)
         case types.StructType():
@@ -111,7 +113,7 @@ def _type(kind: types.Type, names: dict[type, str]) -> str:
             text = "id"
         case _:
             text = WORDS[type(kind)]
-    return text.replace("of 2 numbers", "of pairs")
+    return re.sub(r" of \[?(id|list|number|table|text)\b", r"\g<0>s", text)
 
 
 def _range(kind: types.IntType | types.FloatType) -> str:

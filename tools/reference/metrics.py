@@ -16,9 +16,10 @@ __all__ = ["paragraphs"]
 ALERTS: Final = "deploy/monitoring/alerts.yml"
 HEAD: Final = f"""# Metrics
 
-A device with [`[http]`](keys.md#http) serves these metrics on `/metrics`, each with the prefix `flockmq_`. Those about
-sites come only from gateways. It also serves Prometheus's standard `process_` metrics, which leave out the model's
-process. Counters start at zero with the process, and those of a link when the link opens.
+A device with [`[http]`](keys.md#http) serves these metrics on `/metrics`, each with the prefix `flockmq_`.
+Prometheus's standard `process_` metrics are there too, and leave out the
+model's process. Counters start at zero with the process, and those of a link when the link opens.
+The metrics that begin with `site_` are on `/metrics/sites` instead.
 
 The last column names the rules in [alerts.yml](../../{ALERTS}), which say when to worry.
 """

@@ -144,7 +144,7 @@ def test_openmetrics_is_valid_too(scraped, families):
 
 def test_page_describes_every_metric(families):
     names = re.findall(r"^\| `(\w+)` \|", PAGE, re.MULTILINE)
-    described = {f"flockmq_{name}" for name in names if not name.startswith("site_")}  # no gateway
+    described = {f"flockmq_{name}" for name in names if not name.startswith("site_")}
     assert described == {name for name in exported(families) if not name.startswith("process_")}
 
 

@@ -144,7 +144,8 @@ class TlsConfig(ConfigTable, frozen=True):
     """`[tls]`: this device's identity, and its listener for neighbours and remote clients with mutual TLS 1.3."""
 
     identity: str = "identity"
-    """Folder with ca.pem, own.pem and own.key, from `flockmq fleet enroll` or `flockmq fleet issue`."""
+    """Folder with ca.pem, own.pem and own.key, from `flockmq fleet enroll` or `flockmq fleet issue`. SIGHUP reads a
+    renewed certificate for the same key."""
     host: str = "0.0.0.0"  # noqa: S104 - only certificates of the fleet are accepted
     """Address to listen on."""
     port: Port = 8883
@@ -157,9 +158,8 @@ class TlsConfig(ConfigTable, frozen=True):
     tls_1_2: bool = False
     """Accept clients with TLS 1.2 too, such as microcontrollers. Links between devices always use 1.3."""
     steady_kbit_s: Annotated[int, Meta(ge=KBIT_S_MIN, le=KBIT_S_MAX)] | None = None
-    """Pads each link to this constant rate, to hide when events happen. Set it on all devices. 40 suits a home with 20
-    devices, and takes 1 GB a day. Messages are then delayed by up to 0.2 s plus a second for each 5 KB, and no
-    datagrams are used. Messages over 50 KB, rollouts and the links themselves still show."""
+    """Pads each link to this constant rate, to hide when events happen. Set it on all devices. It delays messages, and
+    no datagrams are used. Default: no padding."""
 
 
 class UsersConfig(ConfigTable, frozen=True):

@@ -31,7 +31,15 @@ REGIONS_MAX: Final = 32
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The keys in `[sensor]` of a camera."""
+    """The keys in `[sensor]` of a camera.
+
+    A camera with `floor` watches no ground that it cannot see. These checks have limits:
+
+    - An obstruction goes unnoticed if it takes less than a fourteenth of the picture, or looks like the bare ground.
+    - Sudden sunlight counts as an obstruction until it ends, or until you confirm the view.
+    - The top and bottom tenths may hold a clock, so a view without detail in between counts as covered.
+    - A camera on a robot does not notice that it is turned or partly covered.
+    """
 
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """A USB camera as `/dev/v4l/by-id/...` or its number; a Pi's module as `picamera` or `picamera:1`; an `rtsp`,

@@ -1,6 +1,6 @@
 """Reads the keys that give a position its meaning, in a scan, a sighting or a pose: frame, unit, age and time stamp.
 
-Only the keys in docs/reference/floor.md count, as they are spelt there. Any other is the sender's own. This module does
+Only the keys in topics.md count, as they are spelt there. Any other is the sender's own. This module does
 no I/O.
 """
 

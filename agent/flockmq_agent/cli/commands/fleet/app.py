@@ -54,7 +54,12 @@ def authority_folder(path: Path | str) -> Path:
 
 
 Days = Annotated[
-    float, number_option(min=0.01, max=LIFE_DAYS, help="Validity of each certificate in days.")
+    float,
+    number_option(
+        min=0.01,
+        max=LIFE_DAYS,
+        help="Validity of each certificate in days. Apple's browsers accept up to 825.",
+    ),
 ]
 Directory = Annotated[
     Path,

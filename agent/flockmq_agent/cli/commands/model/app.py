@@ -56,12 +56,16 @@ TOLERANCE = number_option(
     help="How far a device's output for the sample may differ; by default as much as runtimes differ.",
 )
 CANARY_SHARE = number_option(
-    min=0, max=1, help="Fraction of devices that update first, from 0 to 1; 0: all at once."
+    min=0,
+    max=1,
+    help="Fraction of devices that update first, from 0 to 1; 0: all at once. "
+    "The rollout stops if a device rejects the version, or if three of these canaries are lost.",
 )
 HEALTH_WINDOW = number_option(
     min=0,
     max=86_400,
-    help="Seconds for which a device monitors the version, from its first inference.",
+    help="Seconds for which a device monitors the version, from its first inference. "
+    "Meanwhile the previous version repeats any inference that fails.",
 )
 ERROR_SHARE = number_option(
     min=0, max=1, help="Fraction of inferences that may fail before a device rolls back."
@@ -69,12 +73,13 @@ ERROR_SHARE = number_option(
 LATENCY_FACTOR = number_option(
     min=0,
     max=1e6,
-    help="Maximum inference time, as a multiple of the previous version's; 0: no limit.",
+    help="Maximum inference time, as a multiple of the previous version's, plus 10 ms; 0: no limit.",
 )
 ERROR_FACTOR = number_option(
     min=0,
     max=1e6,
-    help="Maximum forecast error, as a multiple of the previous version's; 0: no limit.",
+    help="Maximum forecast error, as a multiple of the previous version's; 0: no limit. "
+    "It needs features with an outcome, and a health window of at least 480 s and 15 horizons.",
 )
 
 
@@ -202,6 +207,9 @@ def try_recording(
 
     The recording passes through the world, inputs and model of one device, as fast as this machine can.
     Without a package, --out gets the inputs alone, for training.
+
+    The robot drives as it was recorded, and the outputs are those before a command's min and max. Features in Python
+    cannot be tried. A recording has only the readings that were published while it ran.
     """
     from flockmq_agent.cli.commands.model.try_recording import export_inputs
     from flockmq_agent.cli.commands.model.try_recording import try_recording as run
@@ -273,6 +281,9 @@ def publish(
     """Publish a version to the fleet.
 
     With --identity it is signed by that operator. Rollout options replace those of the package.
+
+    Devices follow the highest counter, whatever the version is called. If two operators publish at once, all devices
+    settle on one of the versions; --after prevents that race. Repeat an interrupted upload, and it continues.
     """
     from flockmq_agent.cli.commands.model import publish as model_publish
     from flockmq_agent.cli.output.text import print_result
@@ -329,7 +340,8 @@ def rollback(
 ) -> None:
     """Publish an earlier version again.
 
-    Requires the --identity of the operator who published it.
+    Requires the --identity of the operator who published it. All devices switch at once, without canaries or a health
+    window, unless that version has never run.
     """
     from flockmq_agent.cli.commands.model import publish as model_publish
     from flockmq_agent.cli.output.text import print_result
@@ -487,7 +499,8 @@ def key(
 ) -> None:
     """Show or rotate the key that signs models and settings.
 
-    The first key is created when it is needed.
+    The first key is created when it is needed. After --rotate, publish each model again: devices refuse the old key
+    once they have seen the new one.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.output.text import print_result

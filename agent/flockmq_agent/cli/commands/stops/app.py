@@ -34,6 +34,8 @@ def stops(
     """Show why a robot has stopped or fallen back.
 
     Ask any device of its site. The robot keeps its records across a restart only with [history].
+
+    A stop is a pause, or else the safest value, which is 0 without `safe`. Other slowing down is not recorded.
     """
     from flockmq_agent.cli.commands.stops.stops import print_stops
 

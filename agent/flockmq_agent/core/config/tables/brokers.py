@@ -125,7 +125,7 @@ class CrossingConfig(ConfigTable, frozen=True):
     """Only in `out`: whether messages are retained at the broker, even if they are not retained in the mesh."""
     keep: str | None = None
     """Only in `out`: how long messages of any QoS are queued for the broker, such as "7d". By default only QoS 1 is
-    queued."""
+    queued. With MQTT 5, the user property `at_ms` says when each was published."""
 
     @property
     def keep_s(self) -> float:
@@ -176,14 +176,16 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     sites: bool = False
     """Whether this broker is the backbone that joins sites. If so, `in` and `out` need a separate bridge."""
     mbit_s: Annotated[float, Meta(ge=0.01, le=1_000)] | None = None
-    """The maximum rate at which the device sends to this broker; by default unlimited, but 1 with `sites`."""
+    """The maximum rate at which the device sends to this broker; by default unlimited, but 1 with `sites`. Beyond this
+    or `messages_s`, messages at QoS 1 or with `keep` wait on disk, and others are dropped."""
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
     """The maximum number of messages a second that the device sends to this broker; by default unlimited. Set it below
     a broker's quota: a refusal repeats messages out of order, and the bridge cannot notice a silent discard."""
     local_prefix: str = ""
     """Precedes the topics of `in` and `out` in the mesh, such as "plant/"."""
     remote_prefix: str = ""
-    """Precedes the topics of `in` and `out` at the broker, such as "shops/north/"."""
+    """Precedes the topics of `in` and `out` at the broker, such as "shops/north/". Filters are written without either
+    prefix. The response topic of a request is not changed."""
     client_id: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
     """The client id at the broker, which must differ between gateways; by default "flockmq-{device}-{name}". Access
     rules must also allow this id plus `-ask`, which reads retained values. Otherwise the bridge sends all of the mesh's

@@ -38,7 +38,8 @@ class CommandConfig(ConfigTable, frozen=True):
     """The payload to send when the condition becomes true; by default nothing is sent. It may contain the topic's
     placeholders, and `{value}`, `{state}` and `{id}`."""
     off: Scalar | None = None
-    """The payload to send when the condition becomes false again."""
+    """The payload to send when the condition becomes false again. Without `{device}`, `{name}` or `{id}`, it is sent
+    only when the rule's last alert ends, so a fan runs until all rooms are fine."""
     retain: bool = False
     """Whether the message is retained, so that receivers that were offline get the newest one."""
 
@@ -83,7 +84,8 @@ class RuleConfig(ConfigTable, frozen=True):
     """Messages to publish for other programs and devices."""
     webhook: str = ""
     """URL to which each alert is sent as JSON by POST, in order and at least once; its `id` reveals a repeat. The
-    newest alert about a value is never given up. Redirects are not followed."""
+    newest alert about a value is never given up. Redirects are not followed. The server must answer within 10 s with a
+    status from 200 to 299."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
     pause_s: Annotated[float, Meta(ge=0, le=1e6)] = 10.0
