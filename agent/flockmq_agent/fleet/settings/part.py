@@ -84,7 +84,7 @@ class SettingsPart(Part, OverridesConfig):
 
     async def stop(self) -> None:
         if self._settings is not None:
-            self._settings.close()
+            await self._settings.close()
 
     def _on_setting(self, message: Delivered, _: object) -> None:
         self._take(message.topic, message.payload)

@@ -164,11 +164,12 @@ class SettingStore:
             )
         return found
 
-    def close(self) -> None:
-        """Cancel all background tasks."""
+    async def close(self) -> None:
+        """Cancel all background tasks, and store the settings in use."""
         if self._task is not None:
             self._task.cancel()
-        self._late_writes.close()
+            await asyncio.wait({self._task})
+        await self._late_writes.close()
         self._documents.close()
 
     # Internal.

@@ -16,6 +16,7 @@ from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setti
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.errors import SecretUnusable
 from tests.broker.node.fleet import start
+from tests.support.slow_disk import slow_down_writes
 from tests.support.waiting import until
 
 SPEED = "flock/v1/town/setting/speed"
@@ -139,6 +140,15 @@ async def test_setting_for_another_site_changes_nothing_here(tmp_path):
         await change(a, "last", "1")
         await until(lambda: a.setting("last") == 1, "what came afterwards")
         assert a.setting("speed") == 5
+
+
+async def test_setting_in_use_is_stored_when_the_device_has_stopped(tmp_path, monkeypatch):
+    async with running(tmp_path, "a") as a:
+        begun = slow_down_writes(monkeypatch)
+        setting = b'{"manifest":{"site":"town","name":"speed","counter":1,"made_ms":1,"value":5}}'
+        a.node.publish_nowait(SPEED, setting)
+        await until(lambda: begun and a.setting("speed") == 5, "the setting")
+    assert (tmp_path / "a" / "settings.json").exists()
 
 
 async def test_setting_that_a_full_disk_did_not_take_is_stored_later(tmp_path, monkeypatch):

@@ -24,6 +24,9 @@ The clock must give the latest time known. Problems that the version did not cau
 does not start, are retried. After a restart the device starts with the last proven version, and a version that was
 still `watched` begins its health window again. If the proven version cannot run at once, it starts as soon as it can,
 unless a newer version runs by then.
+
+A result is published before it is stored, so that other devices do not wait for this disk. A stop waits until it is
+stored. After a power cut in between, the version is tried again.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ from flockmq_agent.inference.models.rollout.trial import FeatureMismatchError, V
 from flockmq_agent.inference.models.rollout.trial_runner import TrialRunner
 from flockmq_agent.inference.models.rollout.version_fetcher import VersionFetcher
 from flockmq_agent.inference.models.rollout.version_switcher import VersionSwitcher
-from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.runtime import get_logger, run_to_completion, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Mapping
@@ -223,8 +226,8 @@ class ModelFollower:
             for task in beside:
                 task.cancel()
             await asyncio.gather(*beside, return_exceptions=True)
-            self._late_writes.close()
             await self._switcher.close()
+            await self._late_writes.close()
             self._trials.cancel()
 
     # Starting.
@@ -420,6 +423,9 @@ class ModelFollower:
         if self._late_start is not None and self._late_start is not asyncio.current_task():
             self._late_start.cancel()  # this is the last good version now
         self._publish_result(accepted, "active", "")
+        await run_to_completion(self._store_proven(accepted))
+
+    async def _store_proven(self, accepted: AcceptedManifest) -> None:
         async with self._storing:
             await self._protect_running()
         until_then = f"version {accepted.manifest.version} is not used after a restart"

@@ -204,6 +204,10 @@ class TrialRunner:
         """Start counting crashes of the device against a version. Return how many are counted already."""
         if self._begun is not None and self._begun.sha256 == accepted.sha256:
             return 0
+        # A stop waits for the record, since `cancel` has to undo it.
+        return await run_to_completion(self._begin(accepted))
+
+    async def _begin(self, accepted: AcceptedManifest) -> int:
         boots = await asyncio.to_thread(self._acceptance.start_trial, accepted)
         self._begun = accepted
         return boots

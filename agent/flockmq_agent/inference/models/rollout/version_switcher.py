@@ -83,6 +83,8 @@ class VersionSwitcher:
         self._previous: _InUse | None = None
         """The previous version, kept loaded until the current one is proven."""
         self._watching: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        """The task that watches, and earlier ones that still report their verdict."""
         self._woken = asyncio.Event()
         self._version_by_file: dict[str, str] = {}
 
@@ -168,10 +170,10 @@ class VersionSwitcher:
         return self._watching is None
 
     async def close(self) -> None:
-        """Stop watching. The client ends the workers."""
-        if self._watching is not None:
-            self._watching.cancel()
-            await asyncio.gather(self._watching, return_exceptions=True)
+        """Stop watching, and wait for verdicts that are being stored. The client ends the workers."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
     # Internal.
 
@@ -205,6 +207,8 @@ class VersionSwitcher:
     def _start_watching(self, version: _InUse) -> None:
         name = f"watching version {version.accepted.manifest.version}"
         self._watching = start_task(self._watch(version), name)
+        self._tasks.add(self._watching)
+        self._watching.add_done_callback(self._tasks.discard)
 
     async def _watch(self, watched: _InUse) -> None:
         """Watch a version until there is a verdict, then keep it or roll it back."""
