@@ -1,5 +1,5 @@
 # One device of a flockmq mesh, for x86_64 and aarch64. BuildKit is not needed.
-# With `--build-arg MACHINE_CODE=true`, the broker is compiled; docs/docker.md says what that gains and costs.
+# With `--build-arg MACHINE_CODE=true`, the broker is compiled; docs/features/compose.md says what that gains and costs.
 FROM python:3.11-slim-bookworm AS builder
 
 WORKDIR /src

@@ -16,7 +16,7 @@
 #
 #     docker compose exec j-1-1 mosquitto_sub -p 1884 -t '#' -v
 #
-# If the host's ports are taken, set MQTT_PORT and PAGE_PORT. docs/docker.md has more.
+# If the host's ports are taken, set MQTT_PORT and PAGE_PORT. docs/features/compose.md has more.
 
 name: flockmq
 

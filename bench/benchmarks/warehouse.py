@@ -6,7 +6,7 @@ appends the bytecodes a second of each function to a file.
 | row | measures |
 |---|---|
 | `robot-N`, `camera-N` | that device among N observers. The robot has a tracker, a model and a command |
-| `shelves-N` | a robot with the recommended file of `docs/guards.md`, between shelves |
+| `shelves-N` | a robot with the recommended file of `docs/guide/robot.toml`, between shelves |
 | `uplink-N`, `udp-N` | the robot's commands when its busiest link dies, or its datagrams are blocked |
 | `disk` | what a lone device writes with one new person a second |
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 __all__ = ["Crossing", "count_right", "true_crossings"]
 
 STAY_FRAMES: Final = 3
-"""As in the definition of a crossing in docs/camera.md."""
+"""As in the definition of a crossing in docs/features/counting.md."""
 EARLY_S: Final = 1.0
 """How long before the true crossing a camera may report it, since detected and labelled boxes differ."""
 LATE_S: Final = 3.0

@@ -114,7 +114,7 @@ def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str,
 
 
 def _recommended(floor: dict[str, Any], command: dict[str, Any]) -> dict[str, Any]:
-    """Return the robot's file of `docs/guards.md`, without the keys that earlier releases refuse."""
+    """Return the robot's file of `docs/guide/robot.toml`, without the keys that earlier releases refuse."""
     floor |= {
         "pose": "pose",
         "body": {"kind": "robot", "radius_m": 0.4},

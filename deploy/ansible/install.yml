@@ -1,4 +1,4 @@
-# Installs or upgrades flockmq on one device after the other, and stops at the first failure. docs/raspberry-pi.md
+# Installs or upgrades flockmq on one device after the other, and stops at the first failure. docs/features/raspberry-pi.md
 # describes the inventory and the variables.
 #
 #   ansible-playbook -i pis.ini deploy/ansible/install.yml -e flockmq_wheel=dist/FILE.whl
@@ -85,5 +85,5 @@
 
     - name: Name a device that is in no fleet yet
       ansible.builtin.debug:
-        msg: "{{ inventory_hostname }} has no device.toml. Enrol it and start its service, as docs/raspberry-pi.md describes."
+        msg: "{{ inventory_hostname }} has no device.toml. Enrol it and start its service, as docs/features/raspberry-pi.md describes."
       when: not config.stat.exists

@@ -15,8 +15,7 @@ if TYPE_CHECKING:
 
 __all__ = ["SCANNER", "robot_file", "speed_topic"]
 
-MANUAL: Final = Path(__file__).parents[2] / "docs" / "guards.md"
-"""Its first TOML block is the file."""
+FILE: Final = Path(__file__).parents[2] / "docs" / "guide" / "robot.toml"
 SCANNER: Final = "lidar"
 """The file's name for the robot's own sensor."""
 
@@ -36,4 +35,4 @@ def speed_topic(tables: dict[str, Any]) -> str:
 
 @cache
 def _recommended() -> dict[str, Any]:
-    return tomllib.loads(MANUAL.read_text().split("```toml\n")[1].partition("```")[0])
+    return tomllib.loads(FILE.read_text())

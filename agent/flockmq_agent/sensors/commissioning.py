@@ -42,7 +42,7 @@ def as_override(change: SettingChange) -> SettingChange:
     if not change.device:
         raise SettingError(f"{change.name} belongs to one device; name it with --device")
     if not isinstance(values, dict):
-        raise SettingError(f"{change.name} takes a JSON object, or null; see docs/commissioning.md")
+        raise SettingError(f"{change.name} takes a JSON object, or null; see topics.md")
     return change._replace(revise=partial(_merged, change.name, values))
 
 

@@ -22,7 +22,7 @@ from tests.support.ports import free_ports
 from tests.support.program import DEADLINE_S, PROGRAM, poll_until, run_cli, running
 
 UNIT = ROOT / "deploy" / "systemd" / "flockmq.service"
-PAGE = (ROOT / "docs" / "raspberry-pi.md").read_text()
+PAGE = (ROOT / "docs" / "guide" / "install.md").read_text()
 INSTALLER = (ROOT / "deploy" / "pi" / "install").read_text()
 
 

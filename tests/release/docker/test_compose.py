@@ -1,4 +1,4 @@
-"""The fleet of docker-compose.yml, tested with the commands of docs/docker.md."""
+"""The fleet of docker-compose.yml, tested with the commands of docs/features/compose.md."""
 
 import json
 import os
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.timeout(300)]
 
 
 def page_blocks(language):
-    page = (ROOT / "docs" / "docker.md").read_text()
+    page = (ROOT / "docs" / "features" / "compose.md").read_text()
     return re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
 
 
@@ -298,7 +298,7 @@ def test_viewer_can_subscribe_from_the_host(fleet, tmp_path):
     here = str(tmp_path / "desk")
     fleet.run("docker compose cp authority:/ca/desk desk".replace(" desk", f" {here}"))
     address = fleet.run("docker compose exec j-1-1 hostname -i").strip()
-    page = (ROOT / "docs" / "docker.md").read_text()
+    page = (ROOT / "docs" / "features" / "compose.md").read_text()
     (shown,) = re.findall("^mosquitto_sub --insecure .*", page, re.MULTILINE)
     words = shlex.split(shown.replace("172.18.0.3", address).replace(" desk/", f" {here}/"))
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""docker-compose.yml, its configuration and docs/docker.md agree with the demo. Needs no container engine."""
+"""docker-compose.yml, its configuration and docs/features/compose.md agree with the demo. Needs no container engine."""
 
 import ast
 import os
@@ -26,7 +26,7 @@ from tests.support.paths import ROOT
 
 DEPLOY = ROOT / "deploy" / "compose"
 SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
-PAGE = (ROOT / "docs" / "docker.md").read_text()
+PAGE = (ROOT / "docs" / "features" / "compose.md").read_text()
 
 
 def blocks(language):

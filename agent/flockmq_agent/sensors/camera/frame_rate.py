@@ -16,7 +16,7 @@ __all__ = ["FrameRate"]
 
 COUNTING_MIN: Final = 1.5
 """Frames per second below which walkers move too far between two frames to keep their ids. Counting still works well at
-two frames a second, which a camera that is polled for snapshots almost reaches (docs/camera.md)."""
+two frames a second, which a camera that is polled for snapshots almost reaches (docs/features/counting.md)."""
 SAMPLES: Final = 9
 """The number of recent durations of which the median is taken, to ignore an outage or a slow first inference."""
 

@@ -161,7 +161,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     chosen = read_with_lens(options, "docs/reference/keys.md#camera")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
-            "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
+            "[sensor]: set model to a file, or detector to a model that other devices share; see docs/reference/keys.md#camera"
         )
     check_geometry(chosen, is_floor_new=False)
     return chosen
@@ -187,7 +187,7 @@ def check_geometry(options: Options, *, is_floor_new: bool = True) -> None:
     _check_regions("masks", {str(number): each for number, each in enumerate(options.masks, 1)})
     flaw_of = calibration_flaw if is_floor_new else fatal_flaw
     if options.floor and (flaw := flaw_of(options.floor, options.lens)):
-        raise SensorError(f"floor in [sensor] {flaw}; see docs/calibration.md")
+        raise SensorError(f"floor in [sensor] {flaw}; see docs/guide/commission.md")
 
 
 def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
@@ -207,4 +207,4 @@ def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
             )
         flaw = image_flaw_of(points, is_line=option == "lines")
         if flaw:
-            raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/camera.md")
+            raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/reference/keys.md#camera")

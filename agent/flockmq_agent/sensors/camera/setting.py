@@ -32,7 +32,7 @@ def overridden(options: Options, values: Mapping[str, Any]) -> Options:
             f"a camera's setting has no key {unknown[0]:.40}; use {', '.join(KEYS)}", *dependent
         )
     try:
-        given = read_options({"source": 0, **values}, Options, "docs/commissioning.md")
+        given = read_options({"source": 0, **values}, Options, "docs/reference/keys.md#camera")
         changes = {key: getattr(given, key) for key in values}
         changes["masks"] = tuple(dict.fromkeys((*options.masks, *given.masks)))
         result = replace(options, **changes)

@@ -3,7 +3,7 @@
     [{"kind": "person", "x": 12.5, "y": 7.5}, {"id": "Pallet_7", "kind": "pallet", "x": 3, "y": 4}]
 
 A scan may also be an object with the list in `objects`, and with `frame`, `pose` and `covers`. What cannot be
-read is passed on with its reason, by the rule in `doubts.py`. An empty payload ends the observer. docs/floor.md has all
+read is passed on with its reason, by the rule in `doubts.py`. An empty payload ends the observer. topics.md has all
 fields.
 """
 

@@ -44,7 +44,7 @@ async def test_bare_table_serves_the_fleet_on_loopback(tmp_path, monkeypatch):
 
 @pytest.mark.virtual_time
 async def test_file_of_the_manual_works(tmp_path):
-    manual = (ROOT / "docs" / "amqtt.md").read_text()
+    manual = (ROOT / "docs" / "guide" / "connect.md").read_text()
     text = re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1].replace("1884", "0")
     async with device_with(tmp_path, text=text) as device, client_at(device, "flock/#") as client:
         await until(lambda: client.got, "a message")

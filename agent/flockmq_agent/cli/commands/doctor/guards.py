@@ -123,7 +123,7 @@ def _check_hall(floor: FloorConfig, state: Path) -> Iterator[Finding]:
             "warn",
             f"the device has no hall yet, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
             "behind a shelf",
-            "list the walls and shelves in a file, and run `flockmq hall set FILE`; see docs/floor.md",
+            "list the walls and shelves in a file, and run `flockmq hall set FILE`; see docs/guide/commission.md",
         )
 
 

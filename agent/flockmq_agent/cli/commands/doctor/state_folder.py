@@ -49,7 +49,7 @@ def check_state_folder(state: Path) -> Iterator[Finding]:
             "warn",
             f"{state} is in memory (tmpfs or an overlay on it), so each boot loses acknowledged messages, models and "
             "renewed certificates",
-            "keep the state on a disk: docs/raspberry-pi.md#a-read-only-sd-card",
+            "keep the state on a disk: docs/features/raspberry-pi.md#a-read-only-sd-card",
         )
     if damaged := damaged_files(state):
         names = ", ".join(path.name for path in damaged)

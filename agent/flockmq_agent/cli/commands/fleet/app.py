@@ -350,7 +350,7 @@ def calibrate(
     """Let a camera calibrate itself from the other observers.
 
     Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
-    docs/calibration.md.
+    docs/guide/commission.md.
     """
     import asyncio
 

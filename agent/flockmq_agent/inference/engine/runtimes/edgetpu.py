@@ -31,7 +31,7 @@ __all__ = [
 
 LIBRARY: Final = "libedgetpu.so.1"
 LIBRARY_REMEDY: Final = (
-    "install libedgetpu1-std 16.0tf2.19.1 or later (docs/raspberry-pi.md#a-coral-edge-tpu)"
+    "install libedgetpu1-std 16.0tf2.19.1 or later (docs/guide/install.md#a-coral-edge-tpu)"
 )
 OPERATOR: Final = b"edgetpu-custom-op"
 """The operator into which `edgetpu_compiler` turns the parts of a model that the accelerator runs."""

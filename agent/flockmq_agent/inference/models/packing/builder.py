@@ -141,7 +141,7 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE) -> Backend:
         as_onnx = " is not a TFLite file; as an ONNX file" if is_onnx else ""
         remedy = "`flockmq doctor` shows which runtime is installed"
         if "protobuf parsing failed" in error.reason:  # such as a pickle
-            remedy = "export the model to ONNX or TFLite, as docs/models.md shows"
+            remedy = "export the model to ONNX or TFLite, as docs/guide/models.md shows"
         elif "tensor(double)" in error.reason:  # from pandas; skl2onnx does not convert it
             remedy = 'convert the numbers to float32 before the export, as in table.astype({"celsius": "float32"})'
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None

@@ -61,7 +61,7 @@ __all__ = [
 KINDS: Final[tuple[Kind, ...]] = (Kind.TFLITE, Kind.ONNX)
 """Variants that the worker can run, in order of preference."""
 UNSIGNED_ADVICE: Final = (
-    "this fleet has no identities, so manifests cannot be signed; create identities (docs/security.md), or set "
+    "this fleet has no identities, so manifests cannot be signed; create identities (docs/guide/security.md), or set "
     "unsigned = true in [model] to accept manifests from anyone"
 )
 

@@ -41,7 +41,7 @@ def read_lens(path: str, rotate: int) -> Intrinsics:
         why = str(error).partition("\n")[0]
         remedy = "" if "; " in why else "; give a file of OpenCV or ROS"
         raise SensorError(
-            f"lens in [sensor]: {path} cannot be used: {why}{remedy}, see docs/calibration.md"
+            f"lens in [sensor]: {path} cannot be used: {why}{remedy}, see docs/reference/keys.md#camera"
         ) from None
     for _ in range(rotate // 90):
         lens = Intrinsics(lens.focal[::-1], (1 - lens.centre[1], lens.centre[0]), lens.bend)
