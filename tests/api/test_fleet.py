@@ -29,7 +29,7 @@ from tests.support.program import device_toml
 from tests.support.users import written
 from tests.support.waiting import DEADLINE_S, until
 
-PAGE = ROOT / "docs" / "python.md"
+PAGE = ROOT / "docs/features/python.md"
 ONE_READING = """
 import asyncio, time
 from flockmq import Observation

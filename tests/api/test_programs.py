@@ -1,4 +1,4 @@
-"""The whole programs that docs/python.md names. test_fleet.py runs the notebook."""
+"""The whole programs that python.md and work-queues.md name. test_fleet.py runs the notebook."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,9 @@ from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.waiting import DEADLINE_S
 
-PAGE = (ROOT / "docs" / "python.md").read_text()
+PAGE = "".join(
+    (ROOT / "docs/features" / name).read_text() for name in ("python.md", "work-queues.md")
+)
 
 
 @pytest.fixture(autouse=True)

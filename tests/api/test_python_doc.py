@@ -1,4 +1,4 @@
-"""docs/python.md: its examples run and print what it says."""
+"""The examples of python.md and work-queues.md in docs/features run, and print what the pages say."""
 
 import re
 import subprocess
@@ -9,7 +9,9 @@ import flockmq
 from sim.devices.releases import COMMITS
 from tests.support.paths import ROOT
 
-PAGE = (ROOT / "docs" / "python.md").read_text()
+PAGE = "".join(
+    (ROOT / "docs/features" / name).read_text() for name in ("python.md", "work-queues.md")
+)
 EXAMPLE = r"```python\n([^`]*)```\n\n```text\n(.*?)```"
 EXAMPLES = re.findall(EXAMPLE, PAGE, re.DOTALL)
 
@@ -48,8 +50,8 @@ def test_examples_of_earlier_releases_print_the_same(release, tmp_path, monkeypa
 
 
 def test_all_examples_are_run():
-    """test_fleet.py runs the notebook, and test_models_doc.py the class of features."""
-    assert len(EXAMPLES) + 2 == PAGE.count("```python")
+    """test_fleet.py runs the notebook."""
+    assert len(EXAMPLES) + 1 == PAGE.count("```python")
 
 
 def test_names_are_sorted_and_importable():

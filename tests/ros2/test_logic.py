@@ -22,8 +22,8 @@ from tests.support.paths import ROOT
 from tests.support.waiting import until
 
 LEASE = "0000500 000000006439671 0.2"
-MANUAL = (ROOT / "docs" / "ros2.md").read_text()
-DEVICE = re.search(r"```toml\n(.*?)```", MANUAL, re.DOTALL)[1]
+MANUAL = (ROOT / "docs/features/ros2.md").read_text()
+DEVICE = (ROOT / "deploy/recipes/ros2.toml").read_text()
 
 
 def header(frame, at_s):
@@ -185,13 +185,13 @@ def test_whole_number_is_taken_for_a_parameter_of_another_type():
         Settings(robot_radius_m="0,3")
 
 
-def test_launch_file_and_manual_have_every_parameter():
+def test_launch_file_passes_and_describes_every_parameter():
     launch = ET.parse(ROOT / "deploy/ros2/launch/flockmq.launch.xml")
     defaults = {each.get("name"): each.get("default") for each in launch.iter("arg")}
     passed = {each.get("name"): each.get("value") for each in launch.iter("param")}
     for name, default in dataclasses.asdict(Settings()).items():
         assert (defaults[name], passed[name]) == (str(default).lower(), f"$(var {name})")
-    assert all(f"`{name}`" in MANUAL for name in defaults)
+    assert all(each.get("description") for each in launch.iter("arg"))
 
 
 @pytest.mark.slow

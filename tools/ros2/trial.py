@@ -1,4 +1,4 @@
-"""Drives the simulated robot through the node, with the `device.toml` of docs/ros2.md. `check_ros2.sh` starts it.
+"""Drives the simulated robot through the node, with deploy/recipes/ros2.toml. `check_ros2.sh` starts it.
 
 Each run has new processes: two devices, the node and the robot. The added time runs from just before the robot
 publishes a velocity until the node's middleware stamps its own message, so it includes the one extra hop.
@@ -9,7 +9,6 @@ import contextlib
 import json
 import math
 import os
-import re
 import signal
 import socket
 import statistics
@@ -37,8 +36,7 @@ class _Run:
         self.stack = stack
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.log = stack.enter_context((self.folder / "output").open("w"))
-        manual = re.findall(r"```toml\n(.*?)```", Path("docs/ros2.md").read_text(), re.DOTALL)
-        self.device = self.start_device("r1", manual[0])
+        self.device = self.start_device("r1", Path("deploy/recipes/ros2.toml").read_text())
         self.start_device("gate", GATE)
         package = environment / "install/flockmq_ros/lib"
         modules = next(package.glob("python*/site-packages"))

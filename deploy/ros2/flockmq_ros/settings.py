@@ -1,4 +1,4 @@
-"""The node's parameters, which docs/ros2.md explains."""
+"""The node's parameters, which the launch file describes."""
 
 import math
 from dataclasses import dataclass, fields

@@ -1,21 +1,21 @@
 <launch>
-  <arg name="namespace" default="/"/>
-  <arg name="cmd_vel_in" default="cmd_vel_in"/>
-  <arg name="cmd_vel" default="cmd_vel"/>
-  <arg name="poses" default="poses"/>
-  <arg name="detections" default="detections"/>
-  <arg name="tf" default="tf"/>
-  <arg name="stamped" default="false"/>
-  <arg name="map_frame" default="map"/>
-  <arg name="base_frame" default="base_link"/>
-  <arg name="kind" default="person"/>
-  <arg name="robot_radius_m" default="0.3"/>
-  <arg name="object_radius_m" default="0.3"/>
-  <arg name="acceleration_mps2" default="2.5"/>
-  <arg name="command" default="local/speed"/>
-  <arg name="host" default="127.0.0.1"/>
-  <arg name="port" default="1883"/>
-  <arg name="use_sim_time" default="false"/>
+  <arg name="namespace" default="/" description="The namespace of the node and its topics."/>
+  <arg name="cmd_vel_in" default="cmd_vel_in" description="The topic with the velocities to limit."/>
+  <arg name="cmd_vel" default="cmd_vel" description="The topic that the drive reads."/>
+  <arg name="poses" default="poses" description="The topic of a detector that publishes PoseArray."/>
+  <arg name="detections" default="detections" description="The topic of a detector that publishes Detection3DArray."/>
+  <arg name="tf" default="tf" description="The topic of transforms. For a tree that all namespaces share, give /tf."/>
+  <arg name="stamped" default="false" description="Whether velocities are TwistStamped, as in Nav2 from Kilted on."/>
+  <arg name="map_frame" default="map" description="The frame of the fleet's map, an ancestor of base_frame."/>
+  <arg name="base_frame" default="base_link" description="The frame of the robot."/>
+  <arg name="kind" default="person" description="The kind of a pose, and of a detection without a class."/>
+  <arg name="robot_radius_m" default="0.3" description="A turn is limited by its speed at this radius."/>
+  <arg name="object_radius_m" default="0.3" description="The radius of objects in the point cloud and the markers."/>
+  <arg name="acceleration_mps2" default="2.5" description="How fast the limit may rise. It falls at once."/>
+  <arg name="command" default="local/speed" description="The topic of the device's command."/>
+  <arg name="host" default="127.0.0.1" description="The device's address."/>
+  <arg name="port" default="1883" description="The device's MQTT port. For a login, set FLOCKMQ_USER and FLOCKMQ_PASSWORD."/>
+  <arg name="use_sim_time" default="false" description="Whether the node follows the clock of a simulation."/>
 
   <node pkg="flockmq_ros" exec="node" name="flockmq" namespace="$(var namespace)" output="screen">
     <remap from="cmd_vel_in" to="$(var cmd_vel_in)"/>

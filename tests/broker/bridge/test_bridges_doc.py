@@ -1,4 +1,4 @@
-"""Tests the examples in docs/bridges.md as written."""
+"""Tests the examples in bridges.md and hubs.md of docs/features as written."""
 
 import asyncio
 import re
@@ -16,7 +16,7 @@ from tests.broker.node.fleet import Listener, established
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
 
-PAGE = (ROOT / "docs" / "bridges.md").read_text()
+PAGE = "".join((ROOT / "docs/features" / name).read_text() for name in ("bridges.md", "hubs.md"))
 BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 
 
@@ -30,7 +30,7 @@ def toml(words):
 
 @needs_mosquitto
 async def test_example_of_a_hub_works(tmp_path):
-    (command,) = [text for kind, text in BLOCKS if not kind and "hub.key" in text]
+    (command,) = [text for kind, text in BLOCKS if kind == "sh" and "hub.key" in text]
     subprocess.run(command, shell=True, check=True, cwd=tmp_path)
 
     async with foreign("mosquitto", tmp_path) as hub:
@@ -82,5 +82,5 @@ def test_examples_of_prefixes_and_rates_reach_the_bridge(tmp_path):
 
     prefixed = bridge_of("remote_prefix")
     assert prefixed.prefixes.to_broker("sales/today") == "shops/north/sales/today"
-    assert prefixed.limits == NO_LIMITS
+    assert bridge_of("machines/#").limits == NO_LIMITS
     assert bridge_of("messages_s").limits == RateLimits(bytes_s=62_500, messages_s=90)

@@ -1,4 +1,4 @@
-"""The settings of docs/recipes.md, and imitations of its sensors. Each is a program that sees one person, or None."""
+"""The files in deploy/recipes, and imitations of their sensors. Each is a program that sees one person, or None."""
 
 import asyncio
 import json
@@ -6,15 +6,14 @@ import math
 import time
 from itertools import count
 
-from tests.project.docs.pages import blocks
+from tests.support.paths import ROOT
 
-PAGE = "docs/recipes.md"
-VEHICLE = "A VDA 5050 vehicle"
-FRIGATE, RADAR, TAGS = "Frigate", "An LD2450 radar with ESPHome", "UWB tags"
+RECIPES = ROOT / "deploy" / "recipes"
+VEHICLE, FRIGATE, RADAR, TAGS = "vda5050", "frigate", "ld2450", "uwb-tags"
 
 
-def recipe(heading):
-    return blocks(PAGE, heading)[0].text
+def recipe(name):
+    return (RECIPES / f"{name}.toml").read_text()
 
 
 def _pixel(x, y, z):

@@ -1,4 +1,4 @@
-"""The VDA 5050 recipe of docs/recipes.md, against the virtual vehicle of vda-5050-lib."""
+"""The VDA 5050 recipes of deploy/recipes, against the virtual vehicle of vda-5050-lib."""
 
 import asyncio
 import contextlib
@@ -14,8 +14,7 @@ from msgspec.structs import replace
 
 from flockmq.testing import LocalFleet
 from tests.agent.sensors.floor.devices import places, send, thing
-from tests.project.docs.pages import blocks
-from tests.project.docs.products import PAGE, VEHICLE, collected, recipe
+from tests.project.docs.products import VEHICLE, collected, recipe
 from tests.support.waiting import DEADLINE_S, until
 
 TOPIC = "uagv/v2/acme/agv-1"
@@ -91,9 +90,7 @@ async def resume_and_order(device):
 @needs_vehicle
 @pytest.mark.slow
 async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free():
-    settings = recipe(VEHICLE) + recipe("Pause it for people").replace(
-        '"actions"', '"instantActions"'
-    )
+    settings = recipe(VEHICLE).replace('"actions"', '"instantActions"')
     ahead_m, works = [], asyncio.Event()
 
     async def camera(device):
@@ -148,7 +145,7 @@ async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free()
 @pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_vehicle_that_sends_only_what_version_3_requires_is_paused_and_resumed():
-    settings = recipe(VEHICLE) + recipe("Pause it for people")
+    settings = recipe(VEHICLE)
     settings = settings.replace("agvPosition", "mobileRobotPosition").replace(
         "positionInitialized", "localized"
     )
@@ -200,16 +197,14 @@ async def test_vehicle_behind_bridges_is_paused_when_its_device_is_lost(monkeypa
         while True:
             await send(device, {"objects": people, "covers": HALL})
 
-    inward, outward = (each.text for each in blocks(PAGE, "At another broker"))
+    inward, outward = recipe("vda5050-bridge"), recipe("vda5050-gateway")
     monkeypatch.setattr(module, "_local", with_bridges)
     async with LocalFleet() as elsewhere, LocalFleet() as fleet:
         plant = await elsewhere.add_device({"device": "plant"})
         elsewhere.run("plant", vehicle)
         gateway = await fleet.add_device(tomllib.loads(outward))
         await asyncio.sleep(5)
-        agv = await fleet.add_device(
-            tomllib.loads(recipe(VEHICLE) + recipe("Pause it for people") + inward)
-        )
+        agv = await fleet.add_device(tomllib.loads(recipe(VEHICLE) + inward))
         await until(lambda: paused[-1], "the pause on unwatched ground")
         fleet.run("gateway", camera)
         await until(lambda: places(gateway) == [("robot", 5, 2)], "the vehicle on the map")

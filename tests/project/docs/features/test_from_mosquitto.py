@@ -1,6 +1,5 @@
-"""The files that docs/from-mosquitto.md prints are valid."""
+"""The files that from-mosquitto.md and load-balancers.md of docs/features print are valid."""
 
-import re
 import shutil
 import subprocess
 import tomllib
@@ -9,10 +8,9 @@ import pytest
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_broker.security.users.users_file import parse_users
-from tests.support.paths import ROOT
+from tests.project.docs.pages import blocks
 
-PAGE = (ROOT / "docs" / "from-mosquitto.md").read_text()
-BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+BLOCKS = blocks("docs/features/from-mosquitto.md") + blocks("docs/features/load-balancers.md")
 
 
 def block(start):

@@ -1,4 +1,4 @@
-"""The commands of docs/sites.md join two sites."""
+"""The commands of docs/features/sites.md join two sites."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import DEADLINE_S
 
-PAGE = (ROOT / "docs" / "sites.md").read_text()
+PAGE = (ROOT / "docs/features/sites.md").read_text()
 TRY = PAGE.partition("## Try it on one machine\n")[2].partition("\n## ")[0]
 
 
@@ -22,7 +22,7 @@ TRY = PAGE.partition("## Try it on one machine\n")[2].partition("\n## ")[0]
 @needs_mosquitto
 def test_two_sites_are_joined_on_one_machine(tmp_path):
     """As shown, but on free ports, until both sites and one message of the other one are there."""
-    settings, commands = re.findall(r"```(?:toml)?\n(.*?)```", TRY, re.DOTALL)
+    settings, commands = re.findall(r"```(?:toml|sh)\n(.*?)```", TRY, re.DOTALL)
     first = free_ports(3)
     for port in (1883, 1884, 1885):
         settings = settings.replace(f"port = {port}", f"port = {first + port - 1883}")

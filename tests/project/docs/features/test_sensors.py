@@ -1,9 +1,8 @@
-"""The device.toml files of docs/sensors.md, and what it says of readings from MQTT topics."""
+"""The examples of sensors.md and hourly-counts.md in docs/features work."""
 
 import asyncio
 import json
 import re
-import shlex
 import sys
 from types import ModuleType
 
@@ -13,14 +12,15 @@ import pytest
 
 from flockmq_agent.core.config.device_config import BrokerConfig, load
 from flockmq_agent.device import Device
-from flockmq_agent.sensors.mqtt.sensor import ReadingMapping
 from flockmq_broker.bridge.election import claims as bridge_claims
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
+from tests.project.docs.pages import blocks
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
 
-PAGE = (ROOT / "docs" / "sensors.md").read_text()
-BOARD, MQTT, OWN, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+PAGE = (ROOT / "docs/features/sensors.md").read_text()
+MQTT, OWN = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+HOURLY = blocks("docs/features/hourly-counts.md")[0].text
 CODE = re.compile(r"`([^`]+)`")
 
 
@@ -39,12 +39,6 @@ async def published_and_read(path, published):
         return {name: dict(heard.message) for (_, name), heard in world().measurements.items()}
 
 
-def test_several_sensors_are_valid(tmp_path):
-    path = tmp_path / "device.toml"
-    path.write_text(SEVERAL)
-    assert [sensor.name for sensor in load(path).sensors] == ["drive", "gas"]
-
-
 async def test_sensor_of_the_page_gives_its_reading(tmp_path, monkeypatch):
     (code,) = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
     module = ModuleType("my_sensor")
@@ -57,27 +51,14 @@ async def test_sensor_of_the_page_gives_its_reading(tmp_path, monkeypatch):
         assert device.readings["gateway", "load"]["last_minute"] >= 0
 
 
-async def test_message_of_a_board_becomes_a_reading(tmp_path):
-    path = tmp_path / "device.toml"
-    path.write_text(BOARD)
-    topic, payload = shlex.split(re.search("^flockmq pub (.*)", PAGE, re.MULTILINE)[1])
-    assert await published_and_read(path, [(topic, payload)]) == {"air-cellar": json.loads(payload)}
-
-
 async def test_each_payload_of_the_page_gives_its_reading(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(MQTT)
     table = PAGE.partition("| from | published |")[2].partition("\n\n")[0]
     rows = [CODE.findall(line) for line in table.splitlines()[2:]]
-    assert len(rows) == 5
+    assert len(rows) == 4
     found = await published_and_read(path, [(topic, payload) for topic, payload, *_ in rows])
     assert found == {name: json.loads(values) for *_, name, values in rows}
-
-
-def test_page_shows_every_key_of_an_entry():
-    table = PAGE.partition("has these keys:")[2].partition("\n\n")[2].partition("\n\n")[0]
-    shown = re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
-    assert shown == list(ReadingMapping.__struct_fields__)
 
 
 @pytest.mark.slow

@@ -1,8 +1,7 @@
-"""docs/together.md: its two devices start, and its program uses their model."""
+"""The devices of together.md and inference-server.md in docs/features start, and the program uses their model."""
 
 import asyncio
 import math
-import re
 from contextlib import AsyncExitStack
 
 import msgspec
@@ -14,15 +13,10 @@ from flockmq_agent.device import Device
 from flockmq_agent.http.part import HttpPart
 from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.offload.fleet import helpers, offered
-from tests.support.paths import ROOT
+from tests.project.docs.pages import blocks
 
-DOCS = ROOT / "docs"
-PAGE = (DOCS / "together.md").read_text()
-HELPER, ADDED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
-CALLER = (DOCS / "models.md").read_text().partition("## Features in Python")[2].split("```")[
-    1
-].removeprefix("toml") + ADDED
-TRITON, PLAIN = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+HELPER, CALLER = (each.text for each in blocks("docs/features/together.md"))
+SERVER, PROGRAM = (each.text for each in blocks("docs/features/inference-server.md"))
 
 
 def device(folder, text, near=None):
@@ -39,11 +33,12 @@ def device(folder, text, near=None):
 
 @pytest.mark.slow
 async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
+    assert SERVER == HELPER + "\n[http]\n"
     draft = good(tmp_path / "models")
     printed = []
 
     async with AsyncExitStack() as stack:
-        helper = await stack.enter_async_context(device(tmp_path, HELPER))
+        helper = await stack.enter_async_context(device(tmp_path, SERVER))
         text = CALLER.replace('"occupancy"\n', f'"occupancy"\ndirectory = "{tmp_path}/models"\n')
         caller = await stack.enter_async_context(device(tmp_path, text, helper.node))
         await caller.publish_model(payload(draft, 1, site="home"))
@@ -57,17 +52,10 @@ async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path
             await caller.infer("occupancy", [[math.nan] * 4])
         with pytest.raises(NoAnswer, match=" other"):
             await caller.infer("other", [0.1, 0.5])
-        program = PLAIN.replace("8080", str(helper._parts.require(HttpPart).port))
+        program = PROGRAM.replace("8080", str(helper._parts.require(HttpPart).port))
         await asyncio.to_thread(exec, program, {"print": lambda *values: printed.extend(values)})
 
     expected = answer.output
     output, parameters = printed
     assert output == expected.ravel().tolist()
     assert (parameters["device"], parameters["kind"]) == ("gateway", "full")
-
-
-def test_program_with_tritonclient_names_the_same_tensors_as_the_other():
-    compile(TRITON, "together.md", "exec")
-    for name in ("input", "output", "occupancy", "127.0.0.1:8080"):
-        assert name in TRITON
-        assert name in PLAIN

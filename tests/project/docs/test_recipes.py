@@ -1,4 +1,4 @@
-"""docs/recipes.md and docs/mappings.md: their sensors work as they are written."""
+"""deploy/recipes and docs/features/mappings.md: their sensors work as they are written."""
 
 import asyncio
 import math
@@ -10,14 +10,13 @@ import tomllib
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, problems, scanning
-from tests.project.docs.pages import blocks, section
+from tests.project.docs.pages import blocks
 from tests.project.docs.products import (
     FRIGATE,
-    PAGE,
     RADAR,
+    RECIPES,
     TAGS,
     VEHICLE,
     collected,
@@ -32,8 +31,8 @@ GATE = 'device = "gate"\n[floor]\nzones = { press = [[4, 1], [6, 1], [6, 3], [4,
 STATS = '{"cameras": {"door": {"camera_fps": 5, "skipped_fps": %d, "detection_enabled": true}}}'
 
 
-def settings(*headings):
-    return tomllib.loads(GATE + "".join(map(recipe, headings)))
+def settings(*names):
+    return tomllib.loads(GATE + "".join(map(recipe, names)).replace('device = "gate"', ""))
 
 
 def people(device):
@@ -45,26 +44,17 @@ def age_s(device):
     return (time.monotonic_ns() - observer.scanned_ns) / 1e9
 
 
-@pytest.mark.parametrize(
-    ("page", "heading"),
-    [
-        ("docs/mappings.md", "Write and try a mapping"),
-        (PAGE, FRIGATE),
-        (PAGE, RADAR),
-        (PAGE, TAGS),
-        (PAGE, VEHICLE),
-    ],
-)
-def test_sample_message_gives_what_the_page_shows(tmp_path, page, heading):
-    toml, command, shown = (each.text for each in blocks(page, heading))
-    (path := tmp_path / "device.toml").write_text(toml if "device =" in toml else GATE + toml)
-    _, *words = shlex.split(command.replace("\\\n", ""))
-    assert output_of(*words, "--config", path) == shown
+@pytest.mark.parametrize("name", [FRIGATE, RADAR, TAGS, VEHICLE])
+def test_sample_message_gives_what_the_recipe_shows(name):
+    sample = "".join(re.findall(r"(?m)^#   (.*\n)", recipe(name)))
+    command, shown = sample.replace("\\\n", "").split("\n", 1)
+    assert output_of(*shlex.split(command.removeprefix("$ flockmq")), cwd=RECIPES) == shown
 
 
-def test_page_shows_every_key():
-    shown = re.findall(r"(?m)^\| `(\w+)` \|", section("docs/mappings.md", "Keys"))
-    assert shown == list(ScanOptions.__struct_fields__)
+def test_sample_message_gives_what_the_page_shows(tmp_path):
+    toml, command, shown = (each.text for each in blocks("docs/features/mappings.md"))
+    (tmp_path / "device.toml").write_text(toml)
+    assert output_of(*shlex.split(command)[1:], cwd=tmp_path) == shown
 
 
 @pytest.mark.slow
@@ -174,10 +164,8 @@ async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(
-    ("heading", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.2})]
-)
-async def test_quick_command_relies_on_tags_but_never_on_the_radar(heading, product, speeds):
+@pytest.mark.parametrize(("name", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.2})])
+async def test_quick_command_relies_on_tags_but_never_on_the_radar(name, product, speeds):
     command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [6, 2]]}
     robot = {
         "device": "robot",
@@ -185,7 +173,7 @@ async def test_quick_command_relies_on_tags_but_never_on_the_radar(heading, prod
         "command": [command | {"fallback": 0.2, "age_max_ms": 500}],
     }
     async with LocalFleet() as fleet:
-        await fleet.add_device(settings(heading))
+        await fleet.add_device(settings(name))
         fleet.run("gate", product(lambda: (5, 2)))
         device = await fleet.add_device(robot)
         await asyncio.sleep(4)
@@ -194,7 +182,6 @@ async def test_quick_command_relies_on_tags_but_never_on_the_radar(heading, prod
         assert set(values) == speeds
 
 
-@pytest.mark.slow
 @pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_tag_without_a_fix_holds_the_robot_until_it_is_found_elsewhere():
