@@ -72,7 +72,7 @@ def make(work: Path, threads: int, names: list[str]) -> None:
 
 
 def measure(work: Path) -> None:
-    """Print the tables of `docs/developers/forecaster.md`."""
+    """Print the tables of `tools/README.md`."""
     packed = {name: read_package(DATA / "models" / name).read("tflite") for name in SHIPPED}
     forecasts = {name: runner(model) for name, model in packed.items()}
     forecasts["alone"] = runner((work / "alone.tflite").read_bytes(), alone=True)

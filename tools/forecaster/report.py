@@ -1,4 +1,4 @@
-"""The tables of `docs/developers/forecaster.md`, as Markdown."""
+"""The tables of `tools/README.md`, as Markdown."""
 
 import numpy as np
 

@@ -97,7 +97,7 @@ def make(device: str, options: Mapping[str, Any]) -> TraceSensor:
     Raises:
         SensorError: An option is invalid, or there is no such trace.
     """
-    chosen = read_options(options, TraceOptions, "docs/developers/forecaster.md")
+    chosen = read_options(options, TraceOptions, "docs/reference/keys.md")
     if is_in_seconds(chosen.started_ms):
         raise SensorError(
             "[sensor.options]: started_ms is in seconds; write milliseconds since 1970"

@@ -30,7 +30,7 @@ class LabelMean(msgspec.Struct, frozen=True, gc=False):
     examples: Annotated[int, Meta(ge=1, le=EXAMPLES_MAX)]
     """The number of examples."""
     mean: Annotated[bytes, Meta(min_length=2, max_length=MEAN_BYTES_MAX)]
-    """The mean of the examples' vectors (docs/teaching.md): float16, little-endian, in base64."""
+    """The mean of the examples' vectors (docs/features/teaching.md): float16, little-endian, in base64."""
 
     def __post_init__(self) -> None:
         """Reject a mean that is truncated, not finite, or too long to be a mean of unit vectors."""

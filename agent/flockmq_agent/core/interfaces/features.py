@@ -140,7 +140,7 @@ class KnowsDoubt(Protocol):
 
 @runtime_checkable
 class UsesOtherSites(Protocol):
-    """Features that use readings of other sites (docs/sites.md). Optional."""
+    """Features that use readings of other sites (docs/features/sites.md). Optional."""
 
     topics_of_other_sites: Sequence[str]
     """The readings' topics, such as `flock/v1/north/sensor/j-6-1/junction`. In `Snapshot`, that device is

@@ -1,7 +1,7 @@
 """Session migration: a persistent MQTT session follows its client to another device of the site.
 
-docs/developers/moving-sessions.md has the design. The terms of this package, with the names that they have in stored
-and transmitted fields:
+docs/developers/protocol.md#session-migration has the formats and the known limits. The terms of this package, with
+the names that they have in stored and transmitted fields:
 
 - The owner (`holder`) is the device that has a session.
 - The replica holder (`keeper`) is the neighbour that keeps a replica (`copy`) of each of the owner's sessions.

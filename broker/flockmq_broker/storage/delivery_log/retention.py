@@ -7,6 +7,9 @@ does not harm a reader that needs little: their shared segments are rewritten wi
 A file is changed only after the reader positions that allow the change are synced. Otherwise a power cut could move a
 reader back before entries that are gone. On a full disk no positions can be stored, but files that no reader needs are
 still deleted.
+
+An expired entry stays as a placeholder, since readers and replicas of sessions count entries. If other programs fill
+the disk, the log stops growing, but gives up nothing that it has.
 """
 
 from __future__ import annotations

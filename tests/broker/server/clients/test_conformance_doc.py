@@ -1,4 +1,4 @@
-"""Checks that conformance.md and conformance5.md list every statement, and that the tests that they name exist."""
+"""Checks that the README of each conformance suite lists every statement, and that the tests that it names exist."""
 
 import ast
 import re
@@ -11,10 +11,7 @@ import pytest
 from tests.support.paths import ROOT
 
 HERE = Path(__file__).parent
-PAGES = {
-    name: (ROOT / "docs" / "developers" / f"{name}.md").read_text()
-    for name in ("conformance", "conformance5")
-}
+PAGES = {name: (HERE / name / "README.md").read_text() for name in ("conformance", "conformance5")}
 """By the folder that has most of a page's tests."""
 ROWS = {
     name: re.findall(r"^\| MQTT-([\d.]+)-(\d+) \| (.+) \| (.+) \|$", page, re.MULTILINE)

@@ -100,7 +100,8 @@ MemberHosts = Annotated[
 SiteOfDevice = Annotated[
     str,
     typer.Option(
-        metavar="SITE", help="Site of the device, for a fleet that has several; see docs/sites.md."
+        metavar="SITE",
+        help="Site of the device, for a fleet that has several; see docs/features/sites.md.",
     ),
 ]
 CA = Path("ca")

@@ -45,7 +45,7 @@ def try_mappings(path: Path, words: Sequence[str]) -> bool:
     made = make_sensors(msgspec.structs.replace(config, sensor=tables), None)
     sensors = {n or UNNAMED: each for n, each in made.items() if isinstance(each, PositionSensor)}
     if not sensors:
-        raise ConfigError(f"{path} has no sensor with scan or pose; see docs/mappings.md")
+        raise ConfigError(f"{path} has no sensor with scan or pose; see docs/features/mappings.md")
     problems = _feed(sensors, _messages(words))
     floor = config.floor or FloorConfig()
     poses = PoseHistory(floor)

@@ -2,6 +2,8 @@
 
 `package.json` contains the draft of the manifest, and the name of each file: variants, deltas, stages and
 labels. It is written last, so an incomplete folder has none.
+
+Later releases must read all packages and manifests of this form.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["PAGE", "MappingOptions", "PositionOptions", "ScanOptions", "read_position_options"]
 
-PAGE: Final = "docs/mappings.md"
+PAGE: Final = "docs/features/mappings.md"
 TOPICS_MAX: Final = 16
 """Maximum filters of one mapping. An estimate."""
 HOLD_S_MAX: Final = 600

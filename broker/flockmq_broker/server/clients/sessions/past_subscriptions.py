@@ -3,6 +3,9 @@
 Such a filter subscribes to its inner filter, with the same rights. Instead of the retained values, the client first
 gets the matching messages of that period, as far as `[store] keep` has kept them. With MQTT 5, each carries the time at
 which it was published.
+
+Live messages wait behind the past; at QoS 0, only the newest 4 MiB do. What is left of the past ends with the
+connection, which is a loss for a persistent session.
 """
 
 from dataclasses import dataclass

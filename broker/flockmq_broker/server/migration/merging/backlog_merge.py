@@ -4,6 +4,9 @@ The two backlogs are interleaved by the messages' clocks into a new log reader, 
 commit that also stores the history. So a kill during a merge leaves the backlog as it was.
 
 On failure: `MigrationError`. The session keeps the added filters, and the merge can be repeated.
+
+Filters merge as in an observed-remove set: each SUBSCRIBE has a random tag. If the merge brings an outdated retained
+value, the current one follows it.
 """
 
 from __future__ import annotations

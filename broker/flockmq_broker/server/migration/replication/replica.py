@@ -5,6 +5,10 @@ client keeps up, the messages stay in memory and cause no disk writes. Otherwise
 
 On failure: a replica knows when it may be incomplete, for example after its device was killed. It is then fetched
 again, or the loss is recorded when the session migrates.
+
+For a shared subscription, the replica joins as an absent member. A replica is exact if it was fetched while the
+client was away; it then has the packet ids, too. An owner that was off for longer than the mesh can repair takes the
+messages of the gap from its replica.
 """
 
 from __future__ import annotations
