@@ -11,7 +11,7 @@
 
     asyncio.run(main())
 
-docs/features/python.md is the manual. Everything in `__all__` stays compatible; each name is imported when it is first used.
+docs/features/python.md is the manual. Everything in `__all__` stays compatible; each name is imported on first use.
 """
 
 from __future__ import annotations
