@@ -9,14 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
 from flockmq_agent.contract.text.names import short_hash
-from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import get_logger, write_file
+from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -25,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.runner import SilenceWatch
 
 __all__ = ["FILE", "RegularReadings"]
-
-logger = get_logger(__name__)
 
 FILE: Final = "readings.json"
 CHECK_S: Final = 5.0
@@ -52,15 +48,14 @@ class RegularReadings:
     """
 
     def __init__(self, folder: Path, settings: str, watches: Mapping[str, SilenceWatch]) -> None:
-        self._path = folder / FILE
+        consequence = "readings that stay silent are not reported"
+        self._file = StoredValue(folder / FILE, _File, _File("", {}), consequence)
         self._settings = short_hash(settings)
         self._watches = watches
         self._written: set[tuple[str, str]] = set()
-        with suppress(OSError, ValueError):
-            current = msgspec.json.decode(self._path.read_bytes(), type=_File)
-            for name in (
-                watches.keys() & current.intervals_s if current.settings == self._settings else ()
-            ):
+        current = self._file.stored
+        if current.settings == self._settings:
+            for name in watches.keys() & current.intervals_s:
                 for reading, interval_s in current.intervals_s[name].items():
                     watches[name].expect(reading, interval_s, time.monotonic())
                     self._written.add((name, reading))
@@ -77,11 +72,6 @@ class RegularReadings:
         names = {(name, reading) for name, readings in current.items() for reading in readings}
         if names == self._written:
             return False
-        content = msgspec.json.encode(_File(self._settings, current))
-        try:
-            await asyncio.to_thread(write_file, self._path, content, secret=True)
-        except (SecretUnusable, OSError) as error:
-            logger.debug("%s was not written: %s", FILE, error)  # the store reports a full disk
-        else:
+        if await self._file.save(_File(self._settings, current)):
             self._written = names
         return True

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
         write_file,
         write_files,
     )
-    from flockmq_broker.base.files.state_file import StateFile
+    from flockmq_broker.base.files.stored_value import StoredValue
     from flockmq_broker.base.files.text_file import decode_characters, decode_text, read_text
     from flockmq_broker.base.logs import get_logger
     from flockmq_broker.base.multipart import BODY_BYTES_MAX

@@ -268,9 +268,9 @@ class Bridge:
         self._publish_claim(self._claims.resign(self._progress.next_report(everything=False)))
         self._pending.value = self._outward.unsent_topics()
         self._sent.value = self._progress.ranges()
-        self._pending.write()
-        self._sent.write()
-        self._responsibility.write()
+        self._pending.try_write()
+        self._sent.try_write()
+        self._responsibility.try_write()
         self._deactivate()
         if self._client is not None:
             self._client.disconnect()
@@ -559,7 +559,7 @@ class Bridge:
             for memory in (self._pending, self._sent, self._responsibility):
                 if memory.is_due:
                     with suppress(RuntimeError):  # no thread can be started now
-                        await asyncio.to_thread(memory.write)
+                        await asyncio.to_thread(memory.try_write)
             if loop.time() >= retry_s:
                 self._outward.forget_rejected()
                 retry_s = loop.time() + REJECTED_S

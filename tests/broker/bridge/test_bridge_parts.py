@@ -299,9 +299,9 @@ def test_topics_that_could_not_be_stored_are_written_next_time(tmp_path):
     path = tmp_path / "state" / "bridge.json"
     pending = pending_retained(path)
     pending.value = ["both/x"]
-    pending.write()
+    pending.try_write()
     path.parent.mkdir()
-    pending.write()
+    pending.try_write()
     assert pending_retained(path).value == ["both/x"]
 
 

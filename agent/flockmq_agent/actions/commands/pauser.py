@@ -17,9 +17,9 @@ from flockmq_agent.actions.commands.pause_latch import ANSWER_S, PauseLatch
 from flockmq_agent.core.config.tables.commands import fill_payload
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.values.paths import value_at
-from flockmq_broker.api.errors import NotBelieved, Refused, SecretUnusable
+from flockmq_broker.api.errors import NotBelieved, Refused
 from flockmq_broker.api.node import with_expiry
-from flockmq_broker.api.runtime import StateFile, run_to_completion
+from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,16 +58,15 @@ class Pauser:
         self._config, self._node = command.pause, node
         self.topic, state = command.pause.topic, command.pause.state
         path = folder / f"pause-{zlib.crc32(self.topic.encode()):08x}.json"
-        self._file = StateFile(path, "an earlier pause is not resumed")
-        self._stored = self._read()
-        self._counter = self._stored.counter
-        self.latch = PauseLatch(command, is_own=self._stored.is_own)
+        self._file = StoredValue(path, _Stored, _Stored(), "an earlier pause is not resumed")
+        self._counter = self._file.stored.counter
+        self.latch = PauseLatch(command, is_own=self._file.stored.is_own)
         self._payloads = {
             "pause": command.pause.on,
             "resume": command.pause.off,
             "request": state.request if state else "",
         }
-        self._state_error = self._send_error = self._write_error = ""
+        self._state_error = self._send_error = ""
         self._is_running = False
         self.will_payload = self._filled(command.pause.on)
         """The pause that neighbours publish if this device is lost."""
@@ -109,8 +108,8 @@ class Pauser:
         elif latch.is_doubtful and not latch.is_wanted:
             what, why = "stays paused", "somebody else may have paused it before this device did"
             do = "resume it by hand; state.request in [command.pause] lets the device ask first"
-        elif self._write_error:
-            what, why = "has a pause whose owner is not stored", self._write_error
+        elif self._file.problem:
+            what, why = "has a pause whose owner is not stored", self._file.problem
             do = "check the disk of the state folder before you restart this device"
         else:
             return
@@ -162,25 +161,11 @@ class Pauser:
         now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         return fill_payload(template, self._counter, now).encode()
 
-    def _read(self) -> _Stored:
-        try:
-            return msgspec.json.decode(self._file.path.read_bytes(), type=_Stored)
-        except FileNotFoundError:
-            return _Stored()
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
-            self._file.keep_damaged(str(error))
-            return _Stored()
-
     async def _keep_saving(self) -> None:
         while True:
-            await run_to_completion(self._save())  # or it could overtake the write at the stop
-            await asyncio.sleep(ANSWER_S if self._write_error else TICK_S)
+            is_stored = await self._save()
+            await asyncio.sleep(TICK_S if is_stored else ANSWER_S)
 
-    async def _save(self) -> None:
-        stored = _Stored(self.latch.is_own, (self._counter // COUNTER_BLOCK + 2) * COUNTER_BLOCK)
-        try:
-            if stored != self._stored:
-                await asyncio.to_thread(self._file.write, msgspec.json.encode(stored))
-            self._stored, self._write_error = stored, ""
-        except SecretUnusable as error:
-            self._write_error = str(error)
+    async def _save(self) -> bool:
+        counter = (self._counter // COUNTER_BLOCK + 2) * COUNTER_BLOCK
+        return await self._file.save(_Stored(self.latch.is_own, counter))

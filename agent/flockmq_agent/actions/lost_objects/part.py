@@ -15,15 +15,12 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.decision.lost import LostTrack
 from flockmq_agent.world.floor.cautious import detected_place
-from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import StateFile, get_logger
+from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
 
 __all__ = ["LostObjectsPart"]
-
-logger = get_logger(__name__)
 
 FILE: Final = "lost-objects.json"
 SAVE_S: Final = 1.0
@@ -52,11 +47,10 @@ class LostObjectsPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._floor, self._device = context.world.floor_state, context.here.device
-        self._file = StateFile(Path(context.config.state) / FILE, "lost objects are forgotten")
-        self._saved = self._read()
-        self._write_error = ""
+        path = Path(context.config.state) / FILE
+        self._file = StoredValue(path, list[LostTrack], [], "lost objects are forgotten")
         self._lost = self._floor.remember_lost(
-            self._saved, time.monotonic_ns(), reach_age_ms=context.config.reach_age_ms
+            self._file.stored, time.monotonic_ns(), reach_age_ms=context.config.reach_age_ms
         )
 
     def listens(self) -> Listeners:
@@ -66,7 +60,7 @@ class LostObjectsPart(Part):
         return {"lost objects": self._keep_saving}
 
     async def stop(self) -> None:
-        await self._save(self._lost.failed() + self._lost.nearby())
+        await self._file.save(self._lost.failed() + self._lost.nearby())
 
     def problems(self) -> Iterator[ProblemFinding]:
         lost = {
@@ -84,15 +78,6 @@ class LostObjectsPart(Part):
     def _on_release(self, _: ReleasedEvent) -> None:
         self._floor.release_lost()
 
-    def _read(self) -> list[LostTrack]:
-        try:
-            return msgspec.json.decode(self._file.path.read_bytes(), type=list[LostTrack])
-        except FileNotFoundError:
-            return []
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
-            self._file.keep_damaged(str(error))
-            return []
-
     async def _keep_saving(self) -> None:
         standing: list[LostTrack] = []
         due_s = 0.0
@@ -104,19 +89,7 @@ class LostObjectsPart(Part):
                 if not _are_alike(standing, found):
                     standing, due_s = found, time.monotonic() + STANDING_S
             failed = [each for each in self._lost.failed() if _identity(each) in before]
-            await self._save(failed + standing)
-
-    async def _save(self, tracks: list[LostTrack]) -> None:
-        if tracks == self._saved:
-            return
-        try:
-            await asyncio.to_thread(self._file.write, msgspec.json.encode(tracks))
-        except SecretUnusable as error:
-            if str(error) != self._write_error:
-                logger.warning("lost objects will be forgotten at a restart: %s", error)
-            self._write_error = str(error)
-        else:
-            self._saved, self._write_error = tracks, ""
+            await self._file.save(failed + standing)
 
 
 def _identity(lost: LostTrack) -> tuple[str, str]:

@@ -5,7 +5,6 @@ not know after a power cut that a door is open, since when, or that a sensor is 
 running, and the next start restores the last successful write.
 """
 
-import asyncio
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,13 +13,10 @@ from typing import Final
 import msgspec
 
 from flockmq_agent.contract.payloads.alert import Value
-from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.node import wall_ms_of
-from flockmq_broker.api.runtime import get_logger, set_aside, write_file
+from flockmq_broker.api.runtime import StoredValue
 
 __all__ = ["FILE", "VALUES_MAX", "RuleStateFile", "SavedRuleValue"]
-
-logger = get_logger(__name__)
 
 FILE: Final = "rules.json"
 VALUES_MAX: Final = 4_096
@@ -70,26 +66,14 @@ class RuleStateFile:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / FILE
+        consequence = "the rules start without their saved values"
+        self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence)
         self._next_s = self._repeat_s = time.monotonic()
-        self._problem = ""
-        self._saved = _File(0, [])
-        try:
-            self._saved = msgspec.json.decode(self._path.read_bytes(), type=_File)
-        except FileNotFoundError:
-            pass
-        except OSError as error:
-            logger.warning("%s cannot be read: %s", self._path, error.strerror)
-        except ValueError as error:
-            try:
-                set_aside(self._path, str(error), "the rules start without their saved values")
-            except OSError:
-                logger.exception("%s cannot be renamed", self._path)
 
     def recall(self, clock: int) -> tuple[list[SavedRuleValue], int]:
         """Return the saved values and the time since they were saved, in nanoseconds."""
-        off_ms = max(0, wall_ms_of(clock) - self._saved.at_ms)
-        return self._saved.values, off_ms * 1_000_000
+        off_ms = max(0, wall_ms_of(clock) - self._file.stored.at_ms)
+        return self._file.stored.values, off_ms * 1_000_000
 
     def is_due(self, *, has_changed: bool) -> bool:
         """Return whether the next write is due."""
@@ -98,14 +82,8 @@ class RuleStateFile:
     async def write(self, known: Sequence[SavedRuleValue], clock: int) -> None:
         """Save the most recently received values. A failure is logged, not raised."""
         newest = sorted(known, key=lambda each: each.heard_s)[:VALUES_MAX]
-        content = msgspec.json.encode(_File(wall_ms_of(clock), newest))
-        self._next_s = time.monotonic() + max(PAUSE_S, len(content) / BYTES_PER_S)
+        state = _File(wall_ms_of(clock), newest)
+        size_bytes = len(msgspec.json.encode(state))
+        self._next_s = time.monotonic() + max(PAUSE_S, size_bytes / BYTES_PER_S)
         self._repeat_s = max(self._next_s, time.monotonic() + REPEAT_S)
-        problem = ""
-        try:
-            await asyncio.to_thread(write_file, self._path, content, secret=True)
-        except (SecretUnusable, OSError) as error:
-            problem = str(error)
-            if problem != self._problem:
-                logger.warning("rules will forget their values at a restart: %s", problem)
-        self._problem = problem
+        await self._file.save(state)

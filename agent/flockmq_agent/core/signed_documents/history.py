@@ -25,7 +25,7 @@ from msgspec.structs import asdict, replace
 
 from flockmq_agent.core.signed_documents.past_values import PastValues, values_in, within_limit
 from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import StateFile
+from flockmq_broker.api.runtime import StoredValue
 from flockmq_broker.api.security import manifest_in, read_envelope
 
 if TYPE_CHECKING:
@@ -167,9 +167,10 @@ class ManifestHistory:
     """
 
     def __init__(self, path: Path, is_revoked: Callable[[int], bool]) -> None:
-        self._file = StateFile(path, "the device forgets which models it has run and refused")
+        consequence = "the device forgets which models it has run and refused"
+        self._file = StoredValue(path, _History, _History(), consequence)
         self._is_revoked = is_revoked
-        self._history = self._stored = self._read()
+        self._history = self._file.stored
         self._lock = threading.Lock()
         self.on_conflict: Callable[[str, bytes], None] = lambda _, __: None
         """Called when an accepted manifest replaces a concurrent one, with the model's name and the replaced manifest.
@@ -359,19 +360,9 @@ class ManifestHistory:
                 self._commit(replace(old, begun={**old.begun, model: less}))
 
     def _commit(self, remembered: _History) -> None:
-        if remembered != self._stored:
-            self._file.write(msgspec.json.encode(remembered))
-            self._stored = remembered
+        self._file.value = remembered
+        self._file.write()
         self._history = remembered
-
-    def _read(self) -> _History:
-        try:
-            return msgspec.json.decode(self._file.path.read_bytes(), type=_History)
-        except FileNotFoundError:
-            return _History()
-        except (OSError, ValueError) as error:
-            self._file.keep_damaged(str(error))
-            return _History()
 
 
 def _whole_values(

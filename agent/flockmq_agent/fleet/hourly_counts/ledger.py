@@ -9,9 +9,8 @@ If the file is corrupt, it is unknown which hours are closed. All hours up to an
 treated as closed.
 """
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
 from pathlib import Path
 from typing import Annotated, Final, TypeAlias
 
@@ -20,12 +19,9 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.payloads.counted import Hourly
-from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import damaged_files, get_logger, set_aside, write_file
+from flockmq_broker.api.runtime import StoredValue, damaged_files
 
 __all__ = ["FILE", "HourlyLedger", "HourlyResult"]
-
-logger = get_logger(__name__)
 
 FILE: Final = "hourly.json"
 RESULTS_MAX: Final = 168
@@ -73,19 +69,11 @@ class HourlyLedger:
     def __init__(
         self, path: Path, with_noise: Callable[[int, Mapping[str, int]], dict[str, Hourly]]
     ) -> None:
-        self._path = path
         self._with_noise = with_noise
-        self._thread = ThreadPoolExecutor(1, "hourly")
-        self._state = _State()
-        self._damage = ""
-        """Why the file is unusable; cleared once the file has been set aside."""
-        try:
-            self._state = msgspec.json.decode(path.read_bytes(), type=_State)
-        except FileNotFoundError:
-            if any(each.name.startswith(path.name) for each in damaged_files(path.parent)):
-                self._damage = "it is missing"  # the device was killed after setting the file aside
-        except (OSError, ValueError) as error:
-            self._damage = str(error)
+        self._file = StoredValue(path, _State, _State(), "hourly counts may be missing")
+        self._state = deepcopy(self._file.stored)
+        self._is_unknown = self._file.was_damaged or _was_set_aside(path)
+        """Whether the start found no record of the closed hours, although there has been one."""
         self._has_resumed = False
         self.is_counting = False
         """Whether the current hour is being counted. False if it is already closed, or the clock is not set."""
@@ -93,8 +81,11 @@ class HourlyLedger:
         """The results that are on disk and so may be published, in order of closing."""
         self.has_changed = False
         """Whether there are unsaved changes."""
-        self.problem = ""
+
+    @property
+    def problem(self) -> str:
         """Why the last save failed; empty if it succeeded."""
+        return self._file.problem
 
     @property
     def has_results(self) -> bool:
@@ -120,8 +111,8 @@ class HourlyLedger:
         state = self._state
         if not self._has_resumed:
             self._has_resumed = True
-            if self._damage:
-                state.over = [(0, hour)]
+            if self._is_unknown:
+                state.over, self.has_changed = [(0, hour)], True
             if state.hour != hour:
                 state.before = {}  # increases since the old baseline may belong to any hour
         if hour == state.hour:
@@ -158,22 +149,11 @@ class HourlyLedger:
 
     async def save(self) -> None:
         """Write the ledger to disk. On failure, `problem` has the reason."""
-        results, content = tuple(self._state.results), msgspec.json.encode(self._state)
         self.has_changed = False
-        loop = asyncio.get_running_loop()
-        try:
-            await loop.run_in_executor(self._thread, self._write, content)
-        except (SecretUnusable, OSError) as error:
-            self.has_changed, problem = True, str(error)
-            if problem != self.problem:
-                logger.error("hourly counts are not published: %s", problem)
-            self.problem = problem
+        if await self._file.save(deepcopy(self._state)):
+            self.stored = tuple(self._file.stored.results)
         else:
-            self.stored, self.problem = results, ""
-
-    def close(self) -> None:
-        """Shut down the writer thread."""
-        self._thread.shutdown(wait=False)
+            self.has_changed = True
 
     def _close_hour(self) -> None:
         """Close the open hour, and record its result."""
@@ -186,12 +166,11 @@ class HourlyLedger:
         state.hour, state.counts = 0, {}
         self.has_changed = True
 
-    def _write(self, content: bytes) -> None:
-        """Write the file; runs in the writer thread. Raises SecretUnusable or OSError."""
-        if self._damage and self._path.exists():
-            set_aside(self._path, self._damage, "the present hour is not counted")
-        self._damage = ""
-        write_file(self._path, content, secret=True)
+
+def _was_set_aside(path: Path) -> bool:
+    """Return whether an earlier boot has set the file aside, and ended before it wrote a new one."""
+    kept = damaged_files(path.parent)
+    return any(each.name.startswith(path.name) for each in kept) and not path.exists()
 
 
 def _with_hour(ranges: list[tuple[int, int]], hour: int) -> list[tuple[int, int]]:

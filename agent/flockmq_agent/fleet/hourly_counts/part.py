@@ -111,7 +111,6 @@ class HourlyCountsPart(Part):
         """Save the counts, so that counting resumes after a restart."""
         await self._ledger.save()
         self._publish()
-        self._ledger.close()
 
     def report(self, report: dict[str, Any]) -> None:
         self._follow_clock()

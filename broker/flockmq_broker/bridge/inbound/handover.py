@@ -33,10 +33,11 @@ from flockmq_broker.mesh.limits import MS
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from flockmq_broker.base.files.stored_value import StoredValue
     from flockmq_broker.bridge.client.mqtt_client import Client
     from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.bridge.inbound.receiver import InwardForwarder
-    from flockmq_broker.bridge.state_files import BridgeStateFile, Responsibility
+    from flockmq_broker.bridge.state_files import Responsibility
 
 __all__ = ["SessionHandover"]
 
@@ -85,7 +86,7 @@ class SessionHandover:
     """
 
     def __init__(
-        self, device: str, file: BridgeStateFile[Responsibility], inward: InwardForwarder
+        self, device: str, file: StoredValue[Responsibility], inward: InwardForwarder
     ) -> None:
         self._device = device
         self._file = file

@@ -22,6 +22,7 @@ from flockmq_agent.contract.messages import Hourly, encode
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.fleet.hourly_counts import ledger
 from flockmq_agent.fleet.hourly_counts import part as hourly_counts
+from flockmq_broker.base.files import state_file
 from tests.support.waiting import DEADLINE_S
 
 IMPORTED = ("flockmq_agent.device", "flockmq_agent.cli.commands.run.serve", "uvloop", "sqlite3")
@@ -64,7 +65,7 @@ count = "sensor/+/gate/passed"
 def run_device(random):
     """Be a device, until somebody kills it."""
     notes = os.open("notes", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-    publish, now_ms, write = LocalDevice.publish, LocalDevice.now_ms, ledger.write_file
+    publish, now_ms, write = LocalDevice.publish, LocalDevice.now_ms, state_file.write_file
     ahead_ms = random.choice(JUMPS_MS)
 
     def noted(self, topic, message):
@@ -81,7 +82,7 @@ def run_device(random):
     with (
         mock.patch.object(hourly_counts, "HOUR_MS", HOUR_MS),
         mock.patch.object(hourly_counts, "POLL_S", 0.002),
-        mock.patch.object(ledger, "write_file", write_slowly),
+        mock.patch.object(state_file, "write_file", write_slowly),
         mock.patch.object(ledger, "ROWS_MAX", 10_000),  # each start skips hours
         mock.patch.object(LocalDevice, "publish", noted),
         mock.patch.object(LocalDevice, "now_ms", lambda self: now_ms(self) + ahead_ms),

@@ -11,9 +11,9 @@ import pytest
 from flockmq_agent.core.config.tables.hourly import HourlyConfig
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.core.privacy_noise import noise
-from flockmq_agent.fleet.hourly_counts import ledger
 from flockmq_agent.fleet.hourly_counts import part as hourly_counts
 from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files import state_file
 from tests.agent.fleet.hourly_counts.here import START, VISITORS, Here
 
 
@@ -178,14 +178,14 @@ def test_clock_that_is_not_set_counts_nothing(tmp_path):
 def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
     """A clock that jumps, crashes at any step, and a disk that is full at times."""
     random, here, seen = Random(2), Here(tmp_path), 0
-    write = ledger.write_file
+    write = state_file.write_file
 
     def may_fail(*arguments, **options):
         if random.random() < 0.3:
             raise SecretUnusable("full")
         write(*arguments, **options)
 
-    ledger.write_file = may_fail
+    state_file.write_file = may_fail
     try:
         for _ in range(500):
             here.hour += random.choice((0, 0.2, 0.2, 0.2, 1, 1, 5, -0.1, -1, -6, 200, -190))
@@ -202,7 +202,7 @@ def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
                 case 2:
                     here.start()
     finally:
-        ledger.write_file = write
+        state_file.write_file = write
     values = defaultdict(set)
     for _, hour, count in here.sent:
         values[hour].add(count)
@@ -219,7 +219,7 @@ def test_nothing_is_published_until_it_can_be_written(tmp_path, monkeypatch, qui
         raise SecretUnusable(f"{path} cannot be written: No space left on device")
 
     with monkeypatch.context() as disk:
-        disk.setattr(ledger, "write_file", full)
+        disk.setattr(state_file, "write_file", full)
         for _ in range(3):
             here.hour += 1
             here.look()

@@ -314,7 +314,8 @@ def test_key_that_was_replaced_for_a_setting_counts_for_no_model(device, key, fl
 
 
 def test_manifest_that_cannot_be_stored_is_refused(device, key, monkeypatch):
-    monkeypatch.setattr(device.acceptance._history._file, "path", device.path / "nowhere" / "x")
+    file = device.acceptance._history._file._file
+    monkeypatch.setattr(file, "path", device.path / "nowhere" / "x")
     assert device.refusal(signed(key, counter=3)) == "not stored"
     monkeypatch.undo()
     assert device.take(signed(key, counter=1)).manifest.counter == 1

@@ -10,20 +10,16 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 import numpy as np
 
 from flockmq_agent.sensors.camera.sight.known_view import KnownView, View
 from flockmq_agent.sensors.camera.sight.thumbnail import CELLS, TILES
-from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import get_logger, write_file
+from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = ["ViewFile"]
-
-logger = get_logger(__name__)
 
 CHECK_S: Final = 1.0
 """How soon a new calibration's view is written, or a failed write is repeated."""
@@ -42,27 +38,22 @@ class ViewFile:
     """
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        consequence = "check that the camera was not turned"
+        self._file = StoredValue(path, _Stored, {}, consequence, is_binary=True)
         self.views: dict[str, KnownView] = {}
         """By calibration."""
         try:
-            stored = msgspec.msgpack.decode(path.read_bytes(), type=_Stored)
-            for key, (first, usual) in stored.items():
+            for key, (first, usual) in self._file.stored.items():
                 self.views[key] = KnownView(_decoded(first), _decoded(usual))
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError) as error:
-            logger.warning(
-                "%s cannot be read, so check that the camera was not turned: %s", path, error
-            )
-        self._written = set(self.views)
+        except ValueError as error:
+            self._file.reject(str(error))
 
     async def run(self) -> None:
         """Write changes until cancelled."""
         while True:
             for _ in range(round(REFRESH_S / CHECK_S)):
                 await asyncio.sleep(CHECK_S)
-                if self.views.keys() != self._written:
+                if self.views.keys() != self._file.stored.keys():
                     break
             await self.write()
 
@@ -71,18 +62,8 @@ class ViewFile:
         stored: _Stored = {
             key: (_encoded(each.first), _encoded(each.usual)) for key, each in self.views.items()
         }
-        if not stored:
-            return
-        try:
-            await asyncio.to_thread(
-                write_file, self._path, msgspec.msgpack.encode(stored), secret=True
-            )
-        except (SecretUnusable, OSError) as error:
-            logger.debug(
-                "%s was not written: %s", self._path, error
-            )  # the store reports a full disk
-        else:
-            self._written = set(stored)
+        if stored:
+            await self._file.save(stored)
 
 
 def _encoded(view: View) -> _StoredView:
