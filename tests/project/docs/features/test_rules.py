@@ -46,7 +46,7 @@ async def test_gas_switches_the_fan(tmp_path, monkeypatch):
 
 
 def test_shown_paths_are_valid():
-    paths = re.findall(r"(?m)^\| `(\S+)` \|", PAGE)
+    paths = re.findall(r"`((?:sensor|status|floor)/\S+)`", PAGE)
     assert paths
     for path in paths:
         parse_path(path)
