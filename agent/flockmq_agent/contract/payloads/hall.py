@@ -32,7 +32,8 @@ class HallPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     frame: Frame = "map"
     """The frame's name, as in `[floor]`."""
     walls: Outline | None = None
-    """The outline of the hall. If absent, each device keeps the `walls` of its `[floor]`."""
+    """The outline of the hall. If absent, each device keeps the `walls` of its `[floor]`. A corner of a shelf or a zone
+    may lie 1 m outside of it."""
     solid: tuple[Outline | SolidPlan, ...] | None = None
     """Shelves, pillars and partitions. If absent, each device keeps the `solid` of its `[floor]`."""
     zones: dict[str, Outline] = msgspec.field(default_factory=dict)
