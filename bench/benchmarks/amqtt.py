@@ -23,7 +23,7 @@ import aiomqtt
 from bench.brokers.raw_client import RawClient
 from bench.common.memory import memory_of
 from bench.common.processes import Processes, free_port
-from bench.common.progress import note_step
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 
 __all__ = ["run"]
@@ -57,11 +57,10 @@ class _Device(NamedTuple):
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Measure the parts that `only` names: `throughput`, `idle` or `hung`."""
     result = BenchResult("amqtt")
-    for name, measure in {"throughput": _throughput, "idle": _idle, "hung": _hung}.items():
-        if name in (only or ("throughput", "idle")):
-            note_step(name)
-            async with Processes() as processes:
-                await measure(processes, result, quick=quick)
+    parts = {"throughput": _throughput, "idle": _idle, "hung": _hung}
+    for name in in_parts(each for each in parts if each in (only or ("throughput", "idle"))):
+        async with Processes() as processes:
+            await parts[name](processes, result, quick=quick)
     return result
 
 

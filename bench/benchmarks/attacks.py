@@ -27,6 +27,7 @@ from bench.attackers.defended_device import WRONGLY_ACCEPTED
 from bench.attackers.identities import make_identities
 from bench.common.figures import median, percentile
 from bench.common.processes import Processes
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.fleet.identities import identity_of
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, rss_mb
@@ -131,12 +132,15 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
             fleet = await _Fleet.start(processes, NO_ATTACK)
             grows_mb = await _run_scenario(fleet, NO_ATTACK, plan, result)
     chosen = [attack for attack in ATTACKS if not only or attack.name in only]
+    total = len(chosen)
     while chosen:
+        note_position("attack", total - len(chosen) + 1, total, chosen[0].name)
         shares = not plan.measures and not chosen[0].device
         async with Processes(timed=plan.measures) as processes:
             fleet = await _Fleet.start(processes, chosen[0])
             await _run_scenario(fleet, chosen.pop(0), plan, result, grows_mb)
             while shares and chosen and not chosen[0].device:
+                note_position("attack", total - len(chosen) + 1, total, chosen[0].name)
                 await fleet.change_attack(chosen[0])
                 await _run_scenario(fleet, chosen.pop(0), plan, result, grows_mb)
     return result

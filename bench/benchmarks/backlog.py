@@ -20,6 +20,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from bench.common.memory import own_mb
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.common.waiting import until
 from flockmq_broker.mqtt import packets
@@ -48,8 +49,10 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     with tempfile.TemporaryDirectory(prefix="flockmq-bench-") as name:
         folder = Path(name)
         if "million" in parts:  # first, while this process has freed no memory
+            note_position("part", 1, 3, "million")
             await _million(result, folder / "million", 20_000 if quick else 1_000_000)
         if "journal" in parts:
+            note_position("part", 2, 3, "journal")
             sizes = {
                 sessions: await _journal_bytes(folder / f"journal-{sessions}", sessions)
                 for sessions in (0, 1, 100)
@@ -57,6 +60,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
             result.add("flockmq", **{f"journal_bytes_{n}_absent": b for n, b in sizes.items()})
             result.ratios["journal_100_vs_1_absent"] = sizes[100] / sizes[1]
         if "cut" in parts:
+            note_position("part", 3, 3, "cut")
             missing = await _missing_after_a_cut(folder, 20_000 if quick else 300_000)
             result.ratios["missing_after_a_cut"] = missing
             if missing:

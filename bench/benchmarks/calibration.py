@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from bench.benchmarks.floor import DETECTION_S, camera_options, device_of, replay
 from bench.common.processes import BenchFailed
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.tracking.floor_recording import read_recording
 from flockmq.testing import run as run_on_virtual_time
@@ -53,10 +54,12 @@ async def run(*, data: Path, quick: bool = False, only: list[str] | None = None)
     if not recording.truth or not all("pairs" in each for each in recording.calibrations.values()):
         raise BenchFailed(f"{data} needs a truth, and only cameras as observers")
     names = list(recording.calibrations)[: 1 if quick else None]
-    for system, measure in (
-        ("self", _leave_out),
-        ("pair", partial(_leave_out, references=1)),
-        ("turned", _turn_each),
+    for system, measure in in_parts(
+        (
+            ("self", _leave_out),
+            ("pair", partial(_leave_out, references=1)),
+            ("turned", _turn_each),
+        )
     ):
         if not only or system in only:
             result.add(

@@ -18,6 +18,7 @@ import numpy as np
 
 from bench.common.memory import memory_of
 from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.detector_file import detector_file
 from flockmq_agent.apps.demo.measure.procfs import family
@@ -57,7 +58,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         film, model = processes.path / "door.mp4", processes.path / "detector.onnx"
         _make_film(film)
         model.write_bytes(detector_file())
-        for cameras in (1, 4):
+        for cameras in in_parts((1, 4)):
             found[cameras], workers = await _measure(processes, cameras, film, model, quick=quick)
             name = f"{cameras} camera{'s' if cameras > 1 else ''}"
             result.add(name, memory_mb=found[cameras], processes=workers)

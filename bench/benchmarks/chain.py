@@ -8,12 +8,11 @@ other load on the machine affects all of them; figures are medians over the wind
 reordered updates is a problem that fails the run. `cpu_us_per_update` is the CPU time of the whole row, brokers
 included, and varies least on a busy machine.
 
-Why the median latency misses its target: after a pause of 5 ms, publishing, finishing the bundle and filling a frame
+Where the latency comes from: after a pause of 5 ms, publishing, finishing the bundle and filling a frame
 takes 150 to 190 us instead of 25 us warm, and three processes do this in turn. Most of it is Python with cold caches,
 which a broker in C suffers less from.
 
-Why the throughput misses its target: a minimal Python program with the same guarantees only just reaches it. A device
-spends 9 to 11 us on an update.
+A device spends 9 to 11 us on an update.
 Of these the publisher takes 48 % for the topic contract and the bundle, the relay 13 % to check the bundle,
 and the reducer 39 %, mostly to validate the JSON and to update the world. None of these steps stands out.
 """
@@ -26,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.common.figures import median, percentile, ratio
 from bench.common.processes import BenchFailed, Processes
+from bench.common.progress import in_parts, note_position
 from bench.common.result import BenchResult
 from bench.systems.flockmq import Flockmq, FlockmqCompiled
 from bench.systems.mosquitto import Mosquitto
@@ -161,16 +161,18 @@ async def _start(system: System, candidates: list[MeasuredSystem]) -> None:
 
 
 async def _measure(candidates: list[MeasuredSystem], plan: ChainPlan) -> None:
+    note_position("part", 1, 1 + len(RATES), "throughput")
     counts: dict[str, int] = {}
     for candidate in candidates:
         speed = await candidate.window(min(_WARM_UP, plan.updates_max), None)
         counts[candidate.system.name] = min(int(speed * plan.throughput_s) + 1, plan.updates_max)
-    for window in range(plan.windows):
+    for window in in_parts(range(plan.windows), "window"):
         for candidate in candidates[:: -1 if window % 2 else 1]:
             speed = await candidate.window(counts[candidate.system.name], None)
             candidate.throughput.append(speed)
-    for rate in RATES:
-        for window in range(plan.windows):
+    for part, rate in enumerate(RATES, 2):
+        note_position("part", part, 1 + len(RATES), f"latency at {rate} a second")
+        for window in in_parts(range(plan.windows), "window"):
             for candidate in candidates[:: -1 if window % 2 else 1]:
                 await candidate.window(max(1, int(rate * plan.latency_s)), rate)
 

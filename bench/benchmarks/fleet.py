@@ -1,8 +1,7 @@
 """`fleet`: measures how fast a message reaches every device of a fleet.
 
 24 device processes on a scale-free graph publish 100 reliable messages of 1 KB a second in total. The spread of a
-message is the time from its publish until the last device has it. The targets are published figures for gossipsub with
-95 nodes.
+message is the time from its publish until the last device has it.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from unittest import mock
 
 from bench.common.processes import BenchFailed
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.tracking.floor_recording import read_recording
 from bench.tracking.lapses import count_lapses, kept_detecting
@@ -162,7 +163,7 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
         with mock.patch.object(
             observer, "FloorTracker", _tapped_tracker(seed, start_ns, detections)
         ):
-            for step_s in recording.steps_s:
+            for step_s in in_parts(recording.steps_s, "step"):
                 await _sleep_until(start_ns + round((step_s + READ_S) * 1e9))
                 view, at_ns = reader.world.snapshot().floor("map"), start_ns + round(step_s * 1e9)
                 places = {name: each.position_at(at_ns) for name, each in view.objects.items()}

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from bench.common.processes import Processes
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.fleets.device_fleet import Fleet
 
@@ -74,10 +75,12 @@ async def _heal(processes: Processes, plan: HealPlan, result: BenchResult) -> No
         others = [f"d{n}" for n in range(DEVICES) if (n < HALF) is bool(side)]
         await asyncio.gather(*(member.ask("block_neighbours", peers=others) for member in members))
 
+    note_position("part", 1, 2, "split")
     await asyncio.gather(*(_run_side(fleet, side, plan) for side in (0, 1)))
     at_cut = await fleet.ask_all("links")
     missing = sum(at_cut[n]["log_bytes"] - before[n]["log_bytes"] for n in range(DEVICES))
 
+    note_position("part", 2, 2, "healing")
     healed_ns = time.monotonic_ns() + int(HEAL_AHEAD_S * 1e9)
     kept = plan.topics(0)[plan.deletes :] + plan.topics(1)[plan.deletes :]
     await fleet.ask_all("unblock_neighbours", at_ns=healed_ns)

@@ -23,6 +23,7 @@ from typing import Final
 from bench.common.cores import reserve_core
 from bench.common.memory import memory_of
 from bench.common.processes import Processes, RoleProcess, free_port
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 from flockmq_agent.apps.demo.measure.procfs import cpu_s
@@ -73,7 +74,9 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     del only  # one system
     plan = QUICK if quick else IdlePlan()
     result = BenchResult("idle")
+    note_position("part", 1, 2, "small fleet")
     small, small_mb = await _measure(plan, plan.small, result)
+    note_position("part", 2, 2, "large fleet")
     large, large_mb = await _measure(plan, plan.large, result)
     result.ratios |= {
         "core_percent": small,

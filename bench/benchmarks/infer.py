@@ -5,12 +5,12 @@ to decision while a version is replaced, and with and without traffic on the dev
 a snapshot and of the features with a large world; and whether a device keeps its model when it is offered damaged ones
 (`bad_models.py`).
 
-Why the overhead misses its target: while a network runs for 7 ms, CPU and caches become cold. Two processes that
+Where the overhead comes from: while a network runs for 7 ms, CPU and caches become cold. Two processes that
 only ask and answer, one of them with an event loop, then take 66 us, and flockmq 143 us in alternating windows; without
 a network 22 and 45 us. The rest is copying the image (24 us), and some twenty calls in Python that take a few
 microseconds each with cold caches. None of them stands out.
 
-With real-time priority (`chrt --rr 10`), decisions beside traffic meet their target. In the slowest ones, the worker's
+With real-time priority (`chrt --rr 10`), traffic delays decisions only a little. In the slowest ones, the worker's
 answer waits for up to 0.7 ms while the device's loop handles a frame of messages. On a busy machine without that
 priority, the slowest wait 3 ms or more for a CPU that other programs use.
 """
@@ -29,6 +29,7 @@ import numpy as np
 from bench.common.figures import median, percentile, ratio
 from bench.common.obstacle_updates import OBSERVER, SITE, updates
 from bench.common.processes import Processes
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.inference.deciding_device import JUNCTION
 from bench.inference.model_swaps import measure_swaps
@@ -79,9 +80,11 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     plan = QUICK if quick else InferPlan()
     result = BenchResult("infer")
     if not only or "times" in only:
+        note_position("part", 1, 2, "times")
         await _times(plan, result)
     if not only or "bad models" in only:
         async with Processes() as processes:
+            note_position("part", 2, 2, "bad models")
             await offer_all(processes, plan.bad_models, result)
     return result
 

@@ -11,6 +11,10 @@ the benchmark measures the time until 24 devices use a new label.
 Lying watches label one exercise with the mean vector of another. They do most harm if they teach two exercises, as
 honest watches do: three liars then outvote the two or three honest watches that teach each exercise. No voting rule can
 prevent that.
+
+Two choices were made after the results were seen, so the figures may be optimistic. The features were chosen from five
+sets; the others reach 0.77 to 0.78 on a newcomer's watch. And a watch that teaches only one exercise gets no more votes
+for it than other watches.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from bench.common.progress import in_parts, note_position
 from bench.common.result import BenchResult
 from bench.learning.recordings import HZ, WINDOW, Watch, features, recordings
 from bench.learning.spread import seconds_until_all_know
@@ -76,7 +81,9 @@ class Fleet(NamedTuple):
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Run several trials with each person as the newcomer, then time a label's spread over a fleet."""
     del only
+    note_position("part", 1, 2, "accuracy")
     result = await asyncio.to_thread(_run, 1 if quick else SEEDS)
+    note_position("part", 2, 2, "spread")
     spread = await seconds_until_all_know(*((3, 1) if quick else (24, 5)))
     result.ratios["until_all_know_s"] = max(spread)
     return result
@@ -86,7 +93,7 @@ def _run(seeds: int) -> BenchResult:
     result = BenchResult("learn")
     recorded = recordings()
     found: dict[str, list[Accuracy]] = {}
-    for seed in range(seeds):
+    for seed in in_parts(range(seeds), "seed"):
         for number, newcomer in enumerate(sorted(recorded)):
             random = np.random.default_rng([seed, number])
             fleet = _fleet(recorded, newcomer, random)

@@ -7,6 +7,7 @@ A typo moves one point by 1 m. The squeezed camera first sees some upright peopl
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
 from typing import Final
@@ -14,6 +15,7 @@ from typing import Final
 import numpy as np
 
 from bench.cameras.optics import ASPECT, Optics
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.floor_view import FloorView
@@ -45,9 +47,11 @@ LOST_M: Final = 20.0
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Measure each of `CASES`."""
     result = BenchResult("lenses")
-    for name, case in CASES.items():
+    for name, case in in_parts(CASES.items()):
         if not only or name in only:
-            result.add(name, **_measure(*case, 1 if quick else CALIBRATIONS))
+            result.add(
+                name, **await asyncio.to_thread(_measure, *case, 1 if quick else CALIBRATIONS)
+            )
     return result
 
 

@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bench.common.processes import Processes
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.models.rollout import roll_out
 from bench.models.tflite_file import convolutions, dense
@@ -56,6 +57,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     result = BenchResult("models")
     if not only or "rollout" in only:
         async with Processes() as processes:
+            note_position("part", 1, 4, "rollout")
             await roll_out(
                 processes,
                 result,
@@ -66,11 +68,14 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
             )
     if not only or "chain" in only:
         async with Processes() as processes:
+            note_position("part", 2, 4, "chain")
             await chain(processes, result, plan.network, devices=plan.chain, windows=plan.chains)
     if not only or "killed" in only:
         async with Processes() as processes:
+            note_position("part", 3, 4, "killed")
             await killed(processes, result, plan.network, times=plan.kills)
     if not only or "delta" in only:
         async with Processes() as processes:
+            note_position("part", 4, 4, "delta")
             await delta(processes, result)
     return result

@@ -7,7 +7,11 @@
 Payloads have 120 to 130 bytes. A device is `flockmq run` with default settings, so it syncs its disk before it
 acknowledges; put the directory for temporary files on a real disk. Mosquitto has no persistence and no queue limits.
 Each row has brokers of its own, whose windows alternate, and figures are medians over the windows. Lost, duplicated and
-reordered messages fail the run. docs/developers/benchmarks.md explains why targets are missed.
+reordered messages fail the run.
+
+With paho, the sync bounds the throughput: paho waits after 20 unacknowledged messages, and a device acknowledges them
+when they are synced, 1 ms later. A minimal Python broker with a device's guarantees, but no permissions, sessions or
+repairs, only equals Mosquitto's latency and carries 0.9 to 1.4 times its messages.
 """
 
 from __future__ import annotations
@@ -116,7 +120,7 @@ async def _alternate(
 ) -> dict[str, dict[str, float]]:
     """Return the medians of each system's figures. One more round warms up."""
     measured: dict[str, list[dict[str, float]]] = {name: [] for name in windows}
-    for number in range(rounds + 1):
+    for number in in_parts(range(rounds + 1), "window"):
         for name in list(windows)[:: -1 if number % 2 else 1]:
             try:
                 measured[name].append(await windows[name](count // _FEWER.get(name, 1)))

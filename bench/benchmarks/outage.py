@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.brokers.brokers import start_mosquitto
 from bench.common.node_role import NodeRole
 from bench.common.processes import BenchFailed, Processes, RoleProcess, free_port
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.common.waiting import until
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
@@ -126,6 +127,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     """Measure what is missing, repeated and out of order, and how fast the broker catches up."""
     result, count, port = BenchResult("outage"), 20_000 if quick else 1_000_000, free_port()
     async with Processes() as processes:
+        note_position("part", 1, 3, "outage")
         gateways = await _gateways_with_a_backlog(processes, port, count)
         for gateway in gateways:  # suspend them until the subscriber is connected
             os.kill(gateway.pid, signal.SIGSTOP)
@@ -137,6 +139,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         await reader.readexactly(9)  # CONNACK and SUBACK
         for gateway in gateways:
             os.kill(gateway.pid, signal.SIGCONT)
+        note_position("part", 2, 3, "first gateway")
         subscriber = _Subscriber(reader)
         await subscriber.receive(1)
         began_s = time.monotonic()
@@ -145,6 +148,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         active = gateways[not await gateways[0].ask("is_active")]
         if (lost := await active.ask("lost")) != 2 * TOO_OLD:
             result.problems.append(f"{lost} of {2 * TOO_OLD} old readings are named as lost")
+        note_position("part", 3, 3, "second gateway")
         os.kill(active.pid, signal.SIGKILL)
         await subscriber.receive(count)
         writer.close()

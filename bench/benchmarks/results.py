@@ -6,6 +6,9 @@ forecasts, so no time is measured; seconds are trace time.
 
 forecaster-1 was trained on fewer cities than forecaster-2, and its error is 46 % higher. The error of forecaster-small
 is 2 % higher, so it need not be rolled back.
+
+The figures may be optimistic for other data: the thresholds of the comparison were chosen from twelve settings on the
+same trace, and the 540 version switches of each pair of models overlap in time.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from typing import Any, Final
 import numpy as np
 
 from bench.common.figures import percentile
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq_agent.apps.traffic import forecast
 from flockmq_agent.apps.traffic.features import HORIZON_S, INPUT_SHAPE
@@ -62,7 +66,9 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         path.name.partition(".")[0]: _readings(path) for path in shipped_traces().glob("*.jsonl.gz")
     }
     junctions = sorted(traces)[: 1 if quick else None]
-    errors = [await asyncio.to_thread(_errors, junction, traces) for junction in junctions]
+    errors = [
+        await asyncio.to_thread(_errors, junction, traces) for junction in in_parts(junctions)
+    ]
     for before, after in SWITCHES:
         found = [
             _rolled_back_s(each[before], each[after], start)

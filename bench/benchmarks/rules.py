@@ -15,6 +15,7 @@ import flockmq
 from bench.brokers.raw_client import PACED_READ_BYTES, RawClient
 from bench.common.figures import percentile
 from bench.common.processes import BenchFailed, Processes
+from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.common.role import BenchRole
 from bench.common.waiting import until
@@ -74,9 +75,11 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         pump = await start("pump")
         near = [{"name": "pump", "host": "127.0.0.1", "port": pump.opened}]
         hall = await start("hall", rule=[RULE], neighbour=near)
+        note_position("part", 1, 2, "latency")
         times = await asyncio.to_thread(
             _latencies_ms, pump.opened, hall.opened, 5 if quick else NAMES
         )
+        note_position("part", 2, 2, "flood")
         before_s = await hall.ask("cpu_s")
         sent = await asyncio.to_thread(_flood, pump.opened, 0.2 if quick else 5)
         flood_us = (await hall.ask("cpu_s") - before_s) / sent * 1e6

@@ -17,7 +17,7 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.processes import BenchFailed
-from bench.common.progress import note_step
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.shift.scenes import SCENES
 
@@ -44,8 +44,7 @@ async def run(
     if seconds is not None and not seconds > 0:
         raise BenchFailed("--seconds must be above 0")
     result, folder = BenchResult("shift"), str(data) if data else None
-    for row in rows:
-        note_step(f"driving through {row}")
+    for row in in_parts(rows):
         outcome = await _in_rig(
             row=row, data=folder, seconds=QUICK_S if quick else seconds, seed=seed
         )

@@ -33,6 +33,7 @@ from bench.city.real_site import measure
 from bench.city.simulated import simulate
 from bench.common.figures import percentile
 from bench.common.processes import Processes
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.tflite_file import convolutions, dense
 
@@ -75,7 +76,8 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         ]
         if not only or "real" in only:
             running.append(_real(plan, result, quick=quick))
-        await asyncio.gather(*running)
+        for finished in in_parts(asyncio.as_completed(running)):
+            await finished
     return result
 
 

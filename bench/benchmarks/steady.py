@@ -4,7 +4,7 @@ Two devices are linked by mutual TLS, through a proxy that records the time and 
 has a motion sensor, in front of which people come and go. `bench/common/watcher.py` then guesses for each second
 whether somebody was there. A second pair of devices with `steady_kbit_s` runs at the same time.
 
-The benchmark runs in real time: it takes 34 minutes, but little CPU time.
+The benchmark runs in real time: it takes 34 minutes, but little CPU time. By chance alone, the AUC varies by 0.03.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Final
 
 from bench.common.figures import percentile
 from bench.common.processes import Processes, RoleProcess
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.common.tcp_proxy import TcpProxy
 from bench.common.watcher import Watcher, guess
@@ -90,7 +91,8 @@ async def run(
         }
         await asyncio.sleep(plan.settle_s)
         watched_ns, skipped_s = time.monotonic_ns(), (time.monotonic_ns() - from_ns) / 1e9
-        await asyncio.sleep(plan.seconds)
+        for second in in_parts(range(1, plan.seconds + 1), "second"):
+            await asyncio.sleep(watched_ns / 1e9 + second - time.monotonic())
         there = visits(1, plan.seconds + skipped_s + 1, plan.mean_s)
         truth = [
             any(comes_s <= at_s + skipped_s + 0.5 < goes_s for comes_s, goes_s in there)

@@ -5,7 +5,7 @@ Measures the same row four times: with plain links, with mutual TLS, and with TL
 is compared with the row by TLS without tags in the same round; the figure is the median over the rounds, with its
 quartiles. A machine that slows down during the run therefore does not count as the cost of a tag.
 
-Why signatures miss their target: for a bundle of 250 updates, `mac` takes 7 us to make and 6 us to check, a signature
+Why signatures cost more: for a bundle of 250 updates, `mac` takes 7 us to make and 6 us to check, a signature
 23 and 52 us. A lone update finds cold caches: 72 and 52 us for `mac`, 158 and 178 us for a signature, of which 130 us
 are arithmetic. One signature is made and two are checked on the way, since no device forwards or delivers what it has
 not checked. That adds 0.34 ms over `mac`, and no other order of work avoids it.

@@ -10,6 +10,7 @@ the boxes that were detected in a frame, right from an overlap of a half. The co
 
 from __future__ import annotations
 
+import asyncio
 import csv
 import time
 from collections import defaultdict
@@ -17,6 +18,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Final
 
 from bench.common.processes import BenchFailed
+from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.tracking.crossings import Crossing, count_right, true_crossings
 from bench.tracking.scores import score_tracks
@@ -54,11 +56,11 @@ Frames = dict[float, list[tuple[str, "Box"]]]
 async def run(*, data: Path, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Replay the detections of each model in `data`, or of those in `only`; if `quick`, at the first rate only."""
     result = BenchResult("tracker")
-    for truth_path, path in _recordings(data):
+    for truth_path, path in in_parts(_recordings(data)):
         if not only or path.stem in only:
             truth, found = _read(truth_path), _read(path)
             for rate in RATES[:1] if quick else RATES:
-                figures = _measure(truth, found, _taken(truth, rate))
+                figures = await asyncio.to_thread(_measure, truth, found, _taken(truth, rate))
                 result.add(f"{path.stem}, {rate} a second", **figures)
     if not result.systems:
         raise BenchFailed(f"{data} has no NAME_truth.csv with a NAME_MODEL.csv beside it")

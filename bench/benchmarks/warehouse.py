@@ -10,7 +10,12 @@ appends the bytecodes a second of each function to a file.
 | `uplink-N`, `udp-N` | the robot's commands when its busiest link dies, or its datagrams are blocked |
 | `disk` | what a lone device writes with one new person a second |
 
-Among more than ten observers, the others are stand-ins, unless the row's name ends in `-whole`.
+Among more than ten observers, the others are stand-ins, unless the row's name ends in `-whole`. Stand-ins are real
+nodes with an imitated agent, of which only the device's neighbours get the hall's traffic. The robot with a model also
+has a camera that shows it somebody new ten times a second.
+
+`disk_gb_day` is the kernel's count of dirtied pages, so the temporary folder must be on a real disk. In rows other than
+`disk` it covers only the window; give `--seconds 60` to include a checkpoint.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["KINDS", "run"]
 
 FLOOD_BYTES: Final = 48_000_000
-"""Payload bytes of one flood: three times the memory target."""
+"""Payload bytes of one flood: more than a device may keep of it."""
 COSTLY_BYTES: Final = 8_000_000
 """The flood's size for payloads that are slow to decode and then take 25 times as much memory."""
 MESSAGES_MAX: Final = 20_000

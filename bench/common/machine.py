@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.common.processes import program
+from flockmq.version import VERSION
 
 __all__ = ["facts"]
 
@@ -25,6 +26,7 @@ _PROGRAMS: Final = {"mosquitto": ("-h",), "nats-server": ("-v",)}
 def facts() -> dict[str, float | int | str | bool | None]:
     """Return CPU, memory, system, and the versions of all participants."""
     found: dict[str, float | int | str | bool | None] = {
+        "flockmq": VERSION,
         "processor": _cpu_model(),
         "cores": os.cpu_count(),
         "memory_gb": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30),

@@ -25,7 +25,6 @@ from typing import Any, Final, Self
 
 from bench.common.checkouts import import_path
 from bench.common.compiled import COMPILED
-from bench.common.progress import note_step
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 
 __all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program", "run_flockmq"]
@@ -123,7 +122,6 @@ class RoleProcess:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         line = b""
-        note_step(f"{self.name}: {verb}")
         async with self._lock:
             try:
                 self._process.stdin.write(json.dumps([verb, arguments]).encode() + b"\n")

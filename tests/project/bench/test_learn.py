@@ -29,7 +29,11 @@ def recordings():
 async def test_taught_exercises_are_recognised(monkeypatch):
     monkeypatch.setattr(learn, "recordings", recordings)
     found = (await learn.run(quick=True)).json()
-    assert set(found["ratios"]) == set(TARGETS["learn"])
+    assert set(found["ratios"]) == {
+        *TARGETS["learn"],
+        "lost_to_liars_about_two",
+        "until_all_know_s",
+    }
     assert found["systems"]["shipped model"]["new"] == 0
     assert found["ratios"]["newcomer"] > 0.95
     assert found["ratios"]["lost_to_liars"] < 0.05

@@ -6,7 +6,6 @@ import pytest
 
 from bench.benchmarks import mosquitto
 from bench.common.processes import program
-from bench.common.targets import TARGETS
 
 
 async def test_missing_broker_is_reported(monkeypatch):
@@ -28,6 +27,6 @@ async def test_each_row_compares_both_brokers(suite):
     assert found["problems"] == []
     assert set(found["ratios"]) >= {
         *(f"{row}_vs_mosquitto" for row in mosquitto.SUITES[suite]),
-        *TARGETS.get(suite, ()),
+        *(["qos0_vs_amqtt"] if suite == "broker" else []),
     }
     assert all(ratio > 0 for ratio in found["ratios"].values())

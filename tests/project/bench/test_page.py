@@ -1,57 +1,71 @@
-"""The benchmark page: its table is updated from results, and the text around it stays."""
+"""The benchmark page: its tables are updated from results, and the text around them stays."""
 
 import json
+import re
+
+import pytest
 
 from bench import page
-from bench.common.targets import TARGETS, verdict
+from bench.__main__ import NAMES
+from bench.common.targets import verdict
 
-HEAL = {
-    "name": "heal",
-    "systems": {},
-    "ratios": {"converged_ms": 2_000.0, "bytes_over_missing": 1.25},
-}
-
-
-def test_results_replace_their_own_rows_only(tmp_path, monkeypatch):
-    other = page.row("slow", "p99_over_before", 1.0)
-    rows = [page.row("heal", "converged_ms", 1.0), page.row("heal", "bytes_over_missing", 1.0)]
-    target = tmp_path / "bench.md"
-    target.write_text("\n".join(["Before.", *rows, other, "After."]))
-    monkeypatch.setattr(page, "PAGE", target)
-    result, failed = tmp_path / "heal.json", tmp_path / "chain.json"
-    result.write_text(json.dumps(HEAL))
-    failed.write_text("")
-    monkeypatch.setattr("sys.argv", ["page", str(result), str(failed)])
-    assert page.main() == 0
-    before, converged, over, *rest = target.read_text().splitlines()
-    assert (before, rest) == ("Before.", [other, "After."])
-    assert converged.endswith("| 2,000 | at most 1,000: missed |")
-    assert over.endswith("| 1.25 | at most 1.3: met |")
+OLD = """\
+Before.
+| heal `converged_ms` | time | 1 | 0.1.0 | at most 1,000: met |
+| heal `other` | without a target | 1 | 0.1.0 |
+| slow `other` | of another benchmark | 1 | 0.1.0 |
+"""
 
 
-def test_figures_that_were_not_measured_stay(tmp_path, monkeypatch):
-    kept = page.row("chain", "updates_per_s_vs_mosquitto", 30.0)
-    target, result = tmp_path / "bench.md", tmp_path / "chain.json"
-    target.write_text(kept)
-    ratios = {"updates_per_s_vs_mosquitto": None}
-    result.write_text(json.dumps({"name": "chain", "systems": {}, "ratios": ratios}))
-    monkeypatch.setattr(page, "PAGE", target)
-    monkeypatch.setattr("sys.argv", ["page", str(result)])
-    assert page.main() == 0
-    assert target.read_text() == kept
+@pytest.fixture
+def update(tmp_path, monkeypatch):
+    def update(ratios, problems=()):
+        machine = {"flockmq": "0.7.0", "load_before": 0.21}
+        result = {"name": "heal", "machine": machine, "ratios": ratios, "problems": problems}
+        (tmp_path / "heal.json").write_text(json.dumps(result))
+        (tmp_path / "failed.json").touch()
+        monkeypatch.setattr(page, "PAGE", tmp_path / "page.md")
+        monkeypatch.setattr("sys.argv", ["page", *map(str, tmp_path.glob("*.json"))])
+        page.PAGE.write_text(OLD)
+        assert page.main() == 0
+        return page.PAGE.read_text()
+
+    return update
+
+
+def test_results_replace_their_own_rows_only(update):
+    assert update({"converged_ms": 2_000.0, "other": 1.25}).splitlines() == [
+        "Before.",
+        "| heal `converged_ms` | time | 2,000 | 0.7.0, load 0.2 | at most 1,000: missed |",
+        "| heal `other` | without a target | 1.25 | 0.7.0, load 0.2 |",
+        OLD.splitlines()[-1],
+    ]
+
+
+def test_figures_that_were_not_measured_stay(update):
+    assert update({"converged_ms": None}) == OLD
+
+
+def test_run_with_a_problem_changes_nothing(update, capsys):
+    assert update({"converged_ms": 5}, ["3 updates lost"]) == OLD
+    assert capsys.readouterr().out == "heal: 3 updates lost\n"
+
+
+def test_missed_target_is_named_also_without_a_row(update, capsys):
+    update({"converged_ms": 5, "bytes_over_missing": 2})
+    (line,) = capsys.readouterr().out.splitlines()
+    assert line.endswith("(bytes sent over bytes missing) is 2; at most 1.3: missed")
 
 
 def test_ratio_without_a_value_is_neither_met_nor_missed():
-    assert verdict("chain", "updates_per_s_vs_zenoh", None) == "at least 3"
-    assert verdict("chain", "unknown", 1.0) == ""
+    assert verdict("heal", "converged_ms", None) == "at most 1,000"
+    assert verdict("heal", "unknown", 1.0) == ""
 
 
-def test_page_has_a_row_for_every_target():
-    text = page.PAGE.read_text()
-    missing = [
-        (benchmark, ratio)
-        for benchmark, targets in TARGETS.items()
-        for ratio in targets
-        if f"\n| {benchmark} | `{ratio}` | " not in text
-    ]
-    assert not missing
+def test_page_shows_each_figure_once_with_its_present_target():
+    rows = re.findall(r"^\| (\w+) `(\w+)` \| (.*) \|$", page.PAGE.read_text(), re.MULTILINE)
+    assert len({row[:2] for row in rows}) == len(rows) > 0
+    for name, ratio, rest in rows:
+        assert name in NAMES
+        target = "".join(rest.split(" | ")[3:]).partition(":")[0]
+        assert target == verdict(name, ratio, None), ratio
