@@ -93,7 +93,7 @@ class Command:
             decision.why[:TEXT_CHARACTERS_MAX],
             self._fallbacks,
         )
-        _, _, oldest, measured_ns = decision.deadline
+        oldest, measured_ns = decision.deadline.evidence, decision.deadline.measured_ns
         if not math.isfinite(measured_ns) or not (decision.memory.is_proven or decision.lacking):
             return CommandStatus(*status)
         return CommandStatus(*status, max(time.monotonic_ns() - int(measured_ns), 0) // _MS, oldest)

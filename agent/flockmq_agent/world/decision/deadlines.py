@@ -45,6 +45,8 @@ class Deadline(NamedTuple):
     evidence: str = ""
     """What was measured, such as `the scan of camera-1`."""
     measured_ns: float = -math.inf
+    is_remembered: bool = False
+    """Whether it is that of a lost object's place. The device's memory sets it, and not a lack of scans."""
 
     @classmethod
     def missing(cls, why: str) -> Deadline:
@@ -83,6 +85,12 @@ class _Gap(NamedTuple):
     way_m: float
     """Minus infinity for ground that no `reach` tolerates: the command has none, or nothing at all is watched."""
     why: str
+    is_remembered: bool = False
+
+    @property
+    def deadline(self) -> Deadline:
+        """The deadline of a command that needs this place."""
+        return Deadline(-math.inf, self.why, is_remembered=self.is_remembered)
 
 
 def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
@@ -153,7 +161,7 @@ def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[D
         return
     yield from map(Deadline.missing, _blindness(need, moment, ground))
     yield from _of_objects(settings, moment, where, need.kinds)
-    yield from (Deadline.missing(each.why) for each in _lost_places(moment, where, need.kinds))
+    yield from (each.deadline for each in _lost_places(moment, where, need.kinds))
 
 
 def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]:
@@ -203,12 +211,11 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
             gaps.append(_Gap(way_m, _unwatched(moment, ground, cells, kind)))
     deadlines += _of_objects(settings, moment, sector, object_kinds)
 
-    if not gaps:
-        return OfGround(deadlines)
-    nearest = min(gaps)
-    if watched.reach and nearest.way_m > watched.reach[0][0]:
-        return OfGround(deadlines, nearest.why, interpolate(watched.reach, nearest.way_m))
-    return OfGround([Deadline.missing(nearest.why), *deadlines])
+    gaps.sort()
+    needed_m = watched.reach[0][0] if watched.reach else math.inf
+    if gaps and gaps[0].way_m > needed_m:
+        return OfGround(deadlines, gaps[0].why, interpolate(watched.reach, gaps[0].way_m))
+    return OfGround([each.deadline for each in gaps if each.way_m <= needed_m] + deadlines)
 
 
 def _watched_kinds(watched: Watched, needs: Collection[Need]) -> tuple[list[str], frozenset[str]]:
@@ -241,7 +248,8 @@ def _lost_places(
     for doubt in moment.floor.doubts.touching(*moment.surroundings(where)):
         for ground in grounds if not kinds or doubt.kind in kinds else ():
             if (way_m := moment.way_to(doubt.place, ground)) is not None:
-                yield _Gap(way_m, f"{doubt.observer} has lost sight of a {doubt.kind} nearby")
+                why = f"{doubt.observer} has lost sight of a {doubt.kind} nearby"
+                yield _Gap(way_m, why, is_remembered=True)
 
 
 def _of_scan(settings: Settings, scanned_ns: int, observer: str) -> Deadline:

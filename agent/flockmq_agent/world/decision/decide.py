@@ -59,7 +59,7 @@ class Memory(NamedTuple):
     reliable: float
     """The fallback after the last result that could be relied on."""
     is_starting: bool = True
-    """Whether no result has had all its evidence yet. What held the machine before the start is unknown."""
+    """Whether no result has had its pose and all its scans yet. What held the machine before the start is unknown."""
     is_proven: bool = False
     """Whether the deadline was still ahead."""
     whole_ns: float = -math.inf
@@ -128,7 +128,12 @@ def decide(
     elif memory.whole_ns == math.inf:
         memory = memory._replace(whole_ns=basis.at_ns)
     own, informed = _of_result(settings, result, now_ns), _of_knowledge(settings, memory, result)
-    deadline = _earliest(now_ns, pose, *named.deadlines, own, evidence, informed)
+    start = _of_start(settings, memory, result)
+    deadline = _earliest(now_ns, pose, *named.deadlines, own, evidence, informed, start)
+    if memory.is_starting:
+        needed = pose, *named.deadlines, own, *ground.deadlines, start
+        lacks = any(each.has_passed(now_ns) and not each.is_remembered for each in needed)
+        memory = memory._replace(is_starting=lacks)
     memory = _note_proof(
         settings, memory, result, now_ns, is_proven=not deadline.has_passed(now_ns)
     )
@@ -184,6 +189,10 @@ def _of_knowledge(settings: Settings, memory: Memory, result: Result) -> Deadlin
         return Deadline.missing(
             f"{settings.source} has given no result since its observers returned"
         )
+    return NEVER
+
+
+def _of_start(settings: Settings, memory: Memory, result: Result) -> Deadline:
     heard_all_ns = memory.started_ns + min(settings.age_ns, START_NS_MAX)
     if settings.safe and result.has_floor_inputs and result.filled_ns < heard_all_ns:
         return Deadline.missing("the device has just started, and may not have heard all observers")
@@ -203,7 +212,7 @@ def _note_proof(
     # Any other model may run on events, and its command may be meant to be a pulse.
     if is_burst and (settings.safe or result.has_floor_inputs):
         memory = memory._replace(steady_ns=now_ns + STEADY_NS)
-    return memory._replace(is_proven=True, is_starting=False)
+    return memory._replace(is_proven=True)
 
 
 def _known_value(settings: Settings, memory: Memory, result: Result, now_ns: int) -> float | None:

@@ -6,6 +6,7 @@ import pytest
 
 from flockmq_agent.actions.commands.pause_latch import PauseLatch
 from flockmq_agent.actions.commands.problems import CommandProblems
+from flockmq_agent.world.decision.lost import LostTrack
 from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.actions.commands.drives import CRAWL, FULL, Drive, area
 from tests.agent.sensors.floor.simulation import box
@@ -191,7 +192,7 @@ async def test_long_standstill_is_a_problem_with_its_cause(monkeypatch, tracks, 
     await drive.speed(0.3)
     assert cause in problems()["standstill"].why
     drive.sees("camera")
-    await drive.speed()
+    await drive.speed(0.6)
     assert not problems()
 
 
@@ -241,3 +242,20 @@ async def test_driving_where_the_command_does_not_look_is_a_problem(view_deg, sp
 )
 async def test_curve_whose_nearest_point_is_not_its_safest_is_named_at_the_start(fields, is_named):
     assert ("curve" in watched_by_problems(Drive(**CURVE | fields))()) == is_named
+
+
+@pytest.mark.parametrize("watched", [REACH, REACH | {"reach": False}, None])
+@pytest.mark.parametrize(
+    ("is_doubted", "has_scans", "speed"), [(True, True, CRAWL), (True, False, 0), (False, True, 0)]
+)
+async def test_robot_that_restarts_at_a_doubted_place_crawls_on_as_before(
+    watched, is_doubted, has_scans, speed
+):
+    drive = Drive(**CURVE, watched=watched)
+    others = frozenset(), frozenset({"robot/lidar"})
+    lost = LostTrack("hall", "camera", "", thing(1, 0.5, 0), 0, 3, *others, is_doubted)
+    drive.world.floor_state.remember_lost([lost], time.monotonic_ns())
+    if has_scans:
+        drive.sees("robot/lidar")
+    assert await drive.speeds(0.4) == {0}
+    assert await drive.speed(1) == speed
