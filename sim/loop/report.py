@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
@@ -68,12 +67,10 @@ def as_text(result: Result, _wall: dict[str, Any]) -> str:
 
 
 def _command(result: Result) -> str:
-    """Return the command for the same run, up to its first violation."""
-    options, seconds = result.options, result.options.seconds
-    if result.violations:
-        seconds = min(seconds, math.ceil(result.violations[0].at_ms / 1_000))
+    """Return the command for the same run. A shorter one has the same plan, but need not take the same course."""
+    options = result.options
     plant = f" --plant {options.plant}" if options.plant else ""
-    return f"python -m sim --loop --seed {options.seed} --seconds {seconds:g} --faults {options.faults}{plant}"
+    return f"python -m sim --loop --seed {options.seed} --seconds {options.seconds:g} --faults {options.faults}{plant}"
 
 
 def _installation(plan: Plan) -> Iterator[str]:
