@@ -22,6 +22,8 @@ __all__ = ["Dropped", "DroppedDetections"]
 
 DROPPED_MAX: Final = 512
 """Maximum dropped detections near a device: all tracks of two full observers. The oldest make room."""
+UNREPORTED_NS: Final = 200_000_000
+"""For how long a detection may have been repeated in scans that its observer left out, since they said nothing new."""
 _until: Final = attrgetter("until_ns")
 
 
@@ -34,10 +36,10 @@ class Dropped(NamedTuple):
 
 
 class DroppedDetections:
-    """The dropped detections that are younger than `age_ns`."""
+    """The dropped detections that may be younger than `age_ns`."""
 
     def __init__(self, age_ns: int) -> None:
-        self._age_ns = age_ns
+        self._age_ns = age_ns + UNREPORTED_NS
         self._dropped: list[Dropped] = []
         """The oldest first."""
 

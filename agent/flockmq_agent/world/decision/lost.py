@@ -157,8 +157,7 @@ class LostObjects:
         device: This device's id.
         decider: Says which objects matter to it.
         miss_ns: How long a place is doubted although it looks empty; 0 if detectors are believed.
-        age_ns: How long a scan is evidence. A dropped detection is held for as long (`dropped.py`); 0 if trackers are
-            believed.
+        age_ns: How long a scan is evidence. With `miss_ns`, a dropped detection is held for as long (`dropped.py`).
     """
 
     def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
@@ -241,10 +240,12 @@ class LostObjects:
 
     def _drop(self, frame: str, last: Member, now_ns: int) -> None:
         """Hold a detection that is in no report any more, if it may matter before it is too old."""
-        matters = self._decider.takes(last) and self._decider.is_near(
-            frame, detected_place(last.track)
-        )
-        if matters and self._dropped.add(frame, last, now_ns):
+        if (
+            self._miss_ns
+            and self._decider.takes(last)
+            and self._decider.is_near(frame, detected_place(last.track))
+            and self._dropped.add(frame, last, now_ns)
+        ):
             self._by_frame = None
 
     def _lose(

@@ -145,7 +145,7 @@ def test_track_that_was_no_missed_person_leaves_no_doubt(detections, age_ms):
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=detections)
     memory.hear("camera", replace(PERSON, age_ms=age_ms))
-    assert memory.hear("camera") == GONE
+    assert memory.hear("camera", times=2) == GONE
 
 
 @pytest.mark.parametrize(
@@ -371,4 +371,4 @@ def test_missed_person_is_held_for_as_long_as_a_scan_is_evidence():
     memory.hear("camera", PERSON, times=4)
     for age_ms in range(100, 1_200, 100):
         memory.hear("camera", replace(PERSON, state="hidden", age_ms=age_ms))
-    assert (memory.hear("camera", times=3), memory.hear("camera")) == (HELD, DOUBTED)
+    assert (memory.hear("camera", times=5), memory.hear("camera")) == (HELD, DOUBTED)
