@@ -149,17 +149,17 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     """Measure all parts, or those in `only`: kill, stop, cost."""
     result, parts, count = BenchResult("moving"), only or ["kill", "stop", "cost"], RATE * 8
     count //= 4 if quick else 1
-    for part in in_parts(("kill", "stop")):
-        if part in parts:
-            await _move(result, part, count)
-    if "cost" in parts:
-        here, elsewhere = await _cost(HERE, count), await _cost(ELSEWHERE, count)
-        result.add("session of this machine", **here)
-        result.add("session with a copy", **elsewhere)
-        for name in ("traffic", "written"):
-            ratio = elsewhere[f"{name}_bytes"] / here[f"{name}_bytes"]
-            result.ratios[f"{name}_vs_no_copy"] = ratio
+    for part in in_parts(each for each in ("kill", "stop", "cost") if each in parts):
+        await (_compare_cost(result, count) if part == "cost" else _move(result, part, count))
     return result
+
+
+async def _compare_cost(result: BenchResult, count: int) -> None:
+    here, elsewhere = await _cost(HERE, count), await _cost(ELSEWHERE, count)
+    result.add("session of this machine", **here)
+    result.add("session with a copy", **elsewhere)
+    for name in ("traffic", "written"):
+        result.ratios[f"{name}_vs_no_copy"] = elsewhere[f"{name}_bytes"] / here[f"{name}_bytes"]
 
 
 async def _start(processes: Processes) -> list[RoleProcess]:

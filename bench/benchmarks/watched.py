@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 
 from bench.common.processes import Processes, free_port
-from bench.common.progress import in_parts
+from bench.common.progress import in_parts, note_position
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.measure.procfs import cpu_s
 from flockmq_agent.cli.output.text import count_of
@@ -104,12 +104,14 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]
         pid = await processes.start_program("device", command, port)
         async with _fleet(processes, port, plan):
-            for _, pages in in_parts(itertools.product(range(plan.rounds), found)):
+            note_position("part", 1, 2, "CPU time")
+            for pages in in_parts([*found] * plan.rounds, "window"):
                 async with _open_pages(http, pages):
                     await asyncio.sleep(plan.settle_s)
                     before = cpu_s({pid}) or 0.0
                     await asyncio.sleep(plan.seconds)
                     found[pages].append(100 * ((cpu_s({pid}) or 0.0) - before) / plan.seconds)
+            note_position("part", 2, 2, "browser")
             frames = await _frames_per_s(http, plan)
     for pages, percents in found.items():
         result.add(count_of(pages, "page"), core_percent=mean(percents))
