@@ -49,7 +49,6 @@ from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLate
 from flockmq_agent.inference.offload.strategies.staged import StagedPlan
 from flockmq_agent.inference.offload.strategies.student_first import StudentFirstPlan, margin_doubt
 from flockmq_agent.inference.offload.strategies.voting import VotingPlan
-from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -70,7 +69,6 @@ if TYPE_CHECKING:
 
 __all__ = ["OffloadManager"]
 
-logger = get_logger(__name__)
 
 NICE: Final = 5
 """Niceness of workers that serve other devices. Under contention they get a third of the CPU time of a local worker."""

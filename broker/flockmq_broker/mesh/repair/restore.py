@@ -199,10 +199,9 @@ class HistoryLoader:
         guard: Checks the permissions of the origins.
     """
 
-    __slots__ = ("_bundles", "_guard", "_intake", "_state", "pending")
+    __slots__ = ("_bundles", "_guard", "_intake", "pending")
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
-        self._state = state
         self._intake = intake
         self._guard = guard
         self._bundles = state.log.all()

@@ -33,7 +33,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.store.background_sync import BackgroundSync
 from flockmq_broker.storage.store.write_thread import WriteThread
@@ -47,7 +46,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Commits", "Durability"]
 
-logger = get_logger(__name__)
 
 SYNC_S: Final = 5.0
 """Interval at which everything is synced. A power cut loses at most this much with `Durability.PROCESS`. One sync per
