@@ -155,12 +155,6 @@ RETAINED_TOPICS_MAX: Final = 20_000
 """Retained topics of user programs. Each takes about 700 bytes of objects (measured), so 14 MB in all."""
 RETAINED_BYTES_MAX: Final = 28 * 1024 * 1024
 """Payload and topic bytes of the retained values of user programs: a hundred images of 250 KB."""
-RETAINED_WRITER_BYTES_MAX: Final = 15 * 1024 * 1024
-"""Quota for the retained values of one device's programs, which all other devices hold in memory. Each topic counts
-RETAINED_TOPIC_BYTES extra. Allows 17,000 topics with 200 bytes, or 60 images of 250 KB, so that one device leaves
-capacity for the others."""
-RETAINED_TOPIC_BYTES: Final = 700
-"""Memory overhead of one retained topic (measured)."""
 RETAINED_OWN_TOPICS_MAX: Final = 16_000
 """Retained topics of flockmq itself: 1,000 devices with twelve links, a count, a model and two tasks each."""
 RETAINED_OWN_BYTES_MAX: Final = 4 * 1024 * 1024

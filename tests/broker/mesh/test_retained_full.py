@@ -142,22 +142,15 @@ def test_newest_tombstones_are_kept_in_a_full_map(small_limits):
     assert tombstones == ["home/gone-3", "home/gone-4"]
 
 
-def test_programs_of_one_device_leave_room_for_those_of_others():
-    held, picture = RetainedMap(), bytes(250_000)
-    for number in range(100):
-        topic = f"door/{number}"
-        if not held.has_room(topic, picture, writer="a"):
-            break
-        held.merge(topic, RetainedEntry(0, 5 + number, "a", picture, 1))
-    assert number == limits.RETAINED_WRITER_BYTES_MAX // 250_707
-    assert not held.has_room("door/0", picture + bytes(250_000), writer="a")
-    assert held.has_room("door/0", picture[1:], writer="a"), "a value that is no longer"
-    assert held.has_room("flockmq", b"small", writer="a")
-    assert held.has_room("hall", picture, writer="b")
-    assert held.has_room("hall", picture), "nobody else has to keep it"
-    held.merge("door/0", RetainedEntry(0, 999, "a", b"", 1))
-    held.merge("door/1", RetainedEntry(0, 999, "b", picture, 1))
-    assert held.has_room("hall", picture, writer="a"), "others were deleted, or have another writer"
+@pytest.mark.parametrize(("size", "expected"), [(250_000, 117), (200, 20_000)])
+def test_programs_of_one_device_may_retain_as_much_as_in_release_0_3(size, expected):
+    """That is the whole fleet's 28 MiB or 20,000 topics."""
+    held, payload, number = RetainedMap(), bytes(size), 0
+    while held.has_room(topic := f"door/{number}", payload, writer="a"):
+        held.merge(topic, RetainedEntry(0, 5 + number, "a", payload, 1))
+        number += 1
+    assert number == expected
+    assert held.has_room(TOPICS[CONTROL].format("a"), payload, writer="a")
 
 
 @pytest.mark.parametrize("share", [OWN, CONTROL])

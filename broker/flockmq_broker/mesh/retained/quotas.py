@@ -17,9 +17,7 @@ from flockmq_broker.mesh.limits import (
     RETAINED_GROWTH_SHARE,
     RETAINED_OWN_BYTES_MAX,
     RETAINED_OWN_TOPICS_MAX,
-    RETAINED_TOPIC_BYTES,
     RETAINED_TOPICS_MAX,
-    RETAINED_WRITER_BYTES_MAX,
     RETAINED_WRITER_OWN_BYTES_MAX,
     RETAINED_WRITER_OWN_TOPICS_MAX,
 )
@@ -116,6 +114,8 @@ class RetainedQuotas:
     def fits(self, topic: str, size: int, present_size: int | None, writer: str) -> bool:
         """Return whether a value fits the quotas of its share. A replacement that is not larger always fits.
 
+        One writer may fill the share of programs, but only a part of the other two.
+
         Args:
             topic: The value's topic.
             size: The length of the value, with its properties.
@@ -135,12 +135,9 @@ class RetainedQuotas:
             return True
         topics, used_bytes = self._writers.get((share, writer), (0, 0))
         topics, used_bytes = topics + (present_size is None), used_bytes + growth
-        if share == PROGRAMS:
-            within_quota = used_bytes + topics * RETAINED_TOPIC_BYTES <= RETAINED_WRITER_BYTES_MAX
-        else:
-            has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
-            within_quota = has_topic and used_bytes <= RETAINED_WRITER_OWN_BYTES_MAX
-        return within_quota and self._bytes[share] + growth <= bytes_max
+        has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
+        within_quota = has_topic and used_bytes <= RETAINED_WRITER_OWN_BYTES_MAX
+        return (share == PROGRAMS or within_quota) and self._bytes[share] + growth <= bytes_max
 
     def usage(self, share: int) -> ShareUsage:
         """Return the usage of a share."""
