@@ -1,7 +1,7 @@
 """The other spellings of a scan's keys that release 0.6.0 accepted. This module does no I/O.
 
-Any unknown key ends a scan's coverage, so these must stay known. The list is closed. A sighting and a pose do not use
-it, since release 0.5.0 ignored such keys there.
+Any unknown key ends a scan's coverage, so these must stay known. The list is closed. In a sighting, release 0.5.0
+ignored such keys, so there they count only if their value is a known frame.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from flockmq_agent.contract.payloads.floor import OWN_FRAME
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-__all__ = ["with_documented_keys"]
+__all__ = ["former_frame", "with_documented_keys"]
 
 _TIME_UNITS: Final = {
     "ns": "ns nanoseconds", "us": "us microseconds", "ms": "ms msec millis milliseconds", "s": "s sec secs seconds",
@@ -50,7 +50,7 @@ def with_documented_keys(
     """
     renamed = dict(scan)
     for key in others:
-        plain, value = "".join(filter(str.isalnum, key)).lower(), scan[key]
+        plain, value = _plain(key), scan[key]
         name = _DOCUMENTED.get(plain)
         if plain in {"relative", "isrelative"} and value is True:
             name, value = "frame", OWN_FRAME
@@ -65,3 +65,16 @@ def with_documented_keys(
         if is_read or name in {"timestamp", "seq"}:
             del renamed[key]
     return renamed
+
+
+def former_frame(sighting: object, frame: str) -> str:
+    """Return `self` or `frame` if a sighting names it under a spelling of 0.6.0; otherwise an empty text."""
+    known = (OWN_FRAME, frame, f"/{frame}")
+    for key, value in sighting.items() if isinstance(sighting, dict) else ():
+        if value in known and _DOCUMENTED.get(_plain(key)) == "frame":
+            return str(value)
+    return ""
+
+
+def _plain(key: str) -> str:
+    return "".join(filter(str.isalnum, key)).lower()

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
 from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
-from flockmq_agent.sensors.floor.former_keys import with_documented_keys
+from flockmq_agent.sensors.floor.former_keys import former_frame, with_documented_keys
 from flockmq_agent.sensors.floor.placement import check_polygon
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import (
@@ -168,7 +168,7 @@ def scan_of(
             pose = _pose(scan["pose"], poses, pose_frame, arrived_ns, age_ms)
         except PlacementError as error:
             doubts.doubt(no_pose := str(error), "scan")
-    sightings, age_ms = _sightings(entries, frame, pose, no_pose, age_ms, doubts)
+    sightings, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, doubts)
     places = [(each.kind, each.x_m, each.y_m) for each in sightings]
     if repetitions and repetitions.is_repeated(
         (len(entries), places), read_stamp(scan), arrived_ns
@@ -193,7 +193,13 @@ def _decoded(payload: bytes) -> dict[str, Any]:
 
 
 def _sightings(
-    entries: list[Any], frame: str, pose: Pose | None, no_pose: str, age_ms: float, doubts: Doubts
+    entries: list[Any],
+    frame: str,
+    floor_frame: str,
+    pose: Pose | None,
+    no_pose: str,
+    age_ms: float,
+    doubts: Doubts,
 ) -> tuple[list[Sighting], float]:
     """Return the entries that have a usable position, and their age. `no_pose` says why the scan's pose is refused."""
     if len(entries) > TRACKS_MAX:
@@ -201,7 +207,7 @@ def _sightings(
     sightings, ages_ms = [], []
     for entry in entries[:TRACKS_MAX]:
         try:
-            sighting = read_sighting(entry, frame, pose, doubts)
+            sighting = read_sighting(entry, former_frame(entry, floor_frame) or frame, pose, doubts)
         except PlacementError as error:
             doubts.unplace(kind_of(entry), error)
             continue

@@ -142,3 +142,21 @@ async def test_scan_keeps_the_spellings_of_release_0_6(keys, place, is_whole):
         gate = await fleet.add_device({"device": "gate"})
         await send(gate, {"objects": [thing("person", 1, 0)], "pose": [4, 0, 0]} | keys)
         assert (places(gate), report_of(gate).is_partial) == ([("person", place, 0)], not is_whole)
+
+
+@pytest.mark.parametrize(
+    ("scan_frame", "keys", "place"),
+    [
+        ("map", {"frameId": "self"}, 5),
+        ("map", {"relative_to": "self"}, 5),
+        ("self", {"FrameID": "map"}, 1),
+        ("map", {"frameId": "left", "seen_by": "self"}, 1),
+        ("map", {"frame": "map", "source_frame": "self"}, 1),
+    ],
+)
+async def test_sighting_keeps_the_frame_that_release_0_6_used(scan_frame, keys, place):
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device({"device": "gate"})
+        objects = [thing("person", 1, 0) | keys]
+        await send(gate, {"objects": objects, "pose": [4, 0, 0], "frame": scan_frame})
+        assert (places(gate), report_of(gate).is_partial) == ([("person", place, 0)], False)
