@@ -50,6 +50,7 @@ _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "it requires a certificate, and this device sent none",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": _NONE_SENT,
     "UNKNOWN_CA": "it does not trust the authority of this device's certificate; does it belong to another fleet?",
+    "MISMATCH,_CERTIFICATE": "its certificate is for another name or address",
     "CERTIFICATE_VERIFY_FAILED": "its certificate is not signed by this fleet's authority",
     "WRONG_VERSION_NUMBER": f"{_NO_TLS}; {PORTS_MIXED_UP_HINT}",
     "HTTP_REQUEST": _NO_TLS,

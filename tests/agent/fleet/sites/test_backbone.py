@@ -87,7 +87,7 @@ async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
                 await device.stop()
     assert (revoked[0], "published to site south" in revoked[1], count) == (0, True, 1)
     assert (published[0], "published to all sites" in published[1]) == (0, True)
-    assert (refused.code, "no TLS connection" in refused.err) == (2, True), refused.err
+    assert (refused.code, "for another name" in refused.err) == (2, True), refused.err
 
 
 @pytest.mark.slow
