@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.mesh.limits import MS, TICK_MS
-from flockmq_broker.mesh.wire.control import Attachment, encode_control
+from flockmq_broker.mesh.wire.control import Attachment, IHave, encode_control
 from flockmq_broker.mesh.wire.frame import encode_frame
 from sim import graphs
 from sim.faults.plants import planted
@@ -105,6 +105,51 @@ def test_messages_that_a_dead_uplink_has_swallowed_arrive_once():
         network.publish(name, "t", name.encode(), qos=1)
     network.run(1_500)
     assert sorted(network.payloads("b")) == sorted(network.payloads("r")) == [b"b", b"r"]
+
+
+@pytest.mark.parametrize("stalls_ms", [(100, 150), (100, 400), (150, 100), (400, 0)])
+def test_stalled_radio_loses_no_message_at_qos_0(stalls_ms):
+    """Each TCP connection resumes at its own time."""
+    network = hall()
+    network.devices["r"].running.sample("report", 2_000)
+    for number in range(100):
+        for name, stall_ms in zip("ab", stalls_ms, strict=True) if number == 30 else ():
+            network.clog(name, "r", network.now_ns + stall_ms * MS)
+            network.clog("r", name, network.now_ns + stall_ms * MS)
+        if number % 10 == 0:
+            network.publish("r", "report", b"", lifetime_ms=2_500)
+        network.publish("a", f"lamp/{number}", b"on")
+        network.run(10)
+    assert network.payloads("r").count(b"on") == 100
+
+
+def test_leaf_whose_parent_dies_gets_a_muted_topic_from_its_other_uplink_at_once():
+    edges = [("a", "r"), ("a", "s"), ("b", "r"), *graphs.line("bcdes")]
+    network = hall(edges)
+    network.devices["s"].running.sample("report", 2_000)
+    network.devices["r"].running.muting.readers.append(lambda _: True)
+    for number in range(120):
+        if number == 95:
+            network.kill("a", silent=False)
+            network.run(50)
+        network.publish("s", "report", b"%d" % number, lifetime_ms=2_500)
+        network.run(100)
+    assert len(network.payloads("r")) == 120
+
+
+def test_device_that_finds_a_shorter_path_fetches_for_the_leaf_that_was_its_parent():
+    network = hall(graphs.line("abcdref"))
+    network.devices["a"].running.sample("report", 2_000)
+    network.devices["r"].running.muting.readers.append(lambda _: True)
+    for _ in range(50):
+        network.publish("a", "report", b"", lifetime_ms=2_500)
+        network.run(100)
+    mesh = network.devices["e"].running
+    assert mesh.muting.muted
+    first_report = ("a", 4, network.devices["a"].running.incarnation, 1, 0)
+    mesh.receive("f", encode_frame([encode_control(IHave([first_report]))]), network.now_ns)
+    network.turn("e")
+    assert not mesh.muting.muted
 
 
 def test_lost_attachment_is_repeated():

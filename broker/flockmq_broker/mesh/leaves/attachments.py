@@ -15,6 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.leaves.link_role import (
+    ALL_LANES,
     HOPS_MAX,
     ORDINARY,
     SPARE,
@@ -38,11 +39,10 @@ if TYPE_CHECKING:
 __all__ = ["Attachments"]
 
 ANSWER_MS: Final = 80
-"""How long an uplink may take to answer a probe, besides two round trips. A value is overdue after 250 ms, and the
-report at 400 ms is the last that can prevent a fallback at 500 ms."""
+"""How long an uplink may take to answer a probe, besides a round trip. A value is overdue after 250 ms, a spare takes
+another round trip to answer, and the report at 400 ms is the last that can prevent a fallback at 500 ms."""
 PROBE_MS: Final = 150
 """The least time between two probes of an uplink: one with each report at 5 Hz, and with every second at 10 Hz."""
-_ALL_LANES: Final = 0x3FF
 
 
 class Attachments:
@@ -117,6 +117,19 @@ class Attachments:
         for peer in self._state.peers.values() if self.medium == WIRELESS else ():
             if (at_ns := _overdue_ns(peer)) is not None and now_ns >= at_ns:
                 peer.role.is_overdue = self.needs_review = True
+                if peer in self.uplinks:
+                    self._probe_spares(now_ns)
+
+    def _probe_spares(self, now_ns: int) -> None:
+        """Count the spares as overdue until they answer, since the whole radio may have stalled.
+
+        Otherwise the former uplink could stop pushing before the new one has learnt its role.
+        """
+        for peer in self._state.peers.values():
+            if peer.role.use == SPARE and peer.role.medium == WIRED:
+                peer.send_ping(now_ns)
+                self.on_ping_sent(peer, now_ns)
+                peer.role.is_overdue = True
 
     def review(self, now_ns: int) -> None:
         """Decide the role of every link anew, and tell the neighbours what has changed."""
@@ -132,7 +145,7 @@ class Attachments:
         else:
             uses, root = self._choose_uses(peers)
             relays = len(everyone) > 1 + list(uses.values()).count(SPARE)
-            hops, awaited = HOPS_MAX, _ALL_LANES if relays else self._awaited.lanes
+            hops, awaited = HOPS_MAX, ALL_LANES if relays else self._awaited.lanes
         changed = []
         for peer in peers:
             role, use = peer.role, uses.get(peer.name, ORDINARY)
@@ -196,4 +209,4 @@ def _overdue_ns(peer: Peer) -> int | None:
     role = peer.role
     if role.asked_ns is None or role.is_overdue:
         return None
-    return role.asked_ns + ANSWER_MS * MS + 2 * (peer.rtt_ns or 0)
+    return role.asked_ns + ANSWER_MS * MS + (peer.rtt_ns or 0)

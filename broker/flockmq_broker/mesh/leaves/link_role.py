@@ -7,6 +7,7 @@ from typing import Final
 from flockmq_broker.mesh.wire.control import Attachment
 
 __all__ = [
+    "ALL_LANES",
     "DETACHED",
     "HOPS_MAX",
     "MEDIUM_NAMES",
@@ -29,13 +30,15 @@ MEDIUM_NAMES: Final = {WIRED: "wired", WIRELESS: "wireless"}
 ORDINARY: Final = 0
 """The link takes part in the broadcast trees."""
 UPLINK: Final = 1
-"""Both ends push every bundle, so the link needs no announcements, grafts or prunes."""
+"""Both ends push every bundle, so the link needs no announcements or prunes."""
 SPARE: Final = 2
 """Neither end pushes or announces. Pings, digests, requests and unicast go on."""
 USE_NAMES: Final = {UPLINK: "uplink", SPARE: "spare"}
 
 HOPS_MAX: Final = 16
 """A root that is this many links away counts as unreachable, as in RIP. A longer chain falls into several backbones."""
+ALL_LANES: Final = 0x3FF
+"""What a leaf awaits while it relays."""
 DETACHED: Final = Attachment(0, "", HOPS_MAX, ORDINARY, 0)
 """What holds for an end that has said nothing."""
 
@@ -56,4 +59,4 @@ class LinkRole:
         self.asked_ns: int | None = None
         """Since when a probe is unanswered. Any frame is an answer."""
         self.is_overdue = False
-        """Whether that has lasted too long for an uplink."""
+        """Whether the link must answer before it is fit to be an uplink."""

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.leaves.link_role import SPARE, UPLINK
+from flockmq_broker.mesh.leaves.link_role import ALL_LANES, SPARE, UPLINK
 from flockmq_broker.mesh.leaves.shared_frames import may_share_frame
 from flockmq_broker.mesh.limits import (
     GRAFT_PRUNE_ORIGINS_MAX,
@@ -177,10 +177,10 @@ class BroadcastTrees:
         """Return whether a neighbour may depend on this device for an origin's bundles."""
         if name == origin or name in self._lazy.get(origin, _NO_PEERS):
             return False
-        asked = self._state.peers[name].role.sent.use
-        if asked:  # only a wired device fetches for a spare, so that it can take over at once
-            path = self._paths.get(origin)
-            return asked == UPLINK and path is not None and path[0] != name
+        # A leaf fetches for its uplink only while it relays. A wired device also fetches for a spare.
+        asked = self._state.peers[name].role.sent
+        if asked.use and asked.awaited != ALL_LANES:
+            return False
         return origin in self._orphaned or not self._is_parent(origin, name)
 
     def _is_parent(self, origin: str, name: str) -> bool:
@@ -239,8 +239,8 @@ class BroadcastTrees:
             peer.queue_tree_change(origin, eager=False)
 
     def graft(self, origin: str, peer: Peer) -> None:
-        """Ask a neighbour to push the origin's bundles again."""
-        if peer.role.use:
+        """Ask a neighbour to push the origin's bundles again. An uplink does so anyway, but may have muted them."""
+        if peer.role.use == SPARE:
             return
         self._state.counters["grafts"] += 1
         self._set_eager(origin, peer.name)
@@ -415,6 +415,7 @@ class BroadcastTrees:
             return
         parent = self._state.peers.get(path[0])
         self._paths[origin] = (peer.name, hops + 1)
+        self.grown.add(origin)  # an uplink stays eager, so the former parent may be a child now
         self.graft(origin, peer)
         if parent is not None:
             self._set_lazy(origin, parent, notify=True)
