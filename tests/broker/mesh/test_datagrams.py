@@ -296,6 +296,14 @@ def test_one_lost_datagram_makes_a_topic_take_both_ways_for_a_while():
         assert bool(mesh(network).muting.muted) is is_muted
 
 
+def test_values_that_are_too_long_for_a_datagram_take_the_links_again():
+    network, crowd = once(), Random(0).randbytes(9_000)
+    for payload in (crowd, b"few") * 10:
+        network.publish("a", "t", payload, lifetime_ms=2_500)
+        network.run(100)
+    assert network.payloads("c").count(crowd) >= 9
+
+
 def test_values_replace_most_wishes_and_their_answers():
     network = once()
     network.datagrams.clear()

@@ -75,6 +75,10 @@ class Channel:
         nonce = _NONCE.pack(self.number, self._sent)
         return Datagram(self, nonce + self._cipher.encrypt(nonce, plain))
 
+    def skip(self) -> None:
+        """Leave out a number, so that the other end notices a loss."""
+        self._sent += 1
+
     def open(self, data: bytes, address: Address) -> bytes:
         """Return the plaintext of a datagram.
 

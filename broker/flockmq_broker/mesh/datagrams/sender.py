@@ -123,6 +123,7 @@ class DatagramSender:
             size_bytes = len(record) + OVERHEAD_BYTES
             if size_bytes > DATAGRAM_BYTES_MAX or each.busy_until_ns - now_ns > BURST_MS * MS:
                 self.left_out += 1
+                each.channel.skip()  # the receiver then takes the topic from its links again
             else:
                 each.busy_until_ns = max(each.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
                 each.value_ns = now_ns
