@@ -6,7 +6,7 @@ own records. Nobody waits for the commit of these. First its frames are sent, wi
 - Reports and commands are delivered now, as are own values and the telemetry that is read here. They are never stored,
   so a model that they wake starts at once. Even the sample of a distant observer may be news for a decision.
 - Unread telemetry, tracked obstacles and counts are held for the tick (`tick.py`). Only latest values overtake them,
-  and none a value of its own origin.
+  and none a value of its own origin. Tracked obstacles and counts with a reader wait only for this turn's flush.
 - Any other event ends the turn with a flush, as does every other reason for one. A flush delivers all that is held.
 """
 
@@ -21,11 +21,12 @@ from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.peer.traffic_classes import is_timely
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, KEPT
 from flockmq_broker.mesh.wire.narrow import is_narrow
-from flockmq_broker.topics.contract import Priority, classify
+from flockmq_broker.topics.contract import Priority, Route, classify, place
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.node.turn import Turn
     from flockmq_broker.node.turn_schedule import TurnSchedule
 
@@ -42,7 +43,7 @@ class FastPath:
     """Splits the turns of one node."""
 
     def __init__(self, device: str, mesh: Mesh, schedule: TurnSchedule, turn: Turn) -> None:
-        self._device, self._events, self._readers = device, mesh.events, mesh.muting.readers
+        self._device, self._events, self._muting = device, mesh.events, mesh.muting
         self._schedule, self._turn, self._tick = schedule, turn, turn.tick
         self._is_scheduled = False
         turn.after_timers = self.run
@@ -71,8 +72,8 @@ class FastPath:
             self._run_soon()
 
     def on_datagram(self) -> None:
-        """Deliver the values of a datagram. Nothing is relayed, so there is nothing to send first."""
-        if self._is_scheduled or not self._turn.may_split():
+        """Deliver the values of a datagram. Nothing is relayed, so only the end of a mute is sent first."""
+        if self._is_scheduled or self._muting.needs_review or not self._turn.may_split():
             self.on_frame()
         else:
             self._deliver()
@@ -94,6 +95,7 @@ class FastPath:
     def _deliver(self) -> None:
         events, tick = self._events, self._tick
         awaited: list[DeliveryEvent] = []
+        has_reader = False
         while events:
             event = events[0]
             if not (isinstance(event, DeliveryEvent) and (kind := _kind_of(event))):
@@ -101,14 +103,13 @@ class FastPath:
             if kind == _LATEST_VALUES and self._is_awaited(event):
                 awaited += tick.take_values(event.origin)
                 awaited.append(event)
-            elif kind == _TRACKER_OUTPUT and self._is_read(event):
-                break
             else:
+                has_reader = has_reader or (kind == _TRACKER_OUTPUT and self._is_read(event))
                 tick.hold(event)
             events.popleft()
         if awaited:
             self._turn.deliver_early(awaited)
-        if events or not self._turn.wait_for_tick():
+        if events or has_reader or not self._turn.wait_for_tick():
             self._schedule.request_after_others()
 
     def _is_awaited(self, values: DeliveryEvent) -> bool:
@@ -119,7 +120,7 @@ class FastPath:
     def _is_read(self, event: DeliveryEvent) -> bool:
         try:
             for message in event.messages:
-                for reads in self._readers:
+                for reads in self._muting.readers:
                     if reads(message.topic):
                         return True
         except Exception as error:  # noqa: BLE001 - the turn must still end
@@ -135,10 +136,18 @@ def _kind_of(event: Event) -> int:
     if header.lane & KEPT:
         if not is_narrow(header):
             for message in event.messages:
-                if classify(message.topic).name != "count":
+                if not _is_tracker_output(message):
                     return _OTHER
         return _TRACKER_OUTPUT
     for message in event.messages:
         if message.flags & FLAG_RETAINED:
             return _OTHER
     return _LATEST_VALUES if is_timely(header) else _OTHER
+
+
+def _is_tracker_output(message: Message) -> bool:
+    """Return whether a message is a count, or the event of a tracked obstacle, which a small fleet floods."""
+    name = classify(message.topic).name
+    if name == "obstacle":
+        return place(message.topic, message.payload, 1, retained=False).route is Route.TREE
+    return name == "count"

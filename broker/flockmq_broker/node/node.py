@@ -617,7 +617,7 @@ class Node:
     def receive_datagram(self, origin: str, data: bytes, address: Address) -> None:
         """Pass a datagram to `datagram_receiver`, and deliver its messages like all others."""
         self.datagram_receiver.receive(origin, data, address, time.monotonic_ns())
-        if self._mesh.events:
+        if self._mesh.events or self._mesh.muting.needs_review:
             self._fast_path.on_datagram()
 
     # For bridges, and other parts that act like a client.

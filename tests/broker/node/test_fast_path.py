@@ -10,6 +10,8 @@ from flockmq_broker.mesh.ticks import TICK_NS
 from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
 from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, seconds_to_tick
 from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
+from sim.device import NEVER_NS
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
@@ -119,6 +121,43 @@ async def test_report_overtakes_held_events_but_no_value_of_its_origin(busy):
     busy.c.publish_nowait(UNREAD.replace("/a/", "/c/"), b"1")
     await relay(busy)
     assert busy.steps == [UNREAD, REPORT, "woken", "woken"]
+
+
+@pytest.mark.parametrize("devices", [3, FLOODED_DEVICES_MAX + 1])
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_report_never_waits_for_the_commit_of_its_scans_events(busy, devices, is_read):
+    busy.a.set_fleet_size(devices)
+    busy.b.add_reader(lambda _: is_read)
+    busy.a.publish_nowait(OBSTACLE, TRACKED)
+    await relay(busy)
+    assert busy.steps == [REPORT, "woken", *["commit", OBSTACLE, "woken"] * is_read]
+
+
+@pytest.mark.slow
+async def test_lost_datagram_ends_the_mute_before_the_tick(row):
+    secret = bytes(range(SECRET_BYTES))
+    row.a.datagram_sender.add(make_channel("b", secret, is_origin=True), time.monotonic_ns())
+    row.b.datagram_receiver.add(make_channel("a", secret, is_origin=False))
+    row.b.wishes.add("a", REPORT, NEVER_NS)
+    row.a.sample(REPORT, 2_000)
+    row.a.send_datagrams_with((air := []).append)
+
+    async def scan(*, is_lost=False):
+        for wish in row.b.datagram_receiver.due_wishes(time.monotonic_ns()):
+            row.a.datagram_sender.receive(wish.data, None, time.monotonic_ns())
+        await relay(row)
+        if not is_lost:
+            row.b.receive_datagram("a", air[-1].data, None)
+        await asyncio.sleep(0.005)
+
+    mutes = row.a._mesh._state.peers["b"].mutes
+    for _ in range(500):
+        await scan()
+    await asyncio.sleep((-time.monotonic_ns() % TICK_NS) / 1e9 + 0.001)
+    await scan(is_lost=True)
+    assert mutes.keys
+    await scan()
+    assert not mutes.keys
 
 
 async def test_tick_comes_early_when_too_much_is_held(busy):

@@ -50,7 +50,7 @@ class Muting:
         self.readers: list[Callable[[str], bool]] = []
         """Each says whether something on this device needs every message of a topic. Wishes count without one."""
         self.needs_review = False
-        """Whether a muted topic may have got a reader, a wish or a new neighbour in this turn."""
+        """Whether a muted topic may have got a reader, a wish or a new neighbour in this turn, or lost a datagram."""
         self.muted: set[int] = set()
         self.arrivals = Arrivals()
         self._topics: dict[int, _Topic] = {}
@@ -89,7 +89,7 @@ class Muting:
             self._state.timers_changed = True
         if follows_loss:
             self.arrivals.doubt(key, now_ns)
-            self._unmute([key] if key in self.muted else [])
+            self.needs_review |= key in self.muted
 
     def expect_next(self, header: Header, now_ns: int) -> None:
         """Note a best-effort bundle from a link, so that a leaf notices if the next wished value does not follow."""
