@@ -71,6 +71,27 @@ def two_machines(folder: Path):
         with _holding([*first.enter, "unshare", "--net"]) as second_holder:
             second = Machine(folder / "second", second_holder)
             first.shell(f"ip link add cable type veth peer name cable netns {second_holder}")
-            for number, machine in enumerate((first, second), 1):
-                machine.shell(f"ip addr add 10.0.0.{number}/24 dev cable; ip link set cable up")
+            _give_addresses((first, second))
             yield first, second
+
+
+@contextlib.contextmanager
+def switched_machines(folder: Path, names):
+    """Yield machines by name. The first one is also the switch between them."""
+    with contextlib.ExitStack() as held:
+        holder = held.enter_context(_holding(["unshare", *AS_ROOT, "--net"]))
+        first = Machine(folder / names[0], holder)
+        first.shell("ip link add cable type bridge mcast_snooping 0")
+        machines = {names[0]: first}
+        for name in names[1:]:
+            holder = held.enter_context(_holding([*first.enter, "unshare", "--net"]))
+            machines[name] = Machine(folder / name, holder)
+            first.shell(f"ip link add to-{name} type veth peer name cable netns {holder}")
+            first.shell(f"ip link set to-{name} master cable up")
+        _give_addresses(machines.values())
+        yield machines
+
+
+def _give_addresses(machines):
+    for number, machine in enumerate(machines, 1):
+        machine.shell(f"ip addr add 10.0.0.{number}/24 dev cable; ip link set cable up")

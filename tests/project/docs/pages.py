@@ -35,9 +35,33 @@ def blocks(page, heading=None):
     return [Block(*each) for each in FENCED.findall(text)]
 
 
-def commands(page):
-    """Return all shell commands of a page."""
-    return [line for block in blocks(page) if block.language == "sh" for line in block.lines]
+def commands(page, heading=None):
+    """Return the shell commands of a page, or of one section."""
+    found = blocks(page, heading)
+    return [line for block in found if block.language == "sh" for line in block.lines]
+
+
+def save_files(page, machine):
+    """Save each block under the name in its first line."""
+    for block in blocks(page):
+        if name := re.match(r"# (\w+\.\w+)\n", block.text):
+            (machine.folder / name[1]).write_text(block.text)
+
+
+def edit(path, old, new):
+    """Replace a text that the file must have."""
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
+def append(path, text):
+    path.write_text(f"{path.read_text()}\n{text}")
+
+
+def export(machine, line):
+    """Let a line `export NAME=VALUE` hold for all later commands."""
+    name, value = line.removeprefix("export ").split("=")
+    machine.options["env"][name] = value
 
 
 def topic_heading(row):

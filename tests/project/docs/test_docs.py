@@ -8,7 +8,8 @@ import pytest
 from tests.support.paths import ROOT
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tools/*.md")])
-MANUAL = sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")])
+CONTENTS = ROOT / "docs" / "README.md"
+MANUAL = [page for page in PAGES if page.parent.name in {"guide", "features", "reference"}]
 FOLDERS = {path.name for path in ROOT.iterdir() if path.is_dir() and path.name[0] != "."}
 
 PATH_IN_CODE = re.compile(r"`([\w.-]+/[\w./-]*)`")
@@ -64,10 +65,9 @@ def test_pages_and_headings_that_the_program_names_exist():
         assert anchor in {"", *anchors(ROOT / name)}, f"{name}#{anchor}"
 
 
-def test_readme_leads_to_each_page_of_the_manual():
-    readme = ROOT / "README.md"
-    listed = readme.read_text().partition("## Documentation")[2]
-    assert [page for page in MANUAL if f"({page.relative_to(ROOT)})" not in listed] == []
+def test_contents_lead_to_each_page_of_the_manual():
+    listed = {CONTENTS.parent / name for name, _ in LINK.findall(CONTENTS.read_text())}
+    assert [page for page in MANUAL if page not in listed] == []
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.name)

@@ -1,9 +1,8 @@
-"""The examples that ship with flockmq, as docs/sensors.md and docs/models.md use them."""
+"""The examples that ship with flockmq."""
 
 import asyncio
 import io
 import json
-import shlex
 import shutil
 import struct
 import time
@@ -16,49 +15,48 @@ from flockmq.examples.occupancy_features import OccupancyFeatures
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.core.config.factories import call_factory
-from flockmq_agent.core.interfaces.sensor import Sensor
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.device import Device
 from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_broker.security.signing.model_envelope import write_envelope
-from tests.support.paths import DATA, ROOT
+from tests.support.paths import DATA
 from tests.support.program import device as running_device
 from tests.support.program import output_of, poll_until
 from tests.support.waiting import until
 
 MODEL = DATA / "models" / "dense.tflite"  # takes (1, 4), gives (1, 3)
 
-
-def section(page, heading):
-    """The text below a heading of a page in docs."""
-    return (ROOT / "docs" / page).read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
-
-
-OCCUPANCY = section("models.md", "Features in Python")
-
-
-def tomls(text):
-    """The device.toml files that a text shows."""
-    return [block.partition("```")[0] for block in text.split("```toml\n")[1:]]
+PARKING_LOT = """\
+device = "lot-1"
+[broker]
+port = 0
+[sensor]
+factory = "flockmq.examples.parking_sensor:make"
+[model]
+name = "occupancy"
+features = "flockmq.examples.occupancy_features:make"
+unsigned = true
+"""
+LIFE = """\
+model pack occupancy.tflite --name occupancy --version 1 --task fullness -o occupancy-1
+model verify occupancy-1
+model publish occupancy-1 --wait-for 1
+model pack tuned.tflite --name occupancy --version 2 --task fullness --base occupancy-1 -o occupancy-2
+model publish occupancy-2 --canary-share 0.2 --health-window 1 --error-share 0.01
+model status occupancy --wait-for 1
+model list
+model history
+model rollback occupancy
+model key --rotate
+"""
+COMMANDS = [line.split() for line in LIFE.splitlines()]
 
 
 def prepare(directory):
-    """Create the folder that a reader of docs/models.md has who adds a model with a module."""
-    (text,) = tomls(OCCUPANCY)
-    (directory / "device.toml").write_text(text.replace("[model]", "[broker]\nport = 0\n\n[model]"))
+    (directory / "device.toml").write_text(PARKING_LOT)
     shutil.copy(MODEL, directory / "occupancy.tflite")
-
-
-def test_own_sensors_can_be_made(tmp_path):
-    """test_sensors_doc.py runs the sensor that the page itself defines."""
-    _, shipped = tomls(section("sensors.md", "Your own sensor"))
-    path = tmp_path / "device.toml"
-    path.write_text(shipped)
-    for sensor in load(path).sensors:
-        assert call_factory(sensor.factory, "one", sensor.options, Sensor)
 
 
 @pytest.mark.parametrize(
@@ -92,11 +90,10 @@ async def test_example_sensor_shares_its_readings(tmp_path, module, readings):
 
 def command(name):
     """The first such command of a version's life, without the program."""
-    return next(each for each in documented_commands() if each[:2] == name.split())
+    return next(each for each in COMMANDS if each[:2] == name.split())
 
 
 def pack(directory):
-    """As the page packs it."""
     return output_of(*command("model pack"), cwd=directory)
 
 
@@ -138,19 +135,8 @@ def unsigned(draft, counter):
     return write_envelope(encode_manifest(manifest_from_draft(draft, site="home", **made)))
 
 
-def documented_commands():
-    """What docs/models.md shows of a version's life, without the program."""
-    text = section("models.md", "Versions").partition("```sh\n")[2].partition("```")[0]
-    return [shlex.split(line, comments=True)[1:] for line in text.splitlines()]
-
-
-def replaced(arguments):
-    """The same without long waits."""
-    return ["1" if argument == "60" else argument for argument in arguments]
-
-
 @pytest.mark.slow
-def test_model_commands_of_the_documentation_work(tmp_path, monkeypatch):
+def test_example_model_goes_through_the_life_of_a_version(tmp_path, monkeypatch):
     """Packed from a file, published from a desk, tuned, published as a delta with canaries, rolled back."""
     monkeypatch.chdir(tmp_path)
     prepare(tmp_path)
@@ -172,8 +158,8 @@ def test_model_commands_of_the_documentation_work(tmp_path, monkeypatch):
         with monkeypatch.context() as desk:
             desk.setenv("FLOCKMQ_IDENTITY", "identity-desk")
             desk.setenv("FLOCKMQ_PORT", str(secured))
-            for arguments in documented_commands():
-                said.setdefault(arguments[1], []).append(output_of(*replaced(arguments)))
+            for arguments in COMMANDS:
+                said.setdefault(arguments[1], []).append(output_of(*arguments))
         poll_until(
             lambda: output_of("model", "status", "-p", plain),
             lambda shown: shown.splitlines()[1].split()[2:5] == ["1", "1", "active"],

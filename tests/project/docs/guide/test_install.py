@@ -1,19 +1,19 @@
-"""The commands of docs/fleet.md are pasted in their order, on two machines that only have a cable."""
+"""The commands that join machines are pasted in their order, on two machines that only have a cable."""
 
 import re
 import shutil
 
 import pytest
 
-from tests.project.docs.pages import ACTIVATE, commands, invite, running_on, wait_for
+from tests.project.docs.pages import commands, invite, running_on, wait_for
 from tests.support.networks import two_machines
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
 def test_two_machines_are_one_after_five_commands(tmp_path):
-    install, init, invitation, enroll, run, subscribe, publish = commands("docs/fleet.md")
-    assert install.endswith(f"make install && {ACTIVATE}")
+    lines = commands("docs/guide/install.md", "Join machines into a fleet")
+    init, invitation, enroll, run, subscribe, publish = lines
     with two_machines(tmp_path) as (kitchen, cellar):
         kitchen.shell(init)
         pattern = re.sub(r"[A-Z2-7]{5}", "[A-Z2-7]{5}", re.escape(enroll))
