@@ -5,6 +5,9 @@ whereas its neighbours disagree only with it. Of just two cameras, neither is bl
 
 Sound observers differ by a degree or two, but steadily, so each comparison is relative to the earlier ones.
 This module does no I/O.
+
+A turn of about two degrees shows within a minute of traffic. One that happened while the device was off has no
+earlier comparisons, and needs about three degrees if the people are within 6 m.
 """
 
 from __future__ import annotations

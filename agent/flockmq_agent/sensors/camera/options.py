@@ -44,7 +44,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """A USB camera as `/dev/v4l/by-id/...` or its number; a Pi's module as `picamera` or `picamera:1`; an `rtsp`,
     `rtsps`, `http` or `https` stream; the address of a snapshot, which is fetched twice a second; or a video file,
-    which repeats. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives one frame late."""
+    which repeats. Prefer RTSP to MJPEG over HTTP, whose lag is unknown. H.264 arrives one frame late. Write `#`,
+    `/` and `?` in a password as `%23`, `%2F` and `%3F`. FFmpeg decodes inside the device's process, so use only
+    cameras that you trust."""
     resolution: tuple[Side, Side] | None = None
     """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
     rotate: Literal[0, 90, 180, 270] = 0
@@ -126,9 +128,13 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     masks: tuple[Points, ...] = ()
     """Polygons that are blacked out, both for the model and in saved images."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
-    """Four or more points on the floor, each as x and y in the image, then x and y in metres. They place the camera."""
+    """Four or more points on the floor, each as x and y in the image, then x and y in metres. They place the
+    camera. Six or more also reveal a typo, and the distortion of a wide lens."""
     lens: Intrinsics | None = None
-    """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS."""
+    """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS. That
+    is YAML, JSON or XML with `image_width`, `image_height`, `camera_matrix` and `distortion_coefficients`, and for
+    a fisheye `distortion_model: equidistant`. Four points are then enough. The stream may be scaled, but not
+    cropped."""
     pictures: Literal["off", "device", "fleet"] = "off"
     """Who sees the live view and the best picture of each object. `device`: programs and browsers on this machine, but
     no reverse proxy. `fleet`: everybody who may open the page of any device."""
@@ -161,7 +167,8 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     chosen = read_with_lens(options, "docs/reference/keys.md#camera")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
-            "[sensor]: set model to a file, or detector to a model that other devices share; see docs/reference/keys.md#camera"
+            "[sensor]: set model to a file, or detector to a model that other devices share; "
+            "see docs/reference/keys.md#camera"
         )
     check_geometry(chosen, is_floor_new=False)
     return chosen
@@ -207,4 +214,6 @@ def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
             )
         flaw = image_flaw_of(points, is_line=option == "lines")
         if flaw:
-            raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/reference/keys.md#camera")
+            raise SensorError(
+                f"{option}.{name} in [sensor] {flaw}; see docs/reference/keys.md#camera"
+            )

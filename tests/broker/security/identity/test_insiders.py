@@ -1,7 +1,7 @@
 """A dishonest device of the fleet, in its own process, is linked to real devices over TLS.
 
-It has its own key, its certificate and the fleet's shared key (`insider.py`). The tests check what docs/guide/security.md
-says about such a device, also what `mac` does not prevent.
+It has its own key, its certificate and the fleet's shared key (`insider.py`). The tests check what
+docs/guide/security.md says about such a device, also what `mac` does not prevent.
 """
 
 import asyncio

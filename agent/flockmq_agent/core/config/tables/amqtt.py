@@ -26,7 +26,9 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     """`[amqtt]`: starts amqtt's broker in the device, as a second port to the fleet."""
 
     config_file: str | None = None
-    """amqtt's own configuration, in YAML, with its listeners and plugins; by default anybody on 127.0.0.1:1884."""
+    """amqtt's own configuration, in YAML, with its listeners and plugins; by default anybody on 127.0.0.1:1884. Its
+    paths are relative to the working directory. Plugins see those of the fleet's messages to which a session
+    subscribes, under the client id `flockmq`; they can subscribe with `context.add_subscription`."""
     inward: Crossings = EVERYTHING
     """Messages from amqtt's clients into the mesh; default: all. Entries that are written out cross at QoS 1 at
     most."""

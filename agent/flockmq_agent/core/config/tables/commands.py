@@ -93,11 +93,17 @@ class PauseStateConfig(ConfigTable, frozen=True):
     optional: bool = False
     """Whether the machine leaves `field` out while it runs."""
     wait_ms: Annotated[int, Meta(ge=100, le=10_000)] = 500
-    """How long a device that starts waits for the state before its first pause."""
+    """How long a device that starts waits for the state before its first pause. If none has come by then, somebody
+    must resume that pause by hand."""
 
 
 class PauseConfig(ConfigTable, frozen=True):
-    """`[command.pause]`: orders for a machine that takes no number, but can pause and resume."""
+    """`[command.pause]`: orders for a machine that takes no number, but can pause and resume.
+
+    The command needs `safe`. The pause follows the fallback, so set `fallback` to `at` if the machine must not run
+    without evidence. The device also pauses the machine when it starts and stops. If the device dies, a neighbour
+    publishes `on` once as a last will, seconds later. That reaches only a machine behind another device.
+    """
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
     """The topic on which the machine takes orders."""
@@ -106,11 +112,12 @@ class PauseConfig(ConfigTable, frozen=True):
     until: float
     """The pause ends at this value, or at a less safe one."""
     on: Annotated[str, Meta(min_length=1, max_length=ORDER_CHARACTERS_MAX)]
-    """The payload that pauses. Every payload may have `{counter}`, `{timestamp}` and `{device}`."""
+    """The payload that pauses. Every payload may have `{counter}`, `{timestamp}` and `{device}`. The counter rises
+    with each message, and leaps ahead at a restart. The time is in UTC, as in `2026-03-01T14:02:07.250Z`."""
     off: Annotated[str, Meta(min_length=1, max_length=ORDER_CHARACTERS_MAX)]
     """The payload that resumes."""
     state: PauseStateConfig | None = None
-    """Where the machine confirms the orders."""
+    """Where the machine confirms the orders. Without it, `off` is sent once, and ends anybody's pause."""
 
     def for_device(self, device: str) -> PauseConfig:
         """Return a copy with a device's id in place of `{device}`."""
@@ -129,7 +136,9 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """Where the command is published. Give each command its own topic; `{device}` stands for the device's id. A topic
     below `local/` stays on this device."""
     fallback: float
-    """The value that is safe without a result. `min` and `max` do not apply to it."""
+    """The value that is safe without a result. `min` and `max` do not apply to it. After three fallbacks within
+    five seconds, a command with `safe` or with inputs from the map waits for 1.5 s of unbroken evidence, so that
+    the drive does not jerk."""
     output: Annotated[str, Meta(max_length=160)] = ""
     """Which number of the model's result to publish: `speed` is an output with one number, `wheels.1` the second number
     of an output, and `probabilities.blocked` that of a class. The name may be left out if the model has one output."""
@@ -147,11 +156,14 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     that device, in this frame. `"{device}/lidar"` needs that observer, or else a reading of that name. Heartbeats do
     not count. For the cameras of a hall, use `watched`."""
     watched: WatchedConfig | None = None
-    """The ground that recent scans must cover, by whichever observers, for a result to be used."""
+    """The ground that recent scans must cover, by whichever observers, for a result to be used. Without it, a
+    result is as old as the covered ground within the range of its inputs, and ground that nobody has ever covered
+    slows no robot."""
     safe: Literal["low", "high", "zero"] | None = None
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way. The
     safest value is `min` for `low` (a speed limit), `max` for `high` (a brake), and 0 for `zero` (a velocity with a
-    sign)."""
+    sign). A model with features in Python, or without inputs from the map, may have forgotten why it stopped. So
+    its command only gets safer while evidence is missing."""
     input: str | NearestConfig | None = None
     """What `curve` takes: the distance to the nearest object, or a path such as `floor/hall/zones.press.person`. True
     is 1, and false is 0."""

@@ -118,7 +118,9 @@ class FloorConfig(ConfigTable, frozen=True):
     )
     """Polygons by name, in metres. All devices learn them."""
     remember: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """Kinds that stand still, and stay on the map after they have left all views."""
+    """Kinds that stand still, and stay on the map after they have left all views. Such a landmark is removed when
+    it is carried away, or its place is seen empty for two seconds. Only an observer with a known coverage does
+    that, and only if its own device remembers the kind."""
     accelerations_mps2: dict[Kind, Annotated[float, Meta(ge=0.01, le=100)]] = msgspec.field(
         default_factory=dict
     )

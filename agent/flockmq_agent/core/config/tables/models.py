@@ -24,6 +24,9 @@ class ModelConfig(ConfigTable, frozen=True):
     The model gives no result while a value is missing or too old. Unwatched ground is not empty, so it gives none on
     the count of an unwatched zone, unless it also takes the zone's `watched`. It gives none on `nearest` while the
     floor has no observer, unless it also takes a `watched` or a grid.
+
+    A model with inputs from the map runs five to ten times a second, and at once for news on its ground. An encoder
+    of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
     """
 
     name: Id = default_application.MODEL_NAME

@@ -5,6 +5,9 @@ equations in x, y and height, whichever way the camera looks. An edge at the ima
 
 A box that is too short has two explanations: somebody low, or somebody nearer whose legs are hidden. Both places are
 returned, the likelier first. This module does no I/O.
+
+From high above, somebody who lies can look upright, and is then placed at one end of the body, 0.8 m from its
+middle.
 """
 
 from __future__ import annotations
