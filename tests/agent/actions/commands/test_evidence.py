@@ -332,6 +332,10 @@ async def test_obstacle_event_is_evidence_only_on_a_floor_without_observers():
     assert await drive.speed(0.7) == FULL
     drive.sees("camera", delay_ms=600)
     assert await drive.speed() == CRAWL
+    # The event does not age with a slow camera's track of the same object.
+    drive.sees("camera", drive.world.floor("hall").untracked[0].track, delay_ms=600)
+    drive.sees("lidar")
+    assert await drive.speed() == FULL
 
 
 @pytest.mark.parametrize("guard", [{}, {"watched": AHEAD}, {"requires": ["lidar"]}])
@@ -348,3 +352,21 @@ async def test_no_coverage_cancels_a_detection_without_a_place(guard, unplaced, 
     drive.sees("lidar")
     drive.sees("camera", covers=None, is_partial=True, unplaced=unplaced)
     assert await drive.speed() == speed
+
+
+async def test_old_scan_of_watched_ground_is_lacking_only_once_it_is_too_old():
+    drive = Drive(watched=AHEAD)
+    drive.sees("camera")
+    await drive.speed()
+    assert not drive.command.decision.lacking
+    drive.scans.clear()
+    await drive.speed(0.7)
+    assert drive.command.decision.lacking == "the scan of camera is older than 500 ms"
+
+
+async def test_old_pose_of_another_robot_is_called_a_pose():
+    drive = Drive(NEAR | {"kinds": ["robot"]})
+    drive.sees("camera")
+    drive.sees(f"r2/{POSE_REPORT}", thing(1, 3, 0, kind="robot"), covers=None, delay_ms=600)
+    await drive.speed()
+    assert drive.why == "the pose of r2 is older than 500 ms"

@@ -3,9 +3,14 @@
 import pytest
 
 from flockmq_agent.contract.payloads.floor import Unplaced
+from flockmq_agent.world.decision.basis import FloorBasis
+from flockmq_agent.world.decision.deadlines import Deadline, NamedSources, of_ground
+from flockmq_agent.world.decision.settings import Settings
 from flockmq_agent.world.floor.ground import Need, Sector
+from flockmq_agent.world.values.floor_values import NO_POSE
 from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
 from tests.agent.sensors.floor.simulation import box
+from tests.agent.world.floor.reports import floor_of
 from tests.agent.world.floor_messages import layout, thing
 
 pytestmark = pytest.mark.virtual_time
@@ -14,10 +19,11 @@ CURVE = [[1, 0], [4, FULL]]
 BOTH = NEAR | {"kinds": ["person", "forklift"]}
 
 
-async def test_nearest_gap_of_any_kind_sets_the_limit():
+@pytest.mark.parametrize(("people_m", "vehicles_m"), [(3.45, 1.95), (1.95, 3.45)])
+async def test_nearest_gap_of_any_kind_sets_the_limit(people_m, vehicles_m):
     drive = Drive(BOTH, safe="low", watched={"range_m": 4, "reach": CURVE})
-    drive.sees("people", covers=area(-9, -9, 3.45, 9, kinds=("person",)))
-    drive.sees("vehicles", covers=area(-9, -9, 1.95, 9, kinds=("forklift",)))
+    drive.sees("people", covers=area(-9, -9, people_m, 9, kinds=("person",)))
+    drive.sees("vehicles", covers=area(-9, -9, vehicles_m, 9, kinds=("forklift",)))
     assert await drive.speed(0.7) == pytest.approx(0.55, abs=0.051)
 
 
@@ -104,3 +110,35 @@ async def test_model_that_is_told_what_is_watched_answers_for_a_failed_camera_it
     assert await drive.speed(0.7) == FULL
     del drive.scans["far"]
     assert await drive.speed(5) == FULL
+
+
+async def test_gap_can_demand_a_value_of_the_other_sign():
+    watched = {"range_m": 4, "reach": [[1, -1], [4, 0]]}
+    drive = Drive(safe="low", min=-1, fallback=-1, watched=watched)
+    drive.sees("lidar", covers=area(-9, -9, 2.45, 9))
+    assert await drive.speed(0.7) == pytest.approx(-0.5, abs=0.051)
+
+
+@pytest.mark.parametrize(
+    ("where", "kinds", "pose", "why"),
+    [
+        (Sector(4), (), None, NO_POSE),
+        (Sector(4), (), (0, 0, 0), "no observer scans the ground near this device"),
+        ("press", ("person",), None, "no observer scans the zone press for person"),
+        ("dock", (), None, "the floor hall has no zone dock; its zones are: press"),
+    ],
+)
+async def test_input_without_any_evidence_says_what_it_lacks(where, kinds, pose, why):
+    floors = {"hall": floor_of(layout("robot", fixed=pose))}
+    basis = FloorBasis(floors, "robot", None, 0, [Need("hall", where, frozenset(kinds))])
+    ground = of_ground(Settings(CRAWL, age_ns=10**9), basis, NamedSources(), 0)
+    assert ground.deadlines[0] == Deadline.missing(why)
+
+
+async def test_kind_of_a_zone_need_not_be_recent_on_the_watched_ground():
+    zone = {"input": "floor/hall/zones.press.pallet", "curve": [[0, FULL], [1, 0]]}
+    drive = Drive(**zone, watched={"range_m": 4, "kinds": ["person"]})
+    drive.hear(layout())
+    drive.sees("lidar")
+    drive.sees("slow", thing(1, 2, -1, kind="pallet"), delay_ms=600)
+    assert await drive.speed() == FULL

@@ -372,3 +372,45 @@ def test_missed_person_is_held_for_as_long_as_a_scan_is_evidence():
     for age_ms in range(100, 1_200, 100):
         memory.hear("camera", replace(PERSON, state="hidden", age_ms=age_ms))
     assert (memory.hear("camera", times=5), memory.hear("camera")) == (HELD, DOUBTED)
+
+
+def lost_before_two_witnesses():
+    memory = Memory()
+    memory.hear("a", thing(2, X, Y), times=4)
+    memory.hear("b", thing(3, X, Y), times=4)
+    return memory.lose()
+
+
+def test_observer_is_not_among_its_own_other_witnesses():
+    assert [each.seen_by for each in lost_before_two_witnesses().failed()] == [{"a", "b"}]
+
+
+@pytest.mark.parametrize(("name", "number"), [("a", 2), ("b", 3)])
+def test_each_witness_continues_an_object_under_its_own_id_beside_another_kind(name, number):
+    memory = lost_before_two_witnesses()
+    assert memory.hear(name, thing(9, X, Y + 1, kind="pallet"), thing(number, X, Y)) == GONE
+
+
+@pytest.mark.parametrize(("gap_m", "is_forgotten"), [(0.1, True), (0.3, False)])
+def test_witness_sees_a_place_empty_despite_the_jitter_of_its_edge(gap_m, is_forgotten):
+    memory = lost_before_two_witnesses()
+    memory.hear("a", covers=east_of(gap_m), times=12)
+    assert all(each.observer != "camera" for each in memory.failed()) == is_forgotten
+
+
+def test_observer_that_came_after_the_last_detection_has_not_overlooked_the_object():
+    memory = Memory()
+    memory.hear("camera", PERSON, times=4)
+    memory.hear("late")
+    memory.lose(times=1, track=replace(PERSON, age_ms=200))
+    assert [each.missed_by for each in memory.failed()] == [set()]
+
+
+def test_held_object_has_an_id_of_its_own_and_is_found_at_each_of_its_places():
+    memory = Memory()
+    memory.hear("other", thing(1, X + 0.3, Y))
+    memory.lose(times=1).on_silence("other")
+    held = memory.by_frame()["hall"].held
+    (found,) = held.touching((X, Y), 0.01)
+    assert held.touching((X + 0.3, Y), 0.01) == [found]
+    assert found.object.id != PERSON.object

@@ -61,3 +61,26 @@ def test_only_ground_within_the_range_on_foot_is_in_range():
     window, cells = Window.around(X, Y, 4), ways_from(hall((-9, 1, 2, 1.2)), X, Y, 4).in_range()
     places = (3.9, 0), (2, 2), (0, 1.5), (4.2, 0)
     assert [cells >> window.bit(X + x, Y + y) & 1 for x, y in places] == [1, 1, 0, 0]
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_floor_ends_at_the_wall_on_either_side(sign):
+    walls = hall((1.05, -9, 1.55, 30), (-1.55, -9, -1.05, 30))
+    assert ways_from(walls, X + sign * 0.9, Y, 4).is_on_floor
+    assert not ways_from(walls, X + sign * 1.1, Y, 4).is_on_floor
+
+
+def test_mirrored_detours_are_equally_long():
+    shelves = hall((1.02, -2, 1.52, 2), (-1.52, -2, -1.02, 2))
+    assert way(shelves, 4, 0) == way(shelves, -4, 0) > 4
+
+
+def test_ground_at_the_very_range_is_in_range():
+    assert (
+        ways_from(hall((-9, 1, 2, 2)), X, Y, 4).in_range() >> Window.around(X, Y, 4).bit(X + 4, Y)
+        & 1
+    )
+
+
+def test_way_to_a_place_far_beyond_the_range_is_the_straight_line():
+    assert way(hall(), 0, -30) == 30
