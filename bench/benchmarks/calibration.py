@@ -35,7 +35,7 @@ from flockmq_agent.sensors.camera.geometry.camera import rays_of, turned
 from flockmq_agent.sensors.camera.geometry.fitting import fit_camera
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from bench.tracking.floor_recording import Recording
@@ -54,13 +54,12 @@ async def run(*, data: Path, quick: bool = False, only: list[str] | None = None)
     if not recording.truth or not all("pairs" in each for each in recording.calibrations.values()):
         raise BenchFailed(f"{data} needs a truth, and only cameras as observers")
     names = list(recording.calibrations)[: 1 if quick else None]
-    for system, measure in in_parts(
-        (
-            ("self", _leave_out),
-            ("pair", partial(_leave_out, references=1)),
-            ("turned", _turn_each),
-        )
-    ):
+    parts: dict[str, Callable[[Recording, list[str]], dict[str, float]]] = {
+        "self": _leave_out,
+        "pair": partial(_leave_out, references=1),
+        "turned": _turn_each,
+    }
+    for system, measure in in_parts(parts.items()):
         if not only or system in only:
             result.add(
                 f"{data.name}, {system}", **await asyncio.to_thread(measure, recording, names)
