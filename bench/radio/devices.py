@@ -1,7 +1,9 @@
 """Camera and robot as flockmq devices with TLS, each with its MQTT clients.
 
-The camera sees five people, who sway so that each scan is reported, and a marker that moves at 1 m/s. The robot's model
-takes the prediction out of the marker's position. So each command names its scan, even if the robot misjudges its age.
+The camera sees five people, who sway so that each scan is reported, and a marker that moves away at 1 m/s. A decision
+takes an object's nearest possible place, which for the marker is where it was detected, without any prediction. The
+robot's model passes that place on. So each command names its scan, even if the robot misjudges the scan's age.
+Up to 0.6.0, that place was predicted, so measure those versions with their own benchmark.
 """
 
 from __future__ import annotations
@@ -49,18 +51,12 @@ async def prepare(folder: Path) -> None:
 
 
 def _model_file(size_bytes: int) -> bytes:
-    """Return the model x - vx * age, with unused random weights for its size."""
+    """Return a model that passes its input on, with unused random weights for its size."""
     graph, operators = Builder(), schema.BuiltinOperator
-    near = graph.tensor("near", (1, 3), np.float32)
-    x, vx, age, way, seen = (
-        graph.tensor(name, (1, 1), np.float32) for name in ("x", "vx", "age", "way", "seen")
-    )
+    near, seen = (graph.tensor(name, (1, 1), np.float32) for name in ("near", "seen"))
     dense = schema.BuiltinOptions.FullyConnectedOptions, schema.FullyConnectedOptionsT()
-    for column, output in enumerate((x, vx, age)):
-        weights = graph.tensor(f"column-{column}", (1, 3), np.float32, data=np.eye(1, 3, column))
-        graph.operator(operators.FULLY_CONNECTED, [near, weights, -1], [output], options=dense)
-    graph.operator(operators.MUL, [vx, age], [way])
-    graph.operator(operators.SUB, [x, way], [seen])
+    weights = graph.tensor("weights", (1, 1), np.float32, data=np.eye(1))
+    graph.operator(operators.FULLY_CONNECTED, [near, weights, -1], [seen], options=dense)
     ballast = np.random.default_rng(0).normal(size=size_bytes // 4)
     graph.tensor("ballast", ballast.shape, np.float32, data=ballast)
     return graph.finish([near], [seen])
@@ -134,7 +130,7 @@ class FlockmqRobot(Robot):
         config["neighbour"] = [{"name": "camera", "host": CAMERA_ADDRESS}]
         config["topology"] = {"wireless": True}  # the emulated radio has a virtual interface
         config["floor"]["pose"] = [0, 0, 0]
-        near = {"nearest": 1, "kinds": ["marker"], "of": ["x", "vx", "age"]}
+        near = {"nearest": 1, "kinds": ["marker"], "of": ["x"]}
         config["model"] = {"name": "speed", "inputs": {"near": near}}
         config["command"] = [
             {
