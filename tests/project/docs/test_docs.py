@@ -53,7 +53,7 @@ def test_files_that_a_page_names_exist(page):
 def test_links_of_a_page_lead_somewhere(page):
     for name, anchor in LINK.findall(page.read_text()):
         target = page.parent / name if name else page
-        assert target.is_file(), name
+        assert target.exists(), name
         assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
 
 

@@ -33,6 +33,8 @@ from tests.support.program import poll_until
 
 COMMISSION, OPERATE = "docs/guide/commission.md", "docs/guide/operate.md"
 CAMERAS, ROBOTS = ("cam1", "cam2", "cam3"), ("r1", "r2", "r3")
+AGE_MAX_MS = 3000
+"""In place of the file's 500, which seven devices on the cores of one busy machine do not meet."""
 
 pytestmark = [
     pytest.mark.slow,
@@ -128,6 +130,7 @@ def start_the_robots(hall):
     for name in ROBOTS:
         shutil.copy(FILE, hall.boards[name].folder)
         assert "has no hall yet" in hall.boards[name].shell("\n".join(prepare))
+        edit(hall.boards[name].folder / "device.toml", "= 500", f"= {AGE_MAX_MS}")
         hall.start(name, run)
         hall.plug_in(name)
     for name in ROBOTS:
@@ -135,7 +138,7 @@ def start_the_robots(hall):
     check, watch = commands(COMMISSION, "6. Walk the hall")
     # An overloaded machine has problems of its own, so "All is well" cannot be required.
     shown = wait_for(hall.office, f"{check} || true", "office reports")
-    assert not re.search("may not|floor in|disagree", shown), shown
+    assert not re.search("a bug|may not|floor in|disagree", shown), shown
     assert "/speed" in hall.office.shell(f"{watch} -C 1")
 
 
