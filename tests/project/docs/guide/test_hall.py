@@ -187,6 +187,8 @@ def release_a_robot(hall):
     (hall.boards["cam1"].folder / "person").write_text("5.8 1.4")
     hall.wait_for_speed("r1", 0)
     wait_for(hall.office, commands(OPERATE, "Why did a robot stop?")[0], "seen by cam1/aisle")
+    # A detection that ends within a few scans counts as a glitch, and leaves no lost object.
+    hall.boards["r1"].shell("mosquitto_sub -t flock/v1/home/tracks/cam1/aisle -C 10")
     hall.programs["cam1"].close()
     wait_for(hall.boards["r1"], "flockmq status", "a person is assumed at")
     hall.wait_for_speed("r1", 0)
