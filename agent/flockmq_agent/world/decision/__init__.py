@@ -8,7 +8,6 @@ Read it in this order:
     coverage.py    the one function that says which ground is watched
     walking.py     the way on foot, around walls and shelves
     lost.py        the memory of objects that nobody has seen leave
-    dropped.py     the memory of recent detections that a tracker has discarded
     following.py   the tracks from which these come
     basis.py       the floor as a curve or a model has read it
     curve.py       the result of a curve

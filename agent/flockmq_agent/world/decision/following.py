@@ -13,7 +13,6 @@ from flockmq_agent.world.floor.cautious import (
     detected_place,
     gap_m,
     is_recent,
-    predicted_place,
 )
 from flockmq_agent.world.floor.observing import POSE_REPORT
 
@@ -35,8 +34,6 @@ SAME_ID_M: Final = 1.0
 """How far two observers may disagree about an object that they follow under one id."""
 BEGUN_M_MAX: Final = 2.0
 """A track that has begun further from an ended one is not compared with it."""
-COURSE_M: Final = 0.3
-"""A detection that is further than this from the course of the one before may be of a neighbour."""
 EDGE_M: Final = 0.2
 """The jitter of a coverage's edge, from the noise of poses and ranges."""
 
@@ -116,22 +113,20 @@ class Following:
         self.patches = {other: each for other, each in self.patches.items() if other != name}
         return self._tracks.pop(name, {}).values()
 
-    def on_report(self, observer: Observing, patch: Patch) -> tuple[list[Followed], list[Member]]:
-        """Note a report. Return the tracks that have ended, and the detections from which a track has jumped."""
+    def on_report(self, observer: Observing, patch: Patch) -> Iterable[Followed]:
+        """Note a report, and return the observer's tracks that have ended."""
         name, report = observer.name, observer.report
         before = self.patches.get(name)
         left: list[Followed] = []
         if before and before.observer and before.observer.report.frame != report.frame:
             left += self.on_silence(name)
         self.patches = patches = {**self.patches, name: patch}
-        ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
+        ended, tracks = self._tracks.pop(name, {}), {}
         for object_id, member in patch.members.items():
             if member.track.age_ms and not is_recent(member.track, report.period_ms):
                 continue
             at_ns = detected_ns(member)
             known = ended.pop(object_id, None) or _renamed(member, ended, patch)
-            if known is not None and _has_jumped(known.last, member):
-                jumped.append(known.last)
             if known is None:
                 known = Followed(member, detected_place(member.track), member, at_ns, patches)
             elif at_ns > known.detected_ns + JITTER_NS:
@@ -139,7 +134,7 @@ class Following:
             known.last, tracks[object_id] = member, known
         if tracks:
             self._tracks[name] = tracks
-        return [*left, *ended.values()], jumped
+        return [*left, *ended.values()]
 
     def continues(self, name: str, lost: Member, others: Others) -> bool:
         """Return whether an observer follows the object of an ended track. A passer-by or a companion is another."""
@@ -172,13 +167,6 @@ class Following:
     def is_on_robot(self, observer: Observing) -> bool:
         """Return whether an observer's device reports a pose that moves."""
         return f"{observer.device}/{POSE_REPORT}" in self.patches
-
-
-def _has_jumped(earlier: Member, later: Member) -> bool:
-    return (
-        math.dist(predicted_place(earlier, detected_ns(later)), detected_place(later.track))
-        > COURSE_M
-    )
 
 
 def _is_twin(one: Member, other: Member) -> bool:

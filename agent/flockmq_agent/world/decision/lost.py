@@ -29,7 +29,6 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Track  # noqa: TC001 - msgspec reads the annotation
 from flockmq_agent.world.decision.coverage import distance_m, hides, is_within
-from flockmq_agent.world.decision.dropped import DroppedDetections
 from flockmq_agent.world.decision.following import EDGE_M, SAME_ID_M, Following, Others
 from flockmq_agent.world.floor.cautious import (
     SAME_PLACE_M,
@@ -157,12 +156,13 @@ class LostObjects:
         device: This device's id.
         decider: Says which objects matter to it.
         miss_ns: How long a place is doubted although it looks empty; 0 if detectors are believed.
-        age_ns: How long a scan is evidence. With `miss_ns`, a dropped detection is held for as long (`dropped.py`).
+        age_ns: How long a scan is evidence. A detection is held for as long, if that exceeds `EMPTY_NS`.
     """
 
     def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
+        self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
-        self._following, self._dropped = Following(), DroppedDetections(age_ns)
+        self._following = Following()
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
         """By observer that has such detections: their frame and ground."""
         self._lost: list[_Lost] = []
@@ -175,12 +175,10 @@ class LostObjects:
     def by_frame(self) -> Mapping[str, Remembered]:
         """Return the held objects and the doubts of each frame."""
         if self._by_frame is None:
-            frames: dict[str, tuple[list[_Lost], list[Member]]] = {}
+            frames: dict[str, list[_Lost]] = {}
             for each in self._lost:
-                frames.setdefault(each.stored.frame, ([], []))[0].append(each)
-            for _, frame, last in self._dropped:
-                frames.setdefault(frame, ([], []))[1].append(last)
-            self._by_frame = {frame: _remembered(frame, *each) for frame, each in frames.items()}
+                frames.setdefault(each.stored.frame, []).append(each)
+            self._by_frame = {frame: _remembered(frame, each) for frame, each in frames.items()}
         return self._by_frame
 
     def failed(self) -> list[LostTrack]:
@@ -224,29 +222,13 @@ class LostObjects:
         self._unplaced.pop(name, None)
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
-        ended, jumped = self._following.on_report(observer, patch)
-        for each in ended:
-            self._drop(each.observer.report.frame, each.last, observer.published_ns)
+        for each in self._following.on_report(observer, patch):
             self._lose(each, observer, before)
-        for last in jumped:
-            self._drop(report.frame, last, observer.published_ns)
-        if self._dropped.expire(observer.published_ns):
-            self._by_frame = None
         if self._lost:
             concerned = self._concerned(name, patch.extent)
             self._forget([each for each in concerned if not self._stays(each, observer, before)])
         if observer.published_ns >= self._expiry_ns:
             self._expire(observer.published_ns)
-
-    def _drop(self, frame: str, last: Member, now_ns: int) -> None:
-        """Hold a detection that is in no report any more, if it may matter before it is too old."""
-        if (
-            self._miss_ns
-            and self._decider.takes(last)
-            and self._decider.is_near(frame, detected_place(last.track))
-            and self._dropped.add(frame, last, now_ns)
-        ):
-            self._by_frame = None
 
     def _lose(
         self, followed: Followed, observer: Observing | None, before: Observing | None
@@ -272,7 +254,6 @@ class LostObjects:
         lost.has_failed = has_failed
         if has_vanished and before:
             lost.empty[lost.last.observer] = followed.detected_ns, before
-            self._doubt(lost, lost.last.at_ns)
         self._add(lost)
 
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
@@ -291,7 +272,7 @@ class LostObjects:
             since_ns = observer.scanned_ns
         lost.empty[name], empty_ns = (since_ns, observer), observer.scanned_ns - since_ns
         two_misses_ns = 2e6 * observer.report.period_ms
-        if empty_ns < max(EMPTY_NS, two_misses_ns):
+        if empty_ns < max(self._hold_ns, two_misses_ns):
             return True
         self._doubt(lost, observer.published_ns)
         is_conclusive = self._is_witness(observer, lost) or not stored.has_stood
@@ -398,12 +379,12 @@ class LostObjects:
         self._expiry_ns = min(map(self._end_ns, self._lost), default=math.inf)
 
 
-def _remembered(frame: str, losts: Sequence[_Lost], dropped: Sequence[Member]) -> Remembered:
+def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
     groups: dict[str, tuple[tuple[Member, bool], ...]] = {}
-    tracks = dict.fromkeys(dropped, False)
-    tracks |= {each.last: each.has_failed for each in losts if not each.stored.is_doubted}
-    for last, has_failed in tracks.items():
-        groups[last.track.object] = (*groups.get(last.track.object, ()), (last, has_failed))
+    for each in losts:
+        if not each.stored.is_doubted:
+            object_id = each.last.track.object
+            groups[object_id] = (*groups.get(object_id, ()), (each.last, each.has_failed))
     doubts = [
         (Circle(each.place, 0.0), Doubt(each.place, each.last.track.kind, each.last.observer))
         for each in losts

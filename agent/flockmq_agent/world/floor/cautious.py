@@ -32,7 +32,6 @@ __all__ = [
     "from_tracks",
     "gap_m",
     "is_recent",
-    "predicted_place",
     "reach_m",
 ]
 
@@ -63,7 +62,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         places: list[Point] = []
         for member in self.members:
             track = member.track
-            places += detected_place(track), predicted_place(member, at_ns)
+            places += detected_place(track), _predicted(member, at_ns)
             if track.detected_at is not None:  # the filter is elsewhere
                 places.append(_moved(track.position, track.velocity, at_ns - member.at_ns))
             if track.expected_at is not None:  # the track's identity or its velocity is wrong
@@ -113,7 +112,7 @@ def reach_m(track: Track) -> float:
 def gap_m(earlier: Member, later: Member) -> float:
     """Return how far a track is from an earlier detection, or was at the time of that detection if that is less."""
     place = detected_place(earlier.track)
-    now, then = detected_place(later.track), predicted_place(later, detected_ns(earlier))
+    now, then = detected_place(later.track), _predicted(later, detected_ns(earlier))
     return min(math.dist(place, now), math.dist(place, then))
 
 
@@ -152,7 +151,7 @@ def from_tracks(
         yield CautiousObject(fused, cluster)
 
 
-def predicted_place(member: Member, at_ns: int) -> Point:
+def _predicted(member: Member, at_ns: int) -> Point:
     """Return a track's last detection, moved along its velocity to a time."""
     return _moved(detected_place(member.track), member.track.velocity, at_ns - detected_ns(member))
 

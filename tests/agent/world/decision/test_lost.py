@@ -346,7 +346,7 @@ def test_observer_has_not_failed_because_somebody_has_vanished_in_its_view():
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=4)
     memory.hear("camera", replace(PERSON, age_ms=100))
-    assert (memory.hear("camera"), memory.failed()) == (DOUBTED, [])
+    assert (memory.hear("camera", times=12), memory.failed()) == (DOUBTED, [])
 
 
 def test_object_that_is_lost_after_another_is_released_like_it():
@@ -371,7 +371,7 @@ def test_missed_person_is_held_for_as_long_as_a_scan_is_evidence():
     memory.hear("camera", PERSON, times=4)
     for age_ms in range(100, 1_200, 100):
         memory.hear("camera", replace(PERSON, state="hidden", age_ms=age_ms))
-    assert (memory.hear("camera", times=5), memory.hear("camera")) == (HELD, DOUBTED)
+    assert (memory.hear("camera", times=3), memory.hear("camera")) == (HELD, DOUBTED)
 
 
 def lost_before_two_witnesses():
