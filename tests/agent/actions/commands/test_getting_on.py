@@ -192,7 +192,7 @@ async def test_long_standstill_is_a_problem_with_its_cause(monkeypatch, tracks, 
     await drive.speed(0.3)
     assert cause in problems()["standstill"].why
     drive.sees("camera")
-    await drive.speed(0.8)
+    await drive.speed()
     assert not problems()
 
 

@@ -145,7 +145,7 @@ def test_track_that_was_no_missed_person_leaves_no_doubt(detections, age_ms):
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=detections)
     memory.hear("camera", replace(PERSON, age_ms=age_ms))
-    assert memory.hear("camera", times=2) == GONE
+    assert memory.hear("camera") == GONE
 
 
 @pytest.mark.parametrize(
