@@ -42,7 +42,9 @@ _EXAMPLE: Final = "[[0, 0], [4, 0], [4, 1], [0, 1]]"
 def read_plan(value: object) -> HallPlan:
     """Return the hall in a file's table or a setting's value, without checking its geometry. Raises SettingError."""
     if not isinstance(value, dict):
-        raise SettingError("a hall is an object with walls, solid and zones; see docs/guide/commission.md")
+        raise SettingError(
+            "a hall is an object with walls, solid and zones; see docs/guide/commission.md"
+        )
     if unit := next((key for key in value if key.lower() in {"unit", "units"}), None):
         raise SettingError(f"a hall has no {unit}; remove that key, and {_METRES}")
     try:

@@ -153,7 +153,7 @@ async def test_manifest_that_cannot_be_stored_is_retried(tmp_path, models, monke
     async with running_follower(tmp_path, models) as it:
         await begin(it, first)
         with monkeypatch.context() as full:
-            full.setattr(it.memory._file, "path", tmp_path / "nowhere" / "manifests.json")
+            full.setattr(it.memory._file._file, "path", tmp_path / "nowhere" / "manifests.json")
             it.follower.on_manifest(payload(second, 2))
             await it.wait_for_status("2", "refused", "1")
             await until(lambda: it.follower.refused["not stored"] > 1, "another try")

@@ -365,8 +365,7 @@ def test_missing_file_is_explained_before_the_start(wrong, reason):
     ],
 )
 def test_invalid_camera_options_are_explained(wrong):
-    page = "camera" if wrong == {"source": 0} else "reference/keys"  # the guide explains models
-    with pytest.raises(SensorError, match=rf"\[sensor\].*docs/{page}\.md"):
+    with pytest.raises(SensorError, match=r"\[sensor\].*docs/reference/keys\.md"):
         make("lot-1", wrong)
 
 

@@ -22,7 +22,10 @@ app = typer.Typer(
 @connects_to_any_device
 def set_hall(
     file: Annotated[
-        Path, typer.Argument(help="A TOML file with walls, solid and zones; see docs/guide/commission.md.")
+        Path,
+        typer.Argument(
+            help="A TOML file with walls, solid and zones; see docs/guide/commission.md."
+        ),
     ],
     connection: ConnectionOptions,
     after: After = None,
