@@ -1,10 +1,18 @@
-"""Follows the tracks of all observers, so that `lost.py` knows which have ended, who else had them, and who goes on."""
+"""Follows the tracks of all observers, so that `lost.py` knows which have ended, who else had them, and who goes on.
+
+A tracker only guesses which detection belongs to which track. When it misses somebody, it may move their track on to a
+neighbour. So a detection replaces the one before only if it is on its course. Otherwise the track has *jumped*, and
+keeps the earlier detection as a further place for as long as that scan is evidence.
+"""
 
 from __future__ import annotations
 
 import math
+from copy import copy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from flockmq_agent.world.decision.coverage import is_within
 from flockmq_agent.world.floor.cautious import (
@@ -13,6 +21,7 @@ from flockmq_agent.world.floor.cautious import (
     detected_place,
     gap_m,
     is_recent,
+    predicted_place,
 )
 from flockmq_agent.world.floor.observing import POSE_REPORT
 
@@ -34,6 +43,10 @@ SAME_ID_M: Final = 1.0
 """How far two observers may disagree about an object that they follow under one id."""
 BEGUN_M_MAX: Final = 2.0
 """A track that has begun further from an ended one is not compared with it."""
+COURSE_M: Final = 0.3
+"""A detection that is further than this from the course of the one before may be of a neighbour."""
+JUMPS_MAX: Final = 32
+"""Maximum further places of a track: one for each scan of a second. The oldest make room."""
 EDGE_M: Final = 0.2
 """The jitter of a coverage's edge, from the noise of poses and ranges."""
 
@@ -60,6 +73,8 @@ class Followed:
     detected_ns: int
     patches: Mapping[str, Patch]
     """The reports of all observers at its last detection."""
+    on_course_ns: int
+    """When it began, or last jumped."""
 
     @property
     def is_sustained(self) -> bool:
@@ -72,6 +87,17 @@ class Followed:
         observer = self.patches[self.last.observer].observer
         assert observer is not None
         return observer
+
+    def has_trail_from(self, place: Point, at_ns: int) -> bool:
+        """Return whether it has been on its course since a time or since it began at a place, or is there now."""
+        return (
+            self.on_course_ns <= at_ns
+            or math.dist(detected_place(self.last.track), place) <= SAME_PLACE_M
+            or (
+                self.on_course_ns == detected_ns(self.first)
+                and math.dist(self.began_at, place) <= SAME_PLACE_M
+            )
+        )
 
     def others(self) -> Others:
         """Return what the other observers made of it."""
@@ -95,10 +121,25 @@ class Followed:
         return Others(*map(frozenset, (seen_by, missed_by, ids, beside)))
 
 
-class Following:
-    """The tracks that the living observers report."""
+class Step(NamedTuple):
+    """What a report has done to its observer's tracks."""
 
-    def __init__(self) -> None:
+    ended: list[Followed]
+    jumped: list[Followed]
+    """As they were before the jump."""
+    patch: Patch
+    """The report's patch, with the further places."""
+
+
+class Following:
+    """The tracks that the living observers report.
+
+    Args:
+        evidence_ns: How long a track keeps a detection from which it has jumped; 0 if trackers are believed.
+    """
+
+    def __init__(self, evidence_ns: int) -> None:
+        self._evidence_ns = evidence_ns
         self.patches: Mapping[str, Patch] = {}
         """By observer: its report. Each change makes a new mapping."""
         self._tracks: dict[str, dict[str, Followed]] = {}
@@ -113,31 +154,49 @@ class Following:
         self.patches = {other: each for other, each in self.patches.items() if other != name}
         return self._tracks.pop(name, {}).values()
 
-    def on_report(self, observer: Observing, patch: Patch) -> Iterable[Followed]:
-        """Note a report, and return the observer's tracks that have ended."""
+    def on_report(self, observer: Observing, patch: Patch) -> Step:
+        """Note a report."""
         name, report = observer.name, observer.report
         before = self.patches.get(name)
         left: list[Followed] = []
         if before and before.observer and before.observer.report.frame != report.frame:
             left += self.on_silence(name)
         self.patches = patches = {**self.patches, name: patch}
-        ended, tracks = self._tracks.pop(name, {}), {}
+        ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
+        may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
         for object_id, member in patch.members.items():
             if member.track.age_ms and not is_recent(member.track, report.period_ms):
                 continue
             at_ns = detected_ns(member)
             known = ended.pop(object_id, None) or _renamed(member, ended, patch)
             if known is None:
-                known = Followed(member, detected_place(member.track), member, at_ns, patches)
-            elif at_ns > known.detected_ns + JITTER_NS:
+                known = Followed(
+                    member, detected_place(member.track), member, at_ns, patches, at_ns
+                )
+            earlier = known.last.jumped_from
+            if may_jump and _has_jumped(known.last, member):
+                jumped.append(copy(known))
+                earlier = *earlier, (detected_ns(known.last), detected_place(known.last.track))
+                known.on_course_ns = at_ns
+            if at_ns > known.detected_ns + JITTER_NS:
                 known.detected_ns, known.patches = at_ns, patches
-            known.last, tracks[object_id] = member, known
+            known.last = self._with_places(member, earlier) if earlier else member
+            tracks[object_id] = known
         if tracks:
             self._tracks[name] = tracks
-        return [*left, *ended.values()]
+        wider = [each.last for each in tracks.values() if each.last.jumped_from]
+        return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
-    def continues(self, name: str, lost: Member, others: Others) -> bool:
-        """Return whether an observer follows the object of an ended track. A passer-by or a companion is another."""
+    def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
+        """Return a track with the earlier detections that are still evidence. Only a newer scan ends one."""
+        recent = [each for each in earlier if each[0] + self._evidence_ns > member.at_ns]
+        return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
+
+    def continues(self, name: str, lost: Member, others: Others, *, needs_trail: bool) -> bool:
+        """Return whether an observer follows the object of an ended track. A passer-by or a companion is another.
+
+        With `needs_trail`, an id is not enough: the track must be at the lost place, or have left it without a jump.
+        """
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
         place = detected_place(old)
@@ -147,6 +206,8 @@ class Following:
                 continue
             new = each.last.track
             if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
+                continue
+            if needs_trail and not each.has_trail_from(place, lost_ns):
                 continue
             if is_known or (name == lost.observer and old.is_held and new.obstacle == old.obstacle):
                 return True
@@ -167,6 +228,11 @@ class Following:
     def is_on_robot(self, observer: Observing) -> bool:
         """Return whether an observer's device reports a pose that moves."""
         return f"{observer.device}/{POSE_REPORT}" in self.patches
+
+
+def _has_jumped(earlier: Member, later: Member) -> bool:
+    expected = predicted_place(earlier, detected_ns(later))
+    return math.dist(expected, detected_place(later.track)) > COURSE_M
 
 
 def _is_twin(one: Member, other: Member) -> bool:

@@ -13,6 +13,9 @@ A witness is an observer that had the object. A place must look empty for EMPTY_
 end the doubt. While the observer has failed, one that has overlooked the object is not believed, so silence never frees
 a robot. An operator's release forgets all.
 
+With `miss_ns`, a tracker is not believed either. A track that it discards as a glitch is held for as long as its scan
+is evidence. If the track of somebody who stood jumps away (`following.py`), their place is doubted.
+
 Unlike the rest of the world, this memory depends on what one device has heard, and in which order. Its only clock is
 the time of the newest report.
 """
@@ -62,6 +65,8 @@ STOOD_NS: Final = 300_000_000_000
 """How long a place is doubted that others see empty, while its observer works elsewhere: a robot's usual round."""
 STANDING_MPS: Final = 0.3
 """The speed below which an object stands."""
+UNREPORTED_NS: Final = 200_000_000
+"""How long a detection may have been repeated in scans that its observer left out, since they said nothing new."""
 LOST_MAX: Final = 512
 """Maximum lost tracks: those of two full observers. Distant and doubted ones make room for others."""
 _SUSTAINED: Final = 3
@@ -131,6 +136,8 @@ class _Lost:
     """Whether its observer is silent or blind, or is fixed and has lost that part of its view."""
     doubted_ns: int = 0
     """When the hold ended."""
+    discarded_ns: int | None = None
+    """When it is forgotten, if its tracker has taken it for a glitch or has merged it."""
     empty: dict[str, tuple[int, Observing]] = field(default_factory=dict)
     """By observer that is believed: since when it has seen the place empty, and the last report that did."""
 
@@ -162,7 +169,8 @@ class LostObjects:
     def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
         self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
-        self._following = Following()
+        self._evidence_ns = age_ns and age_ns + UNREPORTED_NS
+        self._following = Following(self._evidence_ns)
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
         """By observer that has such detections: their frame and ground."""
         self._lost: list[_Lost] = []
@@ -187,7 +195,11 @@ class LostObjects:
 
     def nearby(self) -> list[LostTrack]:
         """Return the other lost tracks nearby, and the sustained ones as they would be lost if this device ended."""
-        lost = [each.stored for each in self._lost if not each.has_failed and self._is_near(each)]
+        lost = [
+            each.stored
+            for each in self._lost
+            if not (each.has_failed or each.discarded_ns) and self._is_near(each)
+        ]
         followed = [
             _Lost.of(each, each.others()).stored
             for each in self._following
@@ -214,21 +226,25 @@ class LostObjects:
         for each in self._following.on_silence(name):
             self._lose(each, None, None)
 
-    def on_report(self, observer: Observing, patch: Patch) -> None:
-        """Note an observer's report, and its patch of the spatial index."""
+    def on_report(self, observer: Observing, patch: Patch) -> Patch:
+        """Note an observer's report. Return its patch of the spatial index, with the places that tracks have left."""
         name, report = observer.name, observer.report
         earlier = self._following.patches.get(name)
         before = earlier.observer if earlier else None
         self._unplaced.pop(name, None)
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
-        for each in self._following.on_report(observer, patch):
+        step = self._following.on_report(observer, patch)
+        for each in step.ended:
             self._lose(each, observer, before)
+        for each in step.jumped:
+            self._doubt_jump(each, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
             self._forget([each for each in concerned if not self._stays(each, observer, before)])
         if observer.published_ns >= self._expiry_ns:
             self._expire(observer.published_ns)
+        return step.patch
 
     def _lose(
         self, followed: Followed, observer: Observing | None, before: Observing | None
@@ -242,26 +258,40 @@ class LostObjects:
         # Its tracker has then missed it for as long as a hold would last, or has merged it. After a pause the observer
         # may have restarted instead.
         has_vanished = sees and observer and before and observer.published_ns <= before.due_ns
-        if has_vanished and not (self._miss_ns and followed.is_sustained and track.age_ms):
+        is_discarded = has_vanished and not (
+            self._miss_ns and followed.is_sustained and track.age_ms
+        )
+        if is_discarded and not self._evidence_ns:
             return
         if not (has_failed or alone.stored.has_stood or self._is_near(alone)):
             return
         lost = _Lost.of(followed, followed.others())
-        if any(
-            self._following.continues(name, lost.last, lost.others) for name in lost.others.seen_by
-        ):
-            return
         lost.has_failed = has_failed
+        if any(self._continues(name, lost) for name in lost.others.seen_by):
+            return
+        if is_discarded:
+            lost.discarded_ns = followed.detected_ns + self._evidence_ns
         if has_vanished and before:
             lost.empty[lost.last.observer] = followed.detected_ns, before
         self._add(lost)
+
+    def _doubt_jump(self, followed: Followed, observer: Observing) -> None:
+        """Doubt the place from which a track has jumped, if somebody stood there whom no track accounts for."""
+        if _Lost.of(followed, _NOBODY).stored.has_stood and self._decider.takes(followed.last):
+            lost = _Lost.of(followed, followed.others())
+            lost.has_failed = False
+            if not any(
+                self._continues(name, lost) for name in (observer.name, *lost.others.seen_by)
+            ):
+                self._doubt(lost, observer.published_ns)
+                self._add(lost)
 
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
         """Update a lost object with a report, and return whether it is still remembered."""
         name, stored = observer.name, lost.stored
         if observer.report.frame != stored.frame:
             return True
-        if self._following.continues(name, lost.last, lost.others):
+        if self._continues(name, lost):
             return False
         if name == lost.last.observer and lost.has_failed and self._has_moved_on(observer, lost):
             lost.has_failed, self._expiry_ns, self._by_frame = False, 0, None
@@ -279,6 +309,12 @@ class LostObjects:
         return stored.reports >= _SUSTAINED and not (is_conclusive and empty_ns >= self._miss_ns)
 
     # Who is believed
+
+    def _continues(self, name: str, lost: _Lost) -> bool:
+        """Return whether an observer follows a lost object."""
+        # After a failure, reports are missing, so only the id can tell.
+        needs_trail = bool(self._miss_ns) and lost.stored.has_stood and not lost.has_failed
+        return self._following.continues(name, lost.last, lost.others, needs_trail=needs_trail)
 
     def _sees(self, observer: Observing, lost: _Lost) -> bool:
         """Return whether an observer looks at a lost object's place. Its own one must see it as well as before."""
@@ -367,6 +403,8 @@ class LostObjects:
         """Return when a hold or a doubt ends by itself."""
         if lost.has_failed:
             return math.inf
+        if lost.discarded_ns:
+            return lost.discarded_ns
         if lost.stored.is_doubted:
             return lost.doubted_ns + (STOOD_NS if lost.stored.has_stood else self._miss_ns)
         return math.inf if lost.stored.has_stood else detected_ns(lost.last) + WALKED_NS
@@ -406,7 +444,8 @@ def _held(
     for fused in from_tracks(frame, members, is_id_taken=True):
         x, y = detected_place(fused.members[0].track)
         radius_m = max(
-            math.dist((x, y), each.track.position) + reach_m(each.track) for each in fused.members
+            math.dist((x, y), each.track.position) + reach_m(each.track, each.jumped_from)
+            for each in fused.members
         )
         standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
         held.append(

@@ -17,7 +17,7 @@ from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.objects import PREDICTION_S_MAX, FloorObject, object_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
     from flockmq_agent.world.floor.fusion import Member
@@ -32,6 +32,7 @@ __all__ = [
     "from_tracks",
     "gap_m",
     "is_recent",
+    "predicted_place",
     "reach_m",
 ]
 
@@ -62,11 +63,13 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         places: list[Point] = []
         for member in self.members:
             track = member.track
-            places += detected_place(track), _predicted(member, at_ns)
+            places += detected_place(track), predicted_place(member, at_ns)
             if track.detected_at is not None:  # the filter is elsewhere
                 places.append(_moved(track.position, track.velocity, at_ns - member.at_ns))
             if track.expected_at is not None:  # the track's identity or its velocity is wrong
                 places.append(track.expected_at)
+            if member.jumped_from:
+                places += [place for _, place in member.jumped_from]
         return [*dict.fromkeys(places)] or [(self.object.x_m, self.object.y_m)]
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
@@ -99,20 +102,22 @@ def detected_place(track: Track) -> Point:
     return track.detected_at or (x - vx * seconds, y - vy * seconds)
 
 
-def reach_m(track: Track) -> float:
+def reach_m(track: Track, jumped_from: Iterable[tuple[int, Point]] = ()) -> float:
     """Return the radius of a circle around a track's position that contains all its places."""
     radius_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
     if track.age_ms or track.detected_at:
         radius_m += math.dist(track.position, detected_place(track))
     if track.expected_at:
         radius_m += math.dist(track.position, track.expected_at)
+    for _, place in jumped_from:
+        radius_m = max(radius_m, math.dist(track.position, place))
     return radius_m
 
 
 def gap_m(earlier: Member, later: Member) -> float:
     """Return how far a track is from an earlier detection, or was at the time of that detection if that is less."""
     place = detected_place(earlier.track)
-    now, then = detected_place(later.track), _predicted(later, detected_ns(earlier))
+    now, then = detected_place(later.track), predicted_place(later, detected_ns(earlier))
     return min(math.dist(place, now), math.dist(place, then))
 
 
@@ -151,7 +156,7 @@ def from_tracks(
         yield CautiousObject(fused, cluster)
 
 
-def _predicted(member: Member, at_ns: int) -> Point:
+def predicted_place(member: Member, at_ns: int) -> Point:
     """Return a track's last detection, moved along its velocity to a time."""
     return _moved(detected_place(member.track), member.track.velocity, at_ns - detected_ns(member))
 

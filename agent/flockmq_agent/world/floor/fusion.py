@@ -19,7 +19,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_agent.contract.payloads.floor import Track
+    from flockmq_agent.contract.payloads.floor import Point, Track
 
 __all__ = ["Estimate", "Member", "clusters", "fuse"]
 
@@ -44,6 +44,8 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     """When the observer made the scan, on this device's monotonic clock."""
     due_ns: int
     """By when the observer's next report is expected. After that, the track's position is no longer relied on."""
+    jumped_from: tuple[tuple[int, Point], ...] = ()
+    """The times and places of recent detections from which the track has jumped (`decision/following.py`)."""
 
 
 class Estimate(msgspec.Struct, frozen=True, gc=False):

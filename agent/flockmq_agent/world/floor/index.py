@@ -107,6 +107,16 @@ class Patch:
         """Return the patch of some landmarks by object id."""
         return cls({key: (each.position, ROUNDING_M, each.kind) for key, each in landmarks.items()})
 
+    def with_members(self, members: Sequence[Member]) -> Patch:
+        """Return the patch with further places for some of its tracks."""
+        spots, by_id = dict(self.spots), {each.track.object: each for each in members}
+        for object_id, each in by_id.items():
+            radius_m = reach_m(each.track, each.jumped_from) + ROUNDING_M
+            spots[object_id] = each.track.position, radius_m, each.track.kind
+        patch = Patch(spots, self.observer)
+        patch.view, patch.members = self.view, {**self.members, **by_id}
+        return patch
+
     @cached_property
     def members(self) -> Mapping[str, Member]:
         """The tracks by object id."""

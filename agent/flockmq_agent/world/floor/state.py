@@ -166,10 +166,10 @@ class FloorState:
         else:
             name = "" if sensor == UNNAMED else sensor
             observing = self._note_coverage(key, Observing(device, name, report, published_ns))
-            patch = self._patches[key] = Patch.of_report(observing, self._patches.get(key))
+            patch = Patch.of_report(observing, self._patches.get(key))
             if self._lost is not None:
-                self._lost.on_report(observing, patch)
-            self._reports[key] = observing
+                patch = self._lost.on_report(observing, patch)
+            self._patches[key], self._reports[key] = patch, observing
             expires_ns = observing.expires_ns
             self.next_expiry_ns = min(self.next_expiry_ns or expires_ns, expires_ns)
             self._unshown[key] = clock

@@ -45,7 +45,7 @@ class Memory(LostObjects):
             self.now_ns += step_ms * 10**6
             report = TrackReport(tracks=tracks, **fields)
             observer = Observing(*name.partition("/")[::2], report, self.now_ns)
-            self.on_report(observer, Patch.of_report(observer))
+            self.patch = self.on_report(observer, Patch.of_report(observer))
         return self.state
 
     def wait(self, seconds):
