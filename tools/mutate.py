@@ -34,10 +34,11 @@ if TYPE_CHECKING:
 TEST_FOLDERS: Final = {"flockmq_agent": "tests/agent", "flockmq_broker": "tests/broker"}
 LEFT_OUT: Final = ("string", "argument", "lambda")
 OPPOSITES: Final = {"min": "max", "max": "min", "any": "all", "all": "any"}
-TEST_CPU_S: Final = 3
-"""A test that takes longer has met an endless loop. A quick test needs a tenth of this."""
-TEST_WALL_S: Final = 60
-"""A test that takes longer waits for something that the mutant has prevented."""
+SLOWDOWN_MAX: Final = 3
+"""A test has met an endless loop if it takes this many times its usual CPU time, and `SPARE_CPU_S` more."""
+SPARE_CPU_S: Final = 3
+WALL_PER_CPU: Final = 20
+"""A test that lasts this many times its CPU limit waits for something that the mutant has prevented."""
 
 
 class Mutant(NamedTuple):
@@ -116,17 +117,22 @@ def passes(test: Any) -> bool:
     return not any(report.failed for report in runtestprotocol(test, log=False))
 
 
-def killer(mutant: Mutant, function: FunctionType, tests: list[Any]) -> Any:
-    """Return the first test that fails with a mutant; None if it survives."""
-    module = compile(mutant.source, function.__code__.co_filename, "exec")
-    code = next(each for each in codes(module) if each.co_qualname == mutant.function)
+def mutated_code(mutant: Mutant, path: Path) -> CodeType:
+    """Compile the function that a mutant changes."""
+    module = compile(mutant.source, str(path), "exec")
+    return next(each for each in codes(module) if each.co_qualname == mutant.function)
+
+
+def first_failure(function: FunctionType, code: CodeType, costs_s: dict[Any, float]) -> Any:
+    """Run tests in a fork where a function has this code, and return the first that fails; None if all pass."""
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:
             function.__code__ = code
-            for test in tests:
-                signal.setitimer(signal.ITIMER_PROF, TEST_CPU_S)
-                signal.alarm(TEST_WALL_S)
+            for test, cost_s in costs_s.items():
+                cpu_s = SPARE_CPU_S + SLOWDOWN_MAX * cost_s
+                signal.setitimer(signal.ITIMER_PROF, cpu_s)
+                signal.setitimer(signal.ITIMER_REAL, cpu_s * WALL_PER_CPU)
                 if not passes(test):
                     break
                 os.write(writing, b".")
@@ -135,7 +141,7 @@ def killer(mutant: Mutant, function: FunctionType, tests: list[Any]) -> Any:
     os.close(writing)
     os.waitpid(child, 0)
     with os.fdopen(reading) as passed:
-        return [*tests, None][len(passed.read())]
+        return [*costs_s, None][len(passed.read())]
 
 
 class MutationRun:
@@ -144,6 +150,7 @@ class MutationRun:
     def __init__(self, paths: list[Path], sample: range) -> None:
         self._paths, self._sample = paths, sample
         self._cost_s: dict[Any, float] = {}
+        self._proven: set[Any] = set()
         self._coverage = coverage.Coverage(
             data_file=None, config_file=False, include=list(map(str, paths))
         )
@@ -171,6 +178,15 @@ class MutationRun:
         gc.freeze()
         return objects
 
+    def _killer(self, function: FunctionType, code: CodeType, tests: list[Any]) -> Any:
+        """Return the first test that fails with a mutant. It must also pass in a fork without one."""
+        test = first_failure(function, code, {each: self._cost_s[each] for each in tests})
+        if test is not None and test not in self._proven:
+            if first_failure(function, function.__code__, {test: self._cost_s[test]}):
+                pytest.exit(f"{test.nodeid} fails when repeated without any mutant", returncode=1)
+            self._proven.add(test)
+        return test
+
     def _mutate(self, path: Path) -> None:
         functions = {
             each.__code__.co_qualname: each
@@ -185,7 +201,9 @@ class MutationRun:
             names = {*reached.get(mutant.line, ())} or {*reached.get(mutant.line + 1, ())}
             tests = [each for each in self._cost_s if each.nodeid in names]
             tests.sort(key=lambda each: self._cost_s[each] / (0.1 + kills[each]))
-            test = killer(mutant, functions[mutant.function], tests) if tests else None
+            test = None
+            if tests:
+                test = self._killer(functions[mutant.function], mutated_code(mutant, path), tests)
             kills[test] += 1
             if test is None:
                 how = "" if tests else "never run: "
