@@ -26,7 +26,14 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
 from flockmq_broker.mesh.state_machine import Mesh, MeshFullError
-from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
+from flockmq_broker.mesh.wire.bundle import (
+    Header,
+    InvalidBundleError,
+    Message,
+    decode_header,
+    encode_body,
+    encode_header,
+)
 from flockmq_broker.mesh.wire.control import BundleRequest, Digest, Hello, encode_control
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, encode_bundle, encode_credit, encode_frame
 from flockmq_broker.storage.store.state_store import Store
@@ -191,13 +198,10 @@ def test_evicted_bundles_leave_the_expiry_index():
     assert sum(map(len, log._expiry.values())) == len(log)
 
 
-def test_inconsistent_incarnation_chain_does_not_hang_log():
-    log = BundleLog()
+def test_inconsistent_incarnation_chain_is_refused_before_it_can_hang_the_log():
     header = Header("o", 5, 1, 1, 1, 5, 0, 1, closes=(1, 3))
-    log.add(EncodedBundle(header, b"h", b"b", None, 0))
-    log.floors["o", 5] = (1, 1)
-    log.lower_floor(("o", 5))
-    assert log.floors["o", 5] == (1, 1)
+    with pytest.raises(InvalidBundleError, match="closes an earlier incarnation"):
+        decode_header(encode_header(header))
 
 
 def test_bytes_published_in_one_turn_are_limited_on_local_topics_too():

@@ -1,5 +1,6 @@
 """Streams, log and outbox, partly compared with simple models."""
 
+import gc
 import tracemalloc
 
 import pytest
@@ -151,6 +152,12 @@ def add_expired(log, begin, end):
         log.expire(HOUSEKEEPING_MS * MS)
 
 
+def live_bytes():
+    """Return the traced memory without Python's free lists, which a full collection empties."""
+    gc.collect()
+    return tracemalloc.get_traced_memory()[0]
+
+
 @pytest.mark.interpreted
 def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     monkeypatch,
@@ -158,12 +165,13 @@ def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     """A full log consists mostly of such bundles, so this determines the memory of a device."""
     bundles, log = 1_000, BundleLog()
     monkeypatch.setattr(log_module, "LOG_BUNDLES_MAX", bundles)
+    gc.collect()  # objects that come from a free list would not be traced
     tracemalloc.start()
     try:
         add_expired(log, 1, 2 * bundles + 10)
-        full_bytes = tracemalloc.get_traced_memory()[0]
+        full_bytes = live_bytes()
         add_expired(log, 2 * bundles + 10, 3 * bundles - 90)
-        later_bytes = tracemalloc.get_traced_memory()[0]
+        later_bytes = live_bytes()
     finally:
         tracemalloc.stop()
     assert full_bytes / bundles < 300

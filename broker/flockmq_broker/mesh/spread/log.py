@@ -28,7 +28,7 @@ from flockmq_broker.mesh.limits import (
     OBSOLETE_BUNDLES_MAX,
     OBSOLETE_BYTES_MAX,
 )
-from flockmq_broker.mesh.spread.stream_log import LogEntry, StreamLog
+from flockmq_broker.mesh.spread.stream_log import Content, LogEntry, StreamLog
 from flockmq_broker.mesh.wire.bundle import START, decode_header, is_compressed
 from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT
@@ -225,8 +225,7 @@ class BundleLog:
         """Add a bundle, and make room for it."""
         row = self._rows.get(stored.stream) or self._new_row(stored.stream)
         entry = LogEntry(row.stream, stored.position, stored.head, stored.hops)
-        entry.closes, entry.body = stored.header.closes, stored.body
-        entry.expires_ns = stored.expires_ns
+        entry.body, entry.expires_ns = stored.body, stored.expires_ns
         if not row.positions or entry.position > row.positions[-1]:  # the common case
             row.positions.append(entry.position)
             row.entries.append(entry)
@@ -290,10 +289,7 @@ class BundleLog:
         floor = before = self.floors.get(stream, START)
         row = self._rows.get(stream)
         while row is not None and (entry := row.get(floor)) is not None:
-            below = entry.before
-            if below >= floor:
-                break  # inconsistent headers: ignore them
-            floor = below
+            floor = entry.before  # always lower, as `decode_header` checks
         self.floors[stream] = floor
         return floor != before
 
@@ -329,7 +325,7 @@ class BundleLog:
         if not entries:
             return
         for entry in entries:
-            entry.is_value = True
+            entry.content = Content.VALUES
             self._rows[stream].irreplaceable -= 1
             if not topics:
                 self._mark_obsolete(entry)
@@ -366,11 +362,11 @@ class BundleLog:
         self._mark_obsolete(entry)
 
     def _mark_obsolete(self, entry: LogEntry) -> None:
-        if entry.is_obsolete or not entry.head:
+        if entry.content is Content.OBSOLETE or not entry.head:
             return
-        if not entry.is_value:
+        if entry.is_irreplaceable:
             self._rows[entry.stream].irreplaceable -= 1
-        entry.is_obsolete = True
+        entry.content = Content.OBSOLETE
         if entry.position[1] > 1:
             self._obsolete.append(entry)
             self._obsolete_bytes += entry.weight_bytes
@@ -551,11 +547,12 @@ class BundleLog:
         row.weight_bytes -= weight_bytes
         if entry.is_irreplaceable:
             row.irreplaceable -= 1
-        elif entry.is_obsolete and entry.position[1] > 1:
+        elif entry.content is Content.OBSOLETE and entry.position[1] > 1:
             self._obsolete_bytes -= weight_bytes
         self._forget_expiry(entry)
-        entry.head = entry.body = b""
-        if len(self._order) > self._count + self._count // 8 + 64:
+        # The entry stays in `_order` for a while, so it lets go of what it holds.
+        entry.head, entry.body, entry.position = b"", b"", START
+        if len(self._order) > self._count + max(self._count // 16, 64):
             self._order = deque([each for each in self._order if each.head])
 
     def _forget_expiry(self, entry: LogEntry) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.wire.bundle import START, read_body_bytes
+from flockmq_broker.mesh.wire.bundle import START, decode_header, read_body_bytes
 from flockmq_broker.mesh.wire.skip import UNCOUNTED, Skip
 
 if TYPE_CHECKING:
@@ -13,7 +14,18 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["LogEntry", "StreamLog"]
+__all__ = ["Content", "LogEntry", "StreamLog"]
+
+
+class Content(Enum):
+    """What a bundle in the log still has to offer."""
+
+    MESSAGES = auto()
+    """Messages that are still due, and that the retained map cannot supply."""
+    VALUES = auto()
+    """Only retained values, of which some are current."""
+    OBSOLETE = auto()
+    """Nothing: the bundle has expired, or has only retained values that are superseded."""
 
 
 class LogEntry:
@@ -21,12 +33,10 @@ class LogEntry:
 
     __slots__ = (
         "body",
-        "closes",
+        "content",
         "expires_ns",
         "head",
         "hops",
-        "is_obsolete",
-        "is_value",
         "position",
         "skip",
         "stream",
@@ -38,16 +48,12 @@ class LogEntry:
         self.head = head
         """The encoded header; empty once the entry is removed."""
         self.hops = hops
-        self.closes: Position | None = None
         self.body = b""
         """The encoded body; empty once the bundle has expired."""
         self.expires_ns: int | None = 0
         self.skip: Skip | None = None
         """Set if the entry is a skip, which ends at `position`."""
-        self.is_obsolete = False
-        """Whether the bundle has expired, or has only retained values that are superseded."""
-        self.is_value = False
-        """Whether the bundle has only retained values."""
+        self.content = Content.MESSAGES
 
     @property
     def before(self) -> Position:
@@ -55,12 +61,14 @@ class LogEntry:
         incarnation, sequence = self.position
         if self.skip is not None:
             return (incarnation, sequence - self.skip.bundles)
-        return (incarnation, sequence - 1) if sequence > 1 else self.closes or START
+        if sequence > 1:
+            return (incarnation, sequence - 1)
+        return decode_header(self.head).closes or START
 
     @property
     def is_irreplaceable(self) -> bool:
         """Whether the entry has messages that are still due, and that the retained map cannot supply."""
-        return self.skip is None and not (self.is_obsolete or self.is_value)
+        return self.skip is None and self.content is Content.MESSAGES
 
     @property
     def size_bytes(self) -> int:
