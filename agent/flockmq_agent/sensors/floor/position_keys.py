@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
 from flockmq_agent.contract.text.printable import one_line
@@ -46,6 +46,7 @@ _OTHER_UNIT: Final = re.compile(
     r"[mcdk]m|(milli|centi|deci|kilo)met(er|re)s?|in(ch(es)?)?|ft|foot|feet|yd|yards?|px|pixels?"
 )
 """The units of a position other than the metre. Any other `unit`, such as `kg`, belongs to another value."""
+_Subject = Literal["pose", "scan", "sighting"]
 
 
 class PlacementError(ValueError):
@@ -59,12 +60,12 @@ class Meaning(NamedTuple):
     stamp: object
 
 
-def read_frame(fields: Mapping[str, Any], *, may_count_images: bool = False) -> str:
+def read_frame(fields: Mapping[str, Any], of: _Subject = "pose") -> str:
     """Return the frame of a JSON object's coordinates; empty if it names none.
 
     Args:
         fields: The object.
-        may_count_images: Whether a whole number in `frame_id` is the number of an image, as video trackers write it.
+        of: What the object is.
 
     Raises:
         PlacementError: It names two frames, or another unit than metres.
@@ -74,11 +75,7 @@ def read_frame(fields: Mapping[str, Any], *, may_count_images: bool = False) -> 
     named = [(fields, key) for key in _FRAME_KEYS if key in fields]
     if isinstance(header := fields.get("header"), dict):
         named.append((header, "frame_id"))
-    frames = {
-        read_text(each, key)
-        for each, key in named
-        if not (may_count_images and key == "frame_id" and isinstance(each.get(key), int))
-    }
+    frames = {read_text(each, key) for each, key in named if _means_frame(key, each.get(key), of)}
     frame, *others = sorted(frames - {""}) or [""]
     if others:
         raise PlacementError(f"it names the frames {frame!r:.40} and {others[0]!r:.40}; give one")
@@ -139,6 +136,16 @@ def read_number(fields: Mapping[str, Any], key: str) -> float | None:
     if not math.isfinite(number):
         raise PlacementError(f"{key} is {value!r:.40}; give a number")
     return number
+
+
+def _means_frame(key: str, value: object, of: _Subject) -> bool:
+    """Return whether a value is meant as a frame, and not as the sender's own data under the same key."""
+    if of == "pose" or key == "frame" or isinstance(value, str):
+        return True
+    if key == "frame_id" and isinstance(value, int | float):
+        return False  # video trackers write the number of an image there
+    is_whole = type(value) is int or (isinstance(value, float) and value.is_integer())
+    return is_whole or of == "scan"  # only a sighting may have keys of its own
 
 
 def _is_false(value: object) -> bool:

@@ -152,7 +152,7 @@ def scan_of(
         doubts.doubt(f"it has the unknown key {unknown[0]!r:.40}; use {known}", "scan")
     age_ms = doubts.optional(read_age_ms, scan) or 0.0
     try:
-        frame = read_frame(scan, may_count_images=True) or config.frame
+        frame = read_frame(scan, "scan") or config.frame
     except PlacementError as error:
         doubts.doubt(error, "scan")
         for entry in entries:

@@ -47,7 +47,7 @@ def read_sighting(entry: object, frame: str, pose: Pose | None, doubts: Doubts) 
     kind = read_text(entry, "kind")[:32]
     if not kind:
         raise PlacementError(f"an entry has no kind, but {_keys(entry)}; send {EXAMPLE}")
-    frame, places = read_frame(entry, may_count_images=True) or frame, _cartesian(entry, doubts)
+    frame, places = read_frame(entry, "sighting") or frame, _cartesian(entry, doubts)
     if not places:
         frame, places = OWN_FRAME, _polar(entry, doubts)
     if not places:
