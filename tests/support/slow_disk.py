@@ -14,6 +14,7 @@ def slow_down_writes(monkeypatch):
 
     def write_slowly(path, content, mode):
         begun.append(content)
+        # The delay is the fault. No event could end it, since a correct stop waits for this write.
         time.sleep(WRITE_S)
         write(path, content, mode)
 

@@ -19,7 +19,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.payloads.counted import Hourly
-from flockmq_broker.api.runtime import StoredValue, damaged_files
+from flockmq_broker.api.runtime import StoredValue
 
 __all__ = ["FILE", "HourlyLedger", "HourlyResult"]
 
@@ -72,8 +72,6 @@ class HourlyLedger:
         self._with_noise = with_noise
         self._file = StoredValue(path, _State, _State(), "hourly counts may be missing")
         self._state = deepcopy(self._file.stored)
-        self._is_unknown = self._file.was_damaged or _was_set_aside(path)
-        """Whether the start found no record of the closed hours, although there has been one."""
         self._has_resumed = False
         self.is_counting = False
         """Whether the current hour is being counted. False if it is already closed, or the clock is not set."""
@@ -111,7 +109,7 @@ class HourlyLedger:
         state = self._state
         if not self._has_resumed:
             self._has_resumed = True
-            if self._is_unknown:
+            if self._file.was_damaged:
                 state.over, self.has_changed = [(0, hour)], True
             if state.hour != hour:
                 state.before = {}  # increases since the old baseline may belong to any hour
@@ -165,12 +163,6 @@ class HourlyLedger:
         state.over = _with_hour(state.over, state.hour)
         state.hour, state.counts = 0, {}
         self.has_changed = True
-
-
-def _was_set_aside(path: Path) -> bool:
-    """Return whether an earlier boot has set the file aside, and ended before it wrote a new one."""
-    kept = damaged_files(path.parent)
-    return any(each.name.startswith(path.name) for each in kept) and not path.exists()
 
 
 def _with_hour(ranges: list[tuple[int, int]], hour: int) -> list[tuple[int, int]]:

@@ -23,7 +23,7 @@ from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor
 from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import get_logger, write_file
+from flockmq_broker.api.runtime import StoredValue, get_logger
 from flockmq_broker.api.security import DAY_MS
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ BLOCKS: Final = 100
 """The budget is reserved on disk in this many blocks, so few requests wait for a write. A restart loses one block."""
 
 
-class _Spent(msgspec.Struct):
+class _Spent(msgspec.Struct, frozen=True, order=True):
     day: int = 0
     epsilon: float = 0.0
 
@@ -58,23 +58,29 @@ class PrivacyBudget:
     """
 
     def __init__(self, path: Path, per_day: float, now_ms: Callable[[], int]) -> None:
-        self._path = path
+        copy = path.with_suffix(".copy.json")
+        consequence = "today's privacy budget counts as spent unless its other file is intact"
+        self._files: list[StoredValue[_Spent | None]] = [
+            StoredValue(each, _Spent, None, consequence) for each in (copy, path)
+        ]
+        """There are two files, so that losing one does not reset the budget."""
         self._per_day = per_day
         self._now_ms = now_ms
         self.unknown = ""
         """Why the amount spent today is unknown, so that the budget is treated as exhausted; empty if it is known."""
         self.problem = ""
         """Why the last write of the budget failed, which blocked the request; empty if it succeeded."""
-        stored, problem = _read(path)
-        if stored is None:
+        found = [each.stored for each in self._files if each.stored is not None]
+        stored = max(found, default=_Spent())
+        if not found and any(each.was_damaged for each in self._files):
             stored = _Spent(now_ms() // DAY_MS, per_day)
             self.unknown = (
-                f"{problem}, so today's privacy budget counts as spent; if this device has sent nothing today, write "
-                "{} into that file and restart the device"
+                f"{path} could not be read, so today's privacy budget counts as spent; if this device has sent "
+                f"nothing today, write {{}} into that file and into {copy.name}, and restart the device"
             )
             logger.warning("%s", self.unknown)
             try:
-                _write(path, stored)  # so that a restart tomorrow finds a valid file
+                self._write(stored)  # so that a restart tomorrow finds a valid file
             except SecretUnusable as error:
                 logger.error("the privacy budget cannot be stored: %s", error)
         self._stored = stored
@@ -98,7 +104,7 @@ class PrivacyBudget:
                 block = max(epsilon, self._per_day / BLOCKS)
                 stored = _Spent(day, min(self._per_day, spent + block))
                 try:
-                    await asyncio.to_thread(_write, self._path, stored)
+                    await asyncio.to_thread(self._write, stored)
                 except SecretUnusable as error:
                     if not self.problem:
                         logger.error("nothing leaves this device for inference: %s", error)
@@ -107,6 +113,12 @@ class PrivacyBudget:
                 self._stored, self.unknown, self.problem = stored, "", ""
             self._spent = spent + epsilon
             return True
+
+    def _write(self, spent: _Spent) -> None:
+        """Write the amount spent to both files. Raises SecretUnusable."""
+        for file in self._files:
+            file.value = spent
+            file.write()
 
 
 class Privacy:
@@ -161,28 +173,3 @@ def _with_noise(packed: PackedTensor, scale: float) -> PackedTensor:
     bounds = np.iinfo(kind)
     noisy = np.clip(values + noise(values.size, scale), bounds.min, bounds.max)
     return PackedTensor(packed.form, noisy.astype(kind).tobytes())
-
-
-def _copy_of(path: Path) -> Path:
-    return path.with_suffix(".copy.json")
-
-
-def _write(path: Path, spent: _Spent) -> None:
-    """Write the amount spent to two files, so that losing one does not reset the budget. Raises SecretUnusable."""
-    for each in (_copy_of(path), path):
-        write_file(each, msgspec.json.encode(spent), secret=True)
-
-
-def _read(path: Path) -> tuple[_Spent | None, str]:
-    """Return the amount spent, which is 0 if there is no file yet; or None and the reason if it is unknown."""
-    found, problem = [], ""
-    for each in (path, _copy_of(path)):
-        try:
-            found.append(msgspec.json.decode(each.read_bytes(), type=_Spent))
-        except FileNotFoundError:
-            continue
-        except (OSError, ValueError) as error:
-            problem = f"{path} could not be read ({error})"
-    if found:
-        return max(found, key=lambda spent: (spent.day, spent.epsilon)), ""
-    return (None, problem) if problem else (_Spent(), "")

@@ -19,7 +19,7 @@ __all__ = ["StateFile"]
 
 
 class StateFile:
-    """Reads and writes a file of a device's state.
+    """Writes a file of a device's state. `StoredValue` adds reading and encoding.
 
     Args:
         path: The file's path.

@@ -5,6 +5,8 @@ leaves the earlier file in place. The owner decides when to write, and tries aga
 
 Each write stores the newest value, and writes take turns. So a write that a slow disk holds up never replaces a later
 one, even if its caller was cancelled.
+
+Keys, certificates and revocations are no such values: a device must not start with empty ones.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 import msgspec
 
 from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files.damaged_files import damaged_files
 from flockmq_broker.base.files.state_file import StateFile
 from flockmq_broker.base.logs import get_logger
 
@@ -55,7 +58,7 @@ class StoredValue(Generic[T]):
         self._lock = Lock()
         self._empty = empty
         self.was_damaged = False
-        """Whether the file was unusable at the start."""
+        """Whether the file was unusable at this start, or at an earlier one that has not replaced it."""
         self.problem = ""
         """Why `try_write` or `save` could not store the value; empty once it is stored."""
         self.value = self._written = empty
@@ -112,6 +115,6 @@ class StoredValue(Generic[T]):
         try:
             self.value = self._written = self._codec.decode(path.read_bytes(), type=kind)
         except FileNotFoundError:
-            pass
+            self.was_damaged = any(each.stem == path.name for each in damaged_files(path.parent))
         except (OSError, ValueError, RecursionError) as error:
             self.reject(str(error))

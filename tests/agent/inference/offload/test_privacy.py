@@ -16,6 +16,11 @@ from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTenso
 from flockmq_broker.base.errors import SecretUnusable
 
 INT8 = WireTensorInfo((1000,), "int8", 0.1)
+WRITE_FILE = "flockmq_broker.base.files.state_file.write_file"
+
+
+def full(*_, **__):
+    raise SecretUnusable("No space left on device")
 
 
 def test_neighbouring_values_are_almost_equally_likely():
@@ -84,6 +89,24 @@ async def test_day_counts_as_spent_if_nobody_knows(tmp_path):
     assert PrivacyBudget(path, 10.0, lambda: now_ms[0]).left == 10.0, "the next day has a budget"
 
 
+def test_remedy_for_an_unknown_budget_works(tmp_path):
+    path = tmp_path / "privacy.json"
+    path.write_text("{")
+    remedy = PrivacyBudget(path, 10.0, lambda: DAY_MS).unknown
+    assert "write {} into" in remedy
+    for each in tmp_path.iterdir():
+        if each.name in remedy:
+            each.write_text("{}")
+    assert PrivacyBudget(path, 10.0, lambda: DAY_MS).left == 10.0
+
+
+def test_damaged_budget_stays_spent_over_restarts_on_a_full_disk(tmp_path, monkeypatch):
+    path = tmp_path / "privacy.json"
+    path.write_text("{")
+    monkeypatch.setattr(WRITE_FILE, full)
+    assert [PrivacyBudget(path, 10.0, lambda: DAY_MS).left for _ in range(2)] == [0.0, 0.0]
+
+
 async def test_tensors_get_noise_within_their_range_until_the_budget_is_spent(tmp_path):
     budget = PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0)
     privacy = Privacy(PrivacyConfig(epsilon=1.0, hides=3.0), budget)
@@ -135,13 +158,10 @@ async def test_reason_why_nothing_leaves_now_is_known(tmp_path):
 
 
 async def test_full_disk_is_named_and_costs_nothing(tmp_path, monkeypatch):
-    def full(*_, **__):
-        raise SecretUnusable("No space left on device")
-
     budget = PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0)
     privacy = Privacy(PrivacyConfig(epsilon=2.0, epsilon_per_day=2.0), budget)
     with monkeypatch.context() as patch:
-        patch.setattr("flockmq_agent.inference.offload.privacy.write_file", full)
+        patch.setattr(WRITE_FILE, full)
         with pytest.raises(JobRefusedError, match="No space left on device"):
             await privacy.protect(PackedTensor(INT8, bytes(1000)))
     await privacy.protect(PackedTensor(INT8, bytes(1000)))

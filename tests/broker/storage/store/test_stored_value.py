@@ -34,6 +34,15 @@ def test_damaged_file_gives_the_empty_value_and_is_kept(tmp_path, content):
     assert (tmp_path / "numbers.damaged-1").read_bytes() == content
 
 
+async def test_damage_is_known_at_each_start_until_the_file_is_replaced(tmp_path):
+    (tmp_path / "numbers.old.damaged-1").touch()
+    assert not numbers(tmp_path).was_damaged
+    (tmp_path / "numbers").touch()
+    assert [numbers(tmp_path).was_damaged for _ in range(2)] == [True, True]
+    assert await numbers(tmp_path).save([1])
+    assert not numbers(tmp_path).was_damaged
+
+
 @pytest.mark.parametrize("last", [[], [2]])
 async def test_full_disk_is_a_problem_until_the_value_is_stored(
     tmp_path, monkeypatch, caplog, last

@@ -35,7 +35,7 @@ from flockmq_agent.inference.models.errors import (
 from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX, STORE_BYTES_MAX
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
 from flockmq_broker.api.errors import SecretUnusable
-from flockmq_broker.api.runtime import get_logger, is_disk_fault, sync_directory, write_file
+from flockmq_broker.api.runtime import StoredValue, get_logger, is_disk_fault, sync_directory
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -78,9 +78,10 @@ class ContentStore:
         self._entries: dict[str, _Entry] = {}
         self._contents: dict[str, Content] = {}
         self._open: set[str] = set()
-        self._protected: tuple[tuple[str, ...], ...] = ()
-        self._stored_protection: tuple[tuple[str, ...], ...] = ()
-        """The protected files as last written to disk."""
+        consequence = "the files of the previous model version may be evicted"
+        self._protected = StoredValue(
+            directory / KEPT, tuple[tuple[str, ...], ...], (), consequence
+        )
         try:
             self._create_directory()
             self._scan()
@@ -103,7 +104,7 @@ class ContentStore:
     @property
     def protected(self) -> tuple[tuple[str, ...], ...]:
         """The files that are never evicted, grouped by version."""
-        return self._protected
+        return self._protected.value
 
     def read(self, sha256: str) -> bytes:
         """Return the bytes of a file, checked against their digest.
@@ -272,14 +273,11 @@ class ContentStore:
         Raises:
             DiskFailed: The list cannot be written; the protection holds until a restart.
         """
-        self._protected = kept = tuple(tuple(names) for names in versions)
-        if kept == self._stored_protection:
-            return
+        self._protected.value = tuple(tuple(names) for names in versions)
         try:
-            write_file(self._directory / KEPT, msgspec.json.encode(kept))
+            self._protected.write()
         except SecretUnusable as error:
             raise DiskFailed(str(error)) from None
-        self._stored_protection = kept
 
     # Internal.
 
@@ -307,15 +305,11 @@ class ContentStore:
         for path in unneeded:
             with contextlib.suppress(OSError):  # leftovers only waste space
                 path.unlink()
-        with contextlib.suppress(OSError, ValueError, RecursionError):
-            written = (self._directory / KEPT).read_bytes()
-            self._protected = msgspec.json.decode(written, type=tuple[tuple[str, ...], ...])
-            self._stored_protection = self._protected
 
     def _evict_for(self, content: Content) -> None:
         """Evict the least recently used files, complete or partial, until the new one fits."""
         with self._lock:
-            pinned = self._open.union({content.sha256}, *self._protected)
+            pinned = self._open.union({content.sha256}, *self.protected)
             used = sum(e.size_bytes for name, e in self._entries.items() if name != content.sha256)
             evictable = sorted(
                 (entry.used_ns, name) for name, entry in self._entries.items() if name not in pinned
