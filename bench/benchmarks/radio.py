@@ -28,7 +28,7 @@ from bench.common.result import BenchResult
 from bench.radio import namespaces
 from bench.radio.air import GOOD_MBIT_S
 from bench.radio.devices import BACKLOG_MESSAGES, prepare
-from bench.radio.scores import Command, Scores, score
+from bench.radio.scores import Command, Scores, is_impossible, score
 from bench.systems.mosquitto import Mosquitto
 from bench.systems.zenoh import Zenoh
 
@@ -157,6 +157,10 @@ async def _measure(pair: _Pair, name: str, condition: _Condition, result: BenchR
         Command(at_s, None if number is None else scans_s[min(number, len(scans_s) - 1)])
         for at_s, number in numbered
     ]
+    if any(is_impossible(each, outages) for each in commands):
+        result.problems.append(
+            f"{name}: {pair.system} names scans that it cannot have had, so its ages are too low"
+        )
     return score(commands, begin_s, end_s, outages)
 
 

@@ -1,7 +1,7 @@
 """The targets of the benchmarks.
 
-Those of `warehouse`, `board`, `loop` and `amqtt` are goals, which `docs/benchmarks.md` shows. All others have been met,
-and guard a property against regressions: nothing is lost, a cost is bounded, or one load does not disturb another.
+Those of `radio`, `warehouse`, `board`, `loop` and `amqtt` are goals; `docs/benchmarks.md` has their figures. All others
+guard a property against regressions: nothing is lost, a cost is bounded, or one load does not disturb another.
 Plain speed has no such target, since it depends on the machine. `--against` shows whether a change has cost any.
 """
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from bench.common.figures import percentile
 
-__all__ = ["AGE_MAX_S", "Command", "Scores", "score"]
+__all__ = ["AGE_MAX_S", "Command", "Scores", "is_impossible", "score"]
 
 AGE_MAX_S: Final = 0.5
 """How long a scan is valid."""
@@ -33,6 +33,14 @@ class Scores(NamedTuple):
     fallback_ms: int
     recovery_ms: float | None
     """The longest time from the end of an outage to a command from a later scan. A perfect network gives 100 ms."""
+
+
+def is_impossible(command: Command, outages: list[tuple[float, float]]) -> bool:
+    """Return whether a command names a scan that cannot have arrived, as when a prediction is taken for a scan."""
+    at_s, scanned_s = command
+    return scanned_s is not None and (
+        at_s < scanned_s or any(gone_s < scanned_s and at_s < back_s for gone_s, back_s in outages)
+    )
 
 
 def score(

@@ -6,7 +6,7 @@ from bench.benchmarks import radio
 from bench.common.processes import BenchFailed, program
 from bench.radio import namespaces
 from bench.radio.air import FRAME_BYTES, Channel
-from bench.radio.scores import Command, score
+from bench.radio.scores import Command, is_impossible, score
 
 
 def test_channel_queues_frames_at_its_rate_and_drops_the_rest():
@@ -31,6 +31,12 @@ def test_late_scan_is_unsafe_and_no_recovery_while_the_fallback_is_safe():
     assert score(commands, 0, 1.5, [(0.1, 1)]) == pytest.approx((1_285, 300, 600, 400), abs=2)
 
 
+def test_command_cannot_name_a_scan_of_the_future_or_of_the_present_outage():
+    possible = [Command(1.2, 0.9), Command(1.5, None), Command(2.1, 1.5)]
+    impossible = [Command(0.5, 0.6), Command(1.2, 1.1)]
+    assert [each for each in possible + impossible if is_impossible(each, [(1, 2)])] == impossible
+
+
 async def test_benchmark_says_what_it_needs(monkeypatch):
     monkeypatch.setattr(namespaces, "program", lambda _: None)
     with pytest.raises(BenchFailed, match="apt install iproute2"):
@@ -45,3 +51,4 @@ async def test_roam_stops_the_robots_of_flockmq_and_of_the_hand_written_program(
     result = await radio.run(quick=True, only=["flockmq", "mosquitto"])
     for name in ("flockmq", "mosquitto"):
         assert result.systems[name]["roam_fallback_ms"] > 0
+    assert not [each for each in result.problems if "cannot have had" in each]
