@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import random
 import time
+import tomllib
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
@@ -39,10 +42,13 @@ from tools.tflite_builder import Builder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
-    from pathlib import Path
 
 MODEL: Final = "speed"
-RECOMMENDED_FALLBACK: Final = 0.2
+# `--against` reaches this module through a symbolic link, beside which there is no manual.
+RECOMMENDED: Final = tomllib.loads(
+    (Path(__file__).resolve().parents[2] / "docs/guide/robot.toml").read_text()
+)
+RECOMMENDED_FALLBACK: Final = RECOMMENDED["command"][0]["fallback"]
 INPUTS: Final = {
     "near": {"nearest": 4, "kinds": ["person"], "of": ["distance", "x", "y", "vx", "vy"]},
     "around": {"grid": [32, 32], "cell_m": 0.25},
@@ -101,9 +107,10 @@ def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str,
         floor["solid"] = hall.shelves()
     if not is_robot(name):
         return {"floor": floor}
-    command = {"topic": Topics.of(name).command, "safe": "low", "age_max_ms": LEASE_MS}
+    topic = Topics.of(name).command
     if hall.has_shelves:
-        return _recommended(floor, command)
+        return _recommended(floor, topic)
+    command = {"topic": topic, "safe": "low", "age_max_ms": LEASE_MS}
     floor |= {"pose": "pose", "remember": ["pallet"], "observers": {"sensor": {"range_m": LIDAR_M}}}
     command |= {"min": 0, "max": 100, "fallback": 0, "watched": {"range_m": 3}}
     if models is None:
@@ -113,22 +120,14 @@ def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str,
     return {"floor": floor, "command": [command], "model": model}
 
 
-def _recommended(floor: dict[str, Any], command: dict[str, Any]) -> dict[str, Any]:
+def _recommended(floor: dict[str, Any], topic: str) -> dict[str, Any]:
     """Return the robot's file of `docs/guide/robot.toml`, without the keys that earlier releases refuse."""
-    floor |= {
-        "pose": "pose",
-        "body": {"kind": "robot", "radius_m": 0.4},
-        "observers": {"sensor": {"range_m": LIDAR_M, "kinds": ["person"]}},
-    }
-    watched = {"range_m": 4, "view_deg": 120, "kinds": ["person"]}
-    if "reach" in WatchedConfig.__struct_fields__:
-        watched["reach"], command["rise_per_s"] = True, 1.0
-    command |= {
-        "input": {"nearest": ["person", "robot"], "view_deg": 180},
-        "curve": [[1, 0.0], [4, 1.5]],
-        "fallback": RECOMMENDED_FALLBACK,
-        "watched": watched,
-    }
+    tables = copy.deepcopy(RECOMMENDED)
+    (lidar,) = tables["floor"]["observers"].values()
+    floor |= tables["floor"] | {"observers": {"sensor": lidar}}
+    command = tables["command"][0] | {"topic": topic}
+    if "reach" not in WatchedConfig.__struct_fields__:
+        del command["watched"]["reach"], command["rise_per_s"]
     return {"floor": floor, "command": [command]}
 
 
