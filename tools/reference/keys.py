@@ -100,20 +100,23 @@ def _type(kind: types.Type, names: dict[type, str]) -> str:
             text = ", ".join(f"`{json.dumps(each)}`" for each in kind.values)
         case types.StructType():
             text = link("table", names[kind.cls])
+        case types.TupleType(item_types=(_, _)):
+            text = "pair of numbers"
         case types.TupleType():
-            text = f"{len(kind.item_types)} numbers"
+            text = f"list of {len(kind.item_types)} numbers"
         case types.VarTupleType(item_type=item) | types.DictType(value_type=item):
             text = WORDS[type(kind)] + (
                 f" (≤ {number(kind.max_length)})" if kind.max_length else ""
             )
-            text += "" if item == types.AnyType() else f" of {_type(item, names)}"
+            if item != types.AnyType():
+                text += f" of {_type(item, names)}".replace(" or ", " or of ")
         case types.IntType() | types.FloatType():
             text = WORDS[type(kind)] + _range(kind)
         case types.StrType() if kind.pattern == ID_PATTERN:
             text = "id"
         case _:
             text = WORDS[type(kind)]
-    return re.sub(r" of \[?(id|list|number|table|text)\b", r"\g<0>s", text)
+    return re.sub(r" of \[?(id|list|number|pair|table|text)\b", r"\g<0>s", text)
 
 
 def _range(kind: types.IntType | types.FloatType) -> str:

@@ -63,13 +63,13 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "Change": (),
         "ChangeKind": (),
         "ChangeStream": ("close",),
-        "Snapshot": ("alive", "states", "age_ns", "objects", "floor"),
+        "Snapshot": ("alive", "states", "age_ns", "age_of_others_ns", "objects", "floor"),
         "Heard": (),
         "Seen": (),
         "Observer": (),
     },
     "Sensors": {"Sensor": ("observations",), "Observation": (), "Sighting": (), "FloorScan": ()},
-    "The floor": {
+    "The map": {
         "FloorObject": ("age_ms", "position_at"),
         "Floor": ("nearest", "is_watched"),
         "Zone": ("count", "at_least", "is_watched", "kinds"),

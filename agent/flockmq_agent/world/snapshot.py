@@ -87,17 +87,17 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     layouts: Mapping[tuple[str, str], FloorLayout] = {}
     """By (device, frame): the zones and the fixed place that the device has configured."""
     floors: Mapping[str, Floor] = {}
-    """By frame: the objects, observers and zones on a floor."""
+    """By frame: the objects, observers and zones on a map."""
 
     @property
     def objects(self) -> Mapping[str, FloorObject]:
-        """By id: each real object on all floors once, however many observers see it."""
+        """By id: each real object on all maps once, however many observers see it."""
         if len(self.floors) == 1:
             return next(iter(self.floors.values())).objects
         return {key: each for floor in self.floors.values() for key, each in floor.objects.items()}
 
     def floor(self, frame: str = "") -> Floor:
-        """Return the floor of a frame, which is empty if nothing is known about it.
+        """Return the map of a frame, which is empty if nothing is known about it.
 
         Args:
             frame: The frame's name; may be left out while there is only one.

@@ -156,7 +156,8 @@ class TlsConfig(ConfigTable, frozen=True):
     signed. Change it on all devices at once. After you add `[tls]` or `signed`, publish retained values again, or new
     devices lack them."""
     tls_1_2: bool = False
-    """Accept clients with TLS 1.2 too, such as microcontrollers. Links between devices always use 1.3."""
+    """Accept clients with TLS 1.2 too, such as microcontrollers. An eavesdropper can read the name in such a client's
+    certificate. Links between devices always use 1.3."""
     steady_kbit_s: Annotated[int, Meta(ge=KBIT_S_MIN, le=KBIT_S_MAX)] | None = None
     """Pads each link to this constant rate, to hide when events happen. Set it on all devices. It delays messages, and
     no datagrams are used. Default: no padding."""
@@ -166,6 +167,10 @@ class UsersConfig(ConfigTable, frozen=True):
     """`[users]`: names and passwords for the unencrypted listeners.
 
     A client without a name gets CONNACK 5, and one with a wrong login CONNACK 4.
+
+    `flockmq user remove` ends a user's sessions and wills. A user who is missing from the file for another reason is
+    locked out at once, but keeps its sessions for three days. If the ACL vanishes or breaks off, the last one applies
+    until SIGHUP. That signal stops a device whose terminal has been closed, unless it was started with `nohup`.
     """
 
     file: str = "users"
@@ -272,51 +277,52 @@ class Config(ConfigTable, frozen=True):
     device: Id
     """The device's id, unique in the fleet."""
     site: Id = "home"
-    """The same on all devices that work together. Devices of different sites relay messages, but ignore each other's
-    data."""
+    """The name of the site, which is the same on all devices that work together. Devices of different sites relay
+    messages, but ignore each other's data."""
     state: str = ""
     """Folder for the device's state; default: `state/{device}` beside device.toml."""
     broker: BrokerConfig = BrokerConfig()
-    """MQTT without TLS."""
+    """The unencrypted port for MQTT clients. By default it is 1883, and open only to this machine."""
     tls: TlsConfig | None = None
-    """MQTT with mutual TLS. Without it, links are unencrypted, and stay on this machine unless `plain_listen` is
-    set."""
+    """The device's certificate, and its encrypted port for other machines. Without it, links are unencrypted, and stay
+    on this machine unless `plain_listen` is set."""
     users: UsersConfig | None = None
-    """Logins. Without it, user names and passwords are not checked."""
+    """Makes clients of the unencrypted ports log in. Without it, user names and passwords are not checked."""
     store: StoreConfig = StoreConfig()
-    """What is kept on disk."""
+    """Which messages the device keeps on disk, and whether they survive a power cut."""
     topology: TopologyConfig = TopologyConfig()
-    """The choice of links."""
+    """To which of the devices that it knows this device opens links."""
     discovery: DiscoveryConfig = DiscoveryConfig()
-    """mDNS and seeds."""
+    """How the device finds others that its file does not name."""
     neighbour: Annotated[tuple[NeighbourConfig, ...], Meta(max_length=NEIGHBOURS_MAX)] = ()
-    """Devices with known addresses."""
+    """Other devices that this one may dial, each with its id and address."""
     hub: Annotated[tuple[HubConfig, ...], Meta(max_length=HUBS_MAX)] = ()
     """Third-party brokers through which this device reaches others."""
     bridge: Annotated[tuple[BridgeConfig, ...], Meta(max_length=BRIDGES_MAX)] = ()
     """Third-party brokers whose clients take part in the mesh."""
     sensor: SensorsConfig = None
-    """One sensor, or several with names. Without sensors the device only relays messages and maintains the world."""
+    """The cameras and other sensors that the device reads itself. Several need names. Programs can publish readings and
+    scans without this table."""
     model: ModelConfig | None = None
     """The model that this device runs."""
     share: ShareConfig | None = None
-    """Inference for other devices."""
+    """Lets this device run models for others."""
     ask: AskConfig | None = None
-    """Inference on other devices."""
+    """Lets other devices run models for this one."""
     learn: LearnConfig | None = None
-    """Labels that users teach."""
+    """Lets users label readings, so that the device recognises similar ones."""
     rule: Annotated[tuple[RuleConfig, ...], Meta(max_length=RULES_MAX)] = ()
     """Alerts and actions for when a value of the fleet crosses a threshold."""
     hourly: Annotated[tuple[HourlyConfig, ...], Meta(max_length=HOURLY_MAX)] = ()
     """Hourly counts, published with noise for privacy."""
     home_assistant: HomeAssistantConfig | None = None
-    """Discovery by Home Assistant."""
+    """Makes the device appear in Home Assistant, with its readings, results and rules."""
     http: HttpConfig | None = None
     """The live page, health and metrics."""
     history: HistoryConfig | None = None
-    """Records of readings, events and stops."""
+    """Keeps readings, events and stops on disk, for the page's charts and for `flockmq stops`."""
     floor: FloorConfig | None = None
-    """The device's pose, observers and zones. Without it, the device still fuses sightings that name a frame."""
+    """The device's pose, observers and zones. Without it, the device still fuses detections that name a frame."""
     command: Annotated[tuple[ModelCommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
     """Values for actuators, from a curve or the model, each with a fallback."""
     amqtt: AmqttConfig | None = None

@@ -59,11 +59,12 @@ class Intrinsics(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A camera's lens. Pairs are shares of the image's width and of its height."""
 
     focal: tuple[_Focal, _Focal]
-    """The focal length."""
+    """The focal length in pixels, divided by the image's width and by its height."""
     centre: tuple[_Share, _Share] = (0.5, 0.5)
     """The point at which the optical axis meets the image."""
     bend: Annotated[tuple[_Term, ...], msgspec.Meta(max_length=3)] = ()
-    """The coefficients of the radial distortion, as `sensors/camera/geometry/camera.py` defines them."""
+    """The coefficients of the radial distortion: `[]` for a pinhole, and about `[-0.35]` for a fisheye. A point at x
+    and y focal lengths from the centre shows the ray (x, y, 1 + b1 r² + b2 r⁴ + b3 r⁶), with r² = x² + y²."""
 
 
 class Geometry(msgspec.Struct, frozen=True):

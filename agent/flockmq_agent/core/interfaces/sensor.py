@@ -50,7 +50,7 @@ class Sighting(NamedTuple):
 
     id: str
     """The sensor's id for the obstacle, such as `Person_7`; the same from one observation to the next. In topics it
-    becomes `person-7`. It may be empty for a sighting with a position, which the floor's tracker then follows."""
+    becomes `person-7`. It may be empty for a detection with a position, which the device's tracker then follows."""
     kind: str
     """The type of obstacle, 1 to 32 characters."""
     approach: str
@@ -62,14 +62,14 @@ class Sighting(NamedTuple):
     z_m: float | None = None
     """The obstacle's position in metres, if the sensor knows it."""
     frame: str = ""
-    """The coordinate frame of `x_m`, `y_m` and `z_m`, such as `map`; at most 32 characters. Sightings in one frame are
+    """The coordinate frame of `x_m`, `y_m` and `z_m`, such as `map`; at most 32 characters. Detections in one frame are
     fused into objects. `self` is relative to the sensor: x ahead, y to the left. Empty: the frame of `[floor]`."""
     zones: tuple[str, ...] = ()
     """Names of the zones that contain the obstacle, `[a-z0-9-]{1,32}`; at most 32."""
     error_m: float | None = None
     """The standard deviation of the position, if the sensor knows it."""
     velocity_mps: tuple[float, float] | None = None
-    """The velocity along x and y, for obstacle events. On a floor the device measures it."""
+    """The velocity along x and y, for obstacle events. On the map, the device measures it."""
     score: float | None = None
     """The detector's confidence, 0 to 1."""
     box: tuple[float, float, float, float] | None = None
@@ -77,9 +77,9 @@ class Sighting(NamedTuple):
     box_velocity: tuple[float, float] | None = None
     """How fast the box moves to the right and downwards, in shares of the image per second."""
     tracked: bool = False
-    """Set by the device, for a sighting that it has put on the floor."""
+    """Set by the device, for a detection that it has put on the map."""
     other_m: tuple[float, float] | None = None
-    """A second x and y in `frame` at which the obstacle may be. Decisions on the floor allow for both."""
+    """A second x and y in `frame` at which the obstacle may be. Decisions allow for both."""
 
 
 class FloorPlace(NamedTuple):
@@ -109,7 +109,7 @@ class FloorDetection(NamedTuple):
 
 
 class FloorScan(NamedTuple):
-    """The details of a scan besides its sightings. All coordinates are on the floor."""
+    """The details of a scan besides `Observation.sightings`. All coordinates are on the map."""
 
     pose: tuple[float, float, float] | None = None
     """The sensor's x, y and heading in radians during the scan; default: from `[floor]`."""
@@ -120,18 +120,18 @@ class FloorScan(NamedTuple):
     kinds: tuple[str, ...] = ()
     """The kinds that the sensor detects; empty: all."""
     frame: str = ""
-    """The floor's frame, on a device without `[floor]`."""
+    """The map's frame, on a device without `[floor]`."""
     detections: tuple[FloorDetection, ...] | None = None
-    """A camera's raw detections, which the floor tracks in place of its sightings."""
+    """A camera's raw detections, which the device tracks in place of `Observation.sightings`."""
     is_whole: bool = True
     """False if the scan does not show the rest of its view to be empty. It covers nothing; its detections count."""
     held_ms: float = 0.0
     """For a scan that repeats earlier measurements: how long before `captured_ns` the oldest was made. Its objects stay
-    on the floor, but it is evidence of that age."""
+    on the map, but it is evidence of that age."""
     moves_with_device: bool = False
     """Whether a camera's coordinates are relative to its mount if the device is a robot."""
     height_m: float = 0.0
-    """How high above the floor the sensor is at least. It sees over lower shelves."""
+    """How high above the ground the sensor is at least. It sees over lower shelves."""
     unplaced: tuple[str, ...] = ()
     """The kind of each detection without a usable position; an empty text if that is unknown too. The sensor's view is
     then unwatched, whoever else covers it."""

@@ -102,17 +102,17 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
     """Maximum frames per second that the model processes."""
     rest_ms: Annotated[int, Meta(ge=0, le=20_000)] | None = None
-    """Maximum time for which the model rests while nothing moves; default: 5000, or with `floor` 0, which examines
-    every frame. Somebody who hardly differs from the background can be missed for this long. Mask what keeps changing,
-    such as a clock."""
+    """Maximum time for which the model rests while nothing moves; default: 5000. A calibrated camera has the default 0,
+    and so examines every frame. Somebody who hardly differs from the background can be missed for this long. Mask what
+    keeps changing, such as a clock."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
     """The constant time from a frame's exposure to its arrival, which no time stamp shows."""
     frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
-    """How long a camera on a floor may repeat a picture; default: 1,400, or 20,000 for a video with time stamps. An
-    encoder may repeat a still room until its next key frame; with one every second, write 1400. A clock in the picture
-    hides a frozen scene unless it is masked."""
+    """How long a calibrated camera may repeat a picture before it counts as frozen; default: 1,400, or 20,000 for a
+    video with time stamps. An encoder may repeat a still room until its next key frame; with one every second, write
+    1400. A clock in the picture hides a frozen scene unless it is masked."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
     """Any text, such as a date. A new one says that the calibration fits the present view."""
     approaches: Annotated[
@@ -128,8 +128,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     masks: tuple[Points, ...] = ()
     """Polygons that are blacked out, both for the model and in saved images."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
-    """Four or more points on the floor, each as x and y in the image, then x and y in metres. They place the
-    camera. Six or more also reveal a typo, and the distortion of a wide lens."""
+    """The calibration points: four or more points on the ground. Each has x and y as fractions of the image, from the
+    top left, and then x and y on the map in metres. They place the camera. Six or more also reveal a typo, and the
+    distortion of a wide lens."""
     lens: Intrinsics | None = None
     """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS. That
     is YAML, JSON or XML with `image_width`, `image_height`, `camera_matrix` and `distortion_coefficients`, and for
@@ -139,15 +140,17 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Who sees the live view and the best picture of each object. `device`: programs and browsers on this machine, but
     no reverse proxy. `fleet`: everybody who may open the page of any device."""
     view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
-    """Vertical angle of view, for distances."""
+    """The vertical angle of view, from which the camera estimates an obstacle's distance by the height of its box. That
+    needs a level camera and an object in full view. Positions on the map follow from `floor` instead."""
     heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = {}
-    """Height of each kind of object; default: 1.5."""
+    """The real height of each kind, as in `{ forklift = 2.2 }`. It gives the distance of an obstacle, and the place on
+    the map of an object whose foot is hidden. Default: 1.5 for distances; on the map, a person has 1.7."""
     mean: Annotated[float, Meta(ge=-1_000, le=1_000)] = 127.5
     """The input of an `ssd` is (pixel - mean) / deviation, with pixels from 0 to 255."""
     deviation: Annotated[float, Meta(ge=0.001, le=1_000)] = 127.5
     """The divisor of an `ssd`'s input; see `mean`."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
-    """Threads of the runtime."""
+    """The number of CPU threads that run the detection model."""
     ttl_ms: Annotated[int, Meta(ge=1_000, le=3_600_000)] = 10_000
     """How long other devices keep an obstacle that is not reported again."""
 

@@ -77,6 +77,9 @@ class ReadingMapping(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
     Text such as `"21,5"` becomes a number, and `"ON"` and `"OFF"` become booleans unless the field has other modes too.
     `null` and NaN are left out. What looks like an id stays text, such as `"00214"` or a field called `serial`.
+
+    A field gets a unit if its name ends in `celsius`, `percent`, `ppm`, `lux`, `hpa`, `watts` or `volts`, or is as
+    clear as `temperature_c`, `distance_m` and `speed_mps`.
     """
 
     topic: Annotated[str, Meta(min_length=1)]

@@ -93,14 +93,14 @@ class Survey(NamedTuple):
 
 
 class Zone(msgspec.Struct, frozen=True):
-    """A polygon on the floor, and the objects in it."""
+    """A polygon on the map, and the objects in it."""
 
     name: str
     outline: Polygon
     objects: tuple[FloorObject, ...]
     """The objects that are known to be inside. There may be more unless the zone is watched."""
     coverages: tuple[Coverage, ...]
-    """The areas that the floor's living observers cover."""
+    """The areas that the map's living observers cover."""
     _near: Views | None = None
     """The views that may touch the zone, if that is known."""
     _hall: Hall = NO_HALL

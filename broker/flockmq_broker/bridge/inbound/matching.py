@@ -15,6 +15,9 @@ towards repeats:
   on from each message of a constant stream to the next.
 - It keeps what it has taken for an echo. That message enters after all if the original turns out not to have been sent.
 
+Known limit: if the broker's queue for a failed gateway has overflowed, a message that only this queue has may be taken
+for the copy of a later, equal one. It is then lost without a report.
+
 This module does no I/O. All times are on the monotonic clock.
 """
 

@@ -60,7 +60,7 @@ def replay(
 ) -> None:
     """Publish the messages of a recording again, with the same timing.
 
-    Without --prefix, commands, poses and floor reports are skipped if the fleet has robots, which would act on them.
+    Without --prefix, commands, poses and track reports are skipped if the fleet has robots, which would act on them.
     The exit status is 1 if the device refused any message, for example on a topic that only devices may write.
     """
     from flockmq_agent.cli.commands.messages.replay import replay as do_replay

@@ -152,7 +152,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     """`[[bridge]]`: a third-party broker whose clients take part in the mesh.
 
     Topics below `$`, `local/` and `mesh/` never cross. An incoming message has the rights of a program on the device.
-    Properties and expiry cross if the broker has MQTT 5.
+    Properties and expiry cross if the broker has MQTT 5. A request needs a filter for its response topic, too.
 
     A message that the broker refuses is tried again, while other topics go on. It is dropped if no retry can succeed,
     as with "packet too large", or once the broker has refused it for ten minutes while accepting others. One minute
@@ -189,7 +189,8 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     client_id: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
     """The client id at the broker, which must differ between gateways; by default "flockmq-{device}-{name}". Access
     rules must also allow this id plus `-ask`, which reads retained values. Otherwise the bridge sends all of the mesh's
-    values, and may overwrite newer ones."""
+    values, and may overwrite newer ones. If the broker allows one connection for each login, as Mosquitto does with
+    `use_username_as_clientid`, values that were deleted there during an outage stay in the mesh."""
     alpn: Annotated[str, Meta(pattern=r"^[!-~]{1,255}\Z")] | None = None
     """The protocol name for the TLS handshake, such as "x-amzn-mqtt-ca" on port 443 of AWS IoT Core."""
     keep_alive_s: Annotated[int, Meta(ge=5, le=65_535)] | None = None

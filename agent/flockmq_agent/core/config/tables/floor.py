@@ -59,17 +59,17 @@ class ObserverConfig(ConfigTable, frozen=True):
     """
 
     mount: Place | None = None
-    """x, y and heading in radians: relative to the device's `pose`, or on the floor if the device has none."""
+    """x, y and heading in radians: relative to the device's `pose`, or on the map if the device has none."""
     range_m: Annotated[float, Meta(gt=0, le=10_000)] | None = None
     """How far the observer detects objects. With `view_deg` it gives the area that the observer covers."""
     view_deg: Annotated[float, Meta(gt=0, le=360)] = 360.0
     """The horizontal angle of view, centred on the observer's heading."""
     height_m: Annotated[float, Meta(gt=0, le=100)] | None = None
-    """How high above the floor the observer is. It sees over lower shelves. A calibrated camera knows its height."""
+    """How high above the ground the observer is. It sees over lower shelves. A calibrated camera knows its height."""
     covers: Points | None = None
-    """The polygon on the floor that a fixed observer covers, in place of `range_m`."""
+    """The polygon on the map that a fixed observer covers, in place of `range_m`."""
     blind: Annotated[tuple[Points, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
-    """Polygons on the floor that the observer cannot see, besides the ground behind the hall's shelves."""
+    """Polygons on the map that the observer cannot see, besides the ground behind the hall's shelves."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
     """The kinds that the observer detects; default: all. A zone is watched only for these."""
     error_m: Annotated[float, Meta(ge=0.01, le=10)] = 0.08
@@ -107,10 +107,10 @@ class PlanConfig(ConfigTable, frozen=True):
 
 
 class FloorConfig(ConfigTable, frozen=True):
-    """`[floor]`: the coordinate frame in which this device's sightings are fused with those of others."""
+    """`[floor]`: puts this device and its observers on the map, where the detections of all devices are fused."""
 
     frame: Frame = "map"
-    """The frame's name. Only sightings in the same frame are fused."""
+    """The name of the map's coordinate system. Only detections in the same frame are fused."""
     pose: Place | str | None = None
     """A fixed device's x, y and heading in radians; or the name of the reading in which a robot gives its pose."""
     zones: Annotated[dict[str, Points], Meta(max_length=ZONES_MAX)] = msgspec.field(
@@ -134,7 +134,7 @@ class FloorConfig(ConfigTable, frozen=True):
     plan: PlanConfig | None = None
     """A picture to draw below the map."""
     body: BodyConfig | None = None
-    """Makes a robot an object for the other devices. Without it, sightings of the robot count like any other."""
+    """Makes a robot an object for the other devices. Without it, detections of the robot count like any other."""
     walls: Points | None = None
     """The outline of the hall, for this device alone. The `walls` of the site's hall replace it."""
     solid: Annotated[tuple[Points, ...], Meta(max_length=SOLIDS_MAX)] = ()

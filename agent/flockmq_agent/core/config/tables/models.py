@@ -23,7 +23,7 @@ class ModelConfig(ConfigTable, frozen=True):
 
     The model gives no result while a value is missing or too old. Unwatched ground is not empty, so it gives none on
     the count of an unwatched zone, unless it also takes the zone's `watched`. It gives none on `nearest` while the
-    floor has no observer, unless it also takes a `watched` or a grid.
+    map has no observer, unless it also takes a `watched` or a grid.
 
     A model with inputs from the map runs five to ten times a second, and at once for news on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
@@ -51,7 +51,7 @@ class ModelConfig(ConfigTable, frozen=True):
     edge_tpu_library: str = ""
     """Path of libedgetpu; if empty, the linker's search path is used."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
-    """Passed to the factory."""
+    """Keys of your own, which the callable in `features` gets as its second argument."""
 
 
 class LearnConfig(ConfigTable, frozen=True):

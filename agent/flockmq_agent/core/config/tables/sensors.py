@@ -43,7 +43,7 @@ class SensorConfig(ConfigTable, frozen=True):
     factory: Factory = default_application.SENSOR_FACTORY
     """Python code that makes the sensor, as `module:callable`. The default plays a recorded trace of the city demo."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
-    """Passed to the factory."""
+    """Keys of your own, which the callable in `factory` gets as its second argument."""
     name: Annotated[str, Meta(pattern=SENSOR_NAME_PATTERN)] = ""
     """Prefix of the names of the sensor's readings and obstacles: 1 to 15 of a-z, 0-9 and -. Optional for a single
     `[sensor]`."""

@@ -36,7 +36,7 @@ class Availability(ConfigTable, frozen=True):
 
 
 class PositionOptions(ConfigTable, frozen=True):
-    """`[sensor.pose]`, whose keys `[sensor.scan]` has too."""
+    """`[sensor.pose]`: turns a product's messages into a robot's pose."""
 
     topics: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TOPICS_MAX)]
     """The topics to read. Wildcards need `hold`, and so do several topics of a scan."""
@@ -45,8 +45,8 @@ class PositionOptions(ConfigTable, frozen=True):
     available: Availability | Annotated[tuple[Availability, ...], Meta(max_length=TOPICS_MAX)] = ()
     """The source works unless one of these says otherwise."""
     frames: dict[str, tuple[Coordinate, Coordinate, float]] = msgspec.field(default_factory=dict)
-    """For a source with maps of its own: the x, y and heading of each map's origin on the floor, as in `{ hall = [2, 1,
-    1.57] }`. The expression must then give one of these names as `frame`."""
+    """For a source with maps of its own: the x, y and heading of each map's origin on flockmq's map, as in `{ hall =
+    [2, 1, 1.57] }`. The expression must then give one of these names as `frame`."""
 
     @property
     def availabilities(self) -> tuple[Availability, ...]:
@@ -55,7 +55,7 @@ class PositionOptions(ConfigTable, frozen=True):
 
 
 class ScanOptions(PositionOptions, frozen=True):
-    """`[sensor.scan]`."""
+    """`[sensor.scan]`: turns a product's messages into the scans of an observer."""
 
     hold: Literal["id", "topic"] | None = None
     """For messages with only a part of the view: keeps the last value of each id, or of each topic. By default each
@@ -64,7 +64,7 @@ class ScanOptions(PositionOptions, frozen=True):
     """The time within which a working source sends a message, repeats each id, and reports each change."""
     camera: dict[str, Any] | None = None
     """For a fixed camera: the image's width and height in `pixels`, and a camera's keys `floor`, `lens`, `masks` and
-    `heights_m`. Each sighting then has a `box` in place of `x` and `y`: left, top, right and bottom in pixels."""
+    `heights_m`. Each detection then has a `box` in place of `x` and `y`: left, top, right and bottom in pixels."""
 
 
 class MappingOptions(ConfigTable, frozen=True):
