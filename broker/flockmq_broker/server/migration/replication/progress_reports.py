@@ -1,8 +1,13 @@
 """Chooses this device's replica holder, and reports to it which messages the clients have acknowledged.
 
 A report is sent at once when a client connects, disconnects or changes its filters, and every tick while messages are
-being acknowledged. Idle sessions cause no traffic. On failure: without a replica holder, sessions can migrate only
-while this device runs.
+being acknowledged. Idle sessions cause no traffic.
+
+Both devices checkpoint their backlogs with version vectors. A report has the last vector up to which the client has
+acknowledged everything, and the replica holder drops its messages up to a checkpoint that this vector covers. A fetched
+backlog has no checkpoints, but it has the owner's order, so a report also names the last acknowledged message.
+
+On failure: without a replica holder, sessions can migrate only while this device runs.
 """
 
 from __future__ import annotations
