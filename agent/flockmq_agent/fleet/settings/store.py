@@ -27,6 +27,7 @@ from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.commissioning import (
     OWN_SETTINGS,
     is_hall,
+    is_override,
     is_saved_work,
     is_unknown,
 )
@@ -115,6 +116,8 @@ class SettingStore:
         self._waiting: deque[tuple[str, bytes]] = deque(maxlen=WAITING_MAX)
         self._skipped: dict[str, None] = {}
         """Topics of the messages dropped from the full queue; bounded by the number of topics that the mesh retains."""
+        self._changed: set[str] = set()
+        """The names of settings whose new value is not exposed yet."""
         self._task: asyncio.Task[None] | None = None
         """The task that processes the queue."""
         self._refused: dict[str, tuple[bytes, str]] = {}
@@ -262,6 +265,7 @@ class SettingStore:
                     logger.warning("%s: setting %s: %s", self._node.device, key, error)
             elif self._trust is not None:  # the mesh has dropped a revoked operator's setting
                 self._restore(key, b"")
+            self._expose_changes()
 
     async def _check(self, key: str, document: Document) -> None:
         """Check a hall in a thread, since a large one would delay commands. Raises SettingError."""
@@ -304,7 +308,8 @@ class SettingStore:
         if current is None and len(self._current) >= SETTINGS_MAX:
             raise SettingError(f"there are {SETTINGS_MAX} others already")
         self._current[key] = new
-        self._expose(key)
+        self._changed.add(_name_of(key))
+        self._expose_changes()
         who = document.version.operator or "a program"
         self._note(f"{who} set {format_key(key)} to {new.setting.shown}")
         store = partial(self._rules.store, key, document, counts_at_once=True)
@@ -314,6 +319,19 @@ class SettingStore:
         """Republish the winning setting while its topic retains the losing payload."""
         if key in self._current and self._current[key].is_confirmed:
             self._documents.restore(self._topic(key), self._current[key].payload, loser)
+
+    def _expose_changes(self) -> None:
+        """Expose the changed settings. An override waits while a hall or its own successor is queued.
+
+        A new board gets the site's earlier settings too, in their order. Its camera must not watch ground by an earlier
+        calibration, or behind a shelf that only a later hall has.
+        """
+        queued = {_name_of(topic) for topic in (*dict(self._waiting), *self._skipped)}
+        awaits_hall = any(map(is_hall, queued))
+        for name in sorted(self._changed, key=is_override):
+            if not (is_override(name) and (awaits_hall or name in queued)):
+                self._changed.remove(name)
+                self._expose(name)
 
     def _expose(self, key: str) -> None:
         """Expose the effective value of a changed setting to programs. A device-specific value takes precedence."""

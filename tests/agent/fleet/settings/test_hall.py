@@ -12,6 +12,7 @@ from flockmq.testing import LocalFleet, until
 from flockmq_agent.cli.commands.hall.hall import _toml_lines, read_hall
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.payloads.hall import hall_setting
+from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.setting import Setting, check_name
 from flockmq_broker.api.security import write_envelope
 from tests.agent.fleet.settings.halls import HALL, SHELF, WALLS, box, set_to
@@ -202,3 +203,29 @@ async def test_zone_that_touches_shelves_is_watched_unless_they_hide_it():
         await asyncio.sleep(3)
         floor = gate.world.floor("map")
         assert [name for name in zones if floor.zone(name).is_watched()] == ["aisle", "front"]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("ends_with_a_flaw", [False, True])
+async def test_device_that_catches_up_uses_only_its_newest_calibration_and_with_the_newest_hall(
+    monkeypatch, ends_with_a_flaw
+):
+    camera, used = "flockmq-camera-aisle", []
+    async with LocalFleet() as fleet:
+        desk, eye = [await fleet.add_device({"device": name}) for name in ("desk", "eye")]
+        await until(lambda: desk.node.retained_value("flock/v1/home/status/eye"), "its status")
+        part, backlog = eye._parts.require(SettingsPart), []
+        part.follow(camera, lambda value: used.append((value, eye.world.settings.get(HALL))))
+        with monkeypatch.context() as away:
+            away.setattr(part, "_take", lambda *message: backlog.append(message))
+            for x in (4, 10):
+                calibration, hall = {"delay_ms": x}, {"solid": [box(x, 1, x + 1, 9)]}
+                await set_to(desk, calibration, camera, device="eye")
+                await set_to(desk, hall)
+            await until(lambda: len(backlog) == 4, "the settings")
+        if ends_with_a_flaw:
+            backlog.append((f"flock/v1/home/setting/{HALL}", b"no setting"))
+        for message in backlog:
+            part._take(*message)
+        await until(lambda: used and eye.world.settings.get(HALL) == hall, "the newest hall")
+    assert used == [(calibration, hall)]
