@@ -113,7 +113,7 @@ class Command:
             self._timer.cancel()
             self._timer, safest = None, self.settings.safest
             self.decision = self.decision._replace(
-                value=safest, fallback=safest, why="the device has stopped"
+                value=safest, fallback=safest, why="the device has stopped", step_ns=math.inf
             )
             self._publish(time.monotonic_ns())
 

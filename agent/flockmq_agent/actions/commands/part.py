@@ -10,6 +10,7 @@ Each command that leaves the device also has a will, which reaches the subscribe
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from functools import partial
 from pathlib import Path
@@ -168,6 +169,8 @@ class CommandsPart(Part):
         stop_value = command.settings.safest if config.safe else 0
         span = 0 if config.min is None or config.max is None else config.max - config.min
         is_stop = pauser.latch.is_wanted if pauser else abs(value - stop_value) <= span * STOP_SHARE
+        if is_stop and command.decision.step_ns < math.inf:
+            return  # the first steps of a gradual rise are no new stop
         self._emit(
             CommandPublishedEvent(
                 config.topic, value, why, is_stop, config.age_max_ms, command.origin

@@ -211,3 +211,20 @@ def test_scene_does_not_blame_a_distant_observer_whose_objects_no_input_reads():
     moment = FloorMoment(world.floors(), "", "robot", now_ns)
     scene = scene_of(moment, [Need("", EVERYWHERE, frozenset())], 500)
     assert [each.flaw for each in scene.observers] == [""]
+
+
+@pytest.mark.virtual_time
+async def test_first_steps_of_a_gradual_rise_are_no_stop_but_the_end_of_the_device_is(monkeypatch):
+    noted = []
+    monkeypatch.setattr(StopLog, "_note", lambda _, event: noted.append(event))
+    curve = {"input": {"nearest": ["person"]}, "curve": [[1, 0], [3, 1]], "safe": "low"}
+    speed = {"topic": "speed", "fallback": 0.2, "rise_per_s": 0.01} | curve
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(
+            {"device": "r1", "floor": CAMERA | {"pose": [0, 0, 0]}, "command": [speed]}
+        )
+        for _ in range(50):
+            await robot.publish("local/flockmq/scan/door", "[]")
+            await asyncio.sleep(0.1)
+    assert [each.is_stop for each in noted if not each.why] == [False]
+    assert noted[-1].why == "the device has stopped"
