@@ -165,9 +165,7 @@ class CommandProblems:
         if command.decision.lacking:
             do = "check the observers, the pose and the network, and requires and watched in [[command]]"
         if status.value != config.fallback:
-            do += (
-                f"; if the way is free, `flockmq release {self._device}` allows {config.fallback:g}"
-            )
+            do += f"; if the way is free, run `flockmq release {self._device}`"
         return ProblemFinding(
             "command", f"{status.topic} has its fallback, {status.value:g}", status.why, do,
             about=status.topic, for_s=(now_ns - command.fallback_since_ns) / 1e9,

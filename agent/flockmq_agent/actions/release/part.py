@@ -69,15 +69,16 @@ class ReleasePart(Part):
     async def request(self, robot: str, by: str) -> str:
         """Release a device of the site for a client whose right was checked. Return why that failed, or nothing."""
         call = msgspec.json.encode(_Call(by))
+        locally = f"run `flockmq pub {RELEASE_TOPIC} now` on that device"
         try:
             reply = await self._calls.call(robot, RELEASE_SERVICE, call, timeout=CALL_S)
             return msgspec.json.decode(reply, type=_Reply).problem
         except CallTimeout:
-            return f"{robot} does not answer, and may or may not be released; check it in `flockmq status`"
+            return f"{robot} does not answer, and may or may not be released; see `flockmq status`, or {locally}"
         except (CallError, Refused, ValueError) as error:
             if isinstance(error, CallFailed) and error.kind == "no-service":
-                return f"{robot} runs release 0.6.0 or earlier; run `flockmq pub {RELEASE_TOPIC} now` on that device"
-            return f"{robot} was not released ({error}); check its name in `flockmq status`"
+                return f"{robot} runs release 0.6.0 or earlier; {locally}"
+            return f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.rebuild or not message.topic.startswith(RELEASE_TOPIC):

@@ -13,6 +13,8 @@ from flockmq_broker.security.acl.topic_rules import Access, Acl
 from tests.agent.actions.release.robots import add_robot, speed_of
 from tests.support.program import assert_one_line, output_of, run_cli
 
+ON_ITS_BOARD = "`flockmq pub local/flockmq/release now`"
+
 
 async def answer_to(device, robot):
     answers = device.messages("local/flockmq/released")
@@ -59,11 +61,13 @@ async def test_advice_names_the_robot_and_a_late_request_releases_nothing():
     async with LocalFleet("plain") as fleet:
         desk, robot = await fleet.add_device({"device": "desk"}), await add_robot(fleet, "r2")
         await asyncio.sleep(12)
-        assert "`flockmq release r2`" in str(robot.report()["problems"])
+        (problem,) = (each for each in robot.report()["problems"] if each["kind"] == "command")
+        # It promises no speed, since a released robot drives at full speed where others watch.
+        assert problem["do"].endswith("`flockmq release r2`")
         assert "desk has no command" in await answer_to(desk, "desk")
         assert "r3" in await answer_to(desk, "r3")
         fleet.cut("r2")
-        assert "r2" in await answer_to(desk, "r2")
+        assert ON_ITS_BOARD in await answer_to(desk, "r2")
         await fleet.heal()
         await asyncio.sleep(5)
         assert speed_of(robot) == 0
@@ -115,7 +119,9 @@ async def test_only_an_operator_releases_by_name_and_the_log_names_the_user(
     async with LocalFleet() as fleet:
         robot = await add_robot(fleet, "r1", users={"file": str(users), "anonymous": "device"})
         release = "release", "r1", "-p", robot.port, "--password-file", password, "--user"
-        assert_one_line(await asyncio.to_thread(run_cli, *release, "board"), "only an operator")
+        refusal = await asyncio.to_thread(run_cli, *release, "board")
+        assert_one_line(refusal, "only an operator")
+        assert_one_line(refusal, ON_ITS_BOARD)
         assert "released by" not in caplog.text
         await asyncio.to_thread(output_of, *release, "admin")
         assert "r1: released by user admin (operator) at r1" in caplog.text

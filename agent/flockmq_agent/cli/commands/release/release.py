@@ -69,7 +69,8 @@ async def _ask(client: DeviceClient, robot: str) -> _Answer:
         await asyncio.wait((sent, answer), return_when=asyncio.FIRST_COMPLETED)
         if not answer.done() and sent.result() >= FAILURE:
             raise NotAcceptedError(
-                f"only an operator may release {robot}; use an operator's --user or --identity"
+                f"only an operator may release {robot}; use an operator's --user or --identity, "
+                f"or run `flockmq pub {RELEASE_TOPIC} now` on the robot itself"
             )
         return await answer
     finally:

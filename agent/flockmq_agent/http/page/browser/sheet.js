@@ -58,7 +58,7 @@ export class Sheet {
         ["Oldest evidence", age && `${age} at the last report`],
       ]),
       ["Sensors", Object.entries(device.sensors ?? {}).map(([name, state]) => `${name}: ${state === "away" ? "silent" : state}`).join(", ")],
-      ["Release", device.release],
+      ["flockmq", device.release],
       ["Model", models.join("; ")],
       ["Forecast error", device.models.flatMap(forecastErrors).join("; ")],
       ["Runs on", runsOn(device)],
