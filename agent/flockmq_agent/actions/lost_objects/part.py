@@ -98,8 +98,9 @@ def _identity(lost: LostTrack) -> tuple[str, str]:
 
 def _are_alike(old: list[LostTrack], new: list[LostTrack]) -> bool:
     """Return whether two lists have the same tracks at about the same places."""
-    places = {_identity(each): each.track.position for each in old}
+    pairs = zip(sorted(old, key=_identity), sorted(new, key=_identity), strict=True)
     return len(old) == len(new) and all(
-        math.dist(places.get(_identity(each), (math.inf, 0)), each.track.position) < MOVED_M
-        for each in new
+        _identity(one) == _identity(other)
+        and math.dist(one.track.position, other.track.position) < MOVED_M
+        for one, other in pairs
     )

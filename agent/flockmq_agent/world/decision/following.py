@@ -2,7 +2,8 @@
 
 A tracker only guesses which detection belongs to which track. When it misses somebody, it may move their track on to a
 neighbour. So a detection replaces the one before only if it is on its course. Otherwise the track has *jumped*, and
-keeps the earlier detection as a further place for as long as that scan is evidence.
+keeps the earlier detection as a further place for a while. A track that ends beside another leaves its detection to
+that one in the same way, since it is most often a second box on one person.
 """
 
 from __future__ import annotations
@@ -75,11 +76,20 @@ class Followed:
     """The reports of all observers at its last detection."""
     on_course_ns: int
     """When it began, or last jumped."""
+    rest: Member
+    """The report since which it has stayed within `COURSE_M`."""
+    has_heir: bool = False
+    """Whether it has ended, and a neighbour's track keeps its detection."""
 
     @property
     def is_sustained(self) -> bool:
         """Whether it was more than a glimpse."""
         return self.detected_ns - detected_ns(self.first) >= SUSTAINED_NS - JITTER_NS
+
+    @property
+    def speed_max_mps(self) -> float:
+        """A bound of its recent mean speed. Unlike its velocity, this is low for a noisy track that stands."""
+        return COURSE_M * 1e9 / max(self.detected_ns - detected_ns(self.rest), 1)
 
     @property
     def observer(self) -> Observing:
@@ -88,11 +98,12 @@ class Followed:
         assert observer is not None
         return observer
 
-    def has_trail_from(self, place: Point, at_ns: int) -> bool:
-        """Return whether it has been on its course since a time or since it began at a place, or is there now."""
+    def has_trail_from(self, lost: Member) -> bool:
+        """Return whether it has kept its course since a lost detection or a start at its place, or is there now."""
+        place = detected_place(lost.track)
         return (
-            self.on_course_ns <= at_ns
-            or math.dist(detected_place(self.last.track), place) <= SAME_PLACE_M
+            self.on_course_ns <= detected_ns(lost)
+            or math.dist(detected_place(self.last.track), place) <= COURSE_M
             or (
                 self.on_course_ns == detected_ns(self.first)
                 and math.dist(self.began_at, place) <= SAME_PLACE_M
@@ -171,32 +182,44 @@ class Following:
             known = ended.pop(object_id, None) or _renamed(member, ended, patch)
             if known is None:
                 known = Followed(
-                    member, detected_place(member.track), member, at_ns, patches, at_ns
+                    member, detected_place(member.track), member, at_ns, patches, at_ns, member
                 )
             earlier = known.last.jumped_from
             if may_jump and _has_jumped(known.last, member):
                 jumped.append(copy(known))
-                earlier = *earlier, (detected_ns(known.last), detected_place(known.last.track))
+                earlier = _detections(known.last)
                 known.on_course_ns = at_ns
             if at_ns > known.detected_ns + JITTER_NS:
                 known.detected_ns, known.patches = at_ns, patches
+                if math.dist(known.rest.track.position, member.track.position) > COURSE_M:
+                    known.rest = member
             known.last = self._with_places(member, earlier) if earlier else member
             tracks[object_id] = known
         if tracks:
             self._tracks[name] = tracks
+        for each in ended.values() if may_jump else ():
+            self._bequeath(each, tracks.values())
         wider = [each.last for each in tracks.values() if each.last.jumped_from]
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
+
+    def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
+        """Leave the detections of an ended track to the nearest one of its kind, if that may be the same object."""
+        old = ended.last.track
+        alike = (each for each in tracks if each.last.track.kind == old.kind)
+        heir = min(
+            alike, key=lambda each: math.dist(each.last.track.position, old.position), default=None
+        )
+        if heir and gap_m(ended.last, heir.last) <= SAME_ID_M:
+            earlier = sorted([*heir.last.jumped_from, *_detections(ended.last)])
+            heir.last, ended.has_heir = self._with_places(heir.last, earlier), True
 
     def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
         """Return a track with the earlier detections that are still evidence. Only a newer scan ends one."""
         recent = [each for each in earlier if each[0] + self._evidence_ns > member.at_ns]
         return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
-    def continues(self, name: str, lost: Member, others: Others, *, needs_trail: bool) -> bool:
-        """Return whether an observer follows the object of an ended track. A passer-by or a companion is another.
-
-        With `needs_trail`, an id is not enough: the track must be at the lost place, or have left it without a jump.
-        """
+    def successors(self, name: str, lost: Member, others: Others) -> Iterator[Followed]:
+        """Yield the tracks that an observer takes for a lost object. A passer-by or a companion is none."""
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
         place = detected_place(old)
@@ -207,15 +230,15 @@ class Following:
             new = each.last.track
             if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
                 continue
-            if needs_trail and not each.has_trail_from(place, lost_ns):
-                continue
-            if is_known or (name == lost.observer and old.is_held and new.obstacle == old.obstacle):
-                return True
+            has_source_id = name == lost.observer and old.is_held and new.obstacle == old.obstacle
             has_begun_since = detected_ns(each.first) > lost_ns and object_id not in others.beside
             limit_m = SAME_ID_M if object_id == old.object else SAME_PLACE_M
-            if has_begun_since and gap_m(lost, each.first) <= limit_m:
-                return True
-        return False
+            if (
+                is_known
+                or has_source_id
+                or (has_begun_since and gap_m(lost, each.first) <= limit_m)
+            ):
+                yield each
 
     def has_track_at(self, name: str, place: Point, kind: str) -> bool:
         """Return whether an observer has any object of a kind at a place."""
@@ -228,6 +251,10 @@ class Following:
     def is_on_robot(self, observer: Observing) -> bool:
         """Return whether an observer's device reports a pose that moves."""
         return f"{observer.device}/{POSE_REPORT}" in self.patches
+
+
+def _detections(member: Member) -> tuple[tuple[int, Point], ...]:
+    return *member.jumped_from, (detected_ns(member), detected_place(member.track))
 
 
 def _has_jumped(earlier: Member, later: Member) -> bool:

@@ -13,8 +13,9 @@ A witness is an observer that had the object. A place must look empty for EMPTY_
 end the doubt. While the observer has failed, one that has overlooked the object is not believed, so silence never frees
 a robot. An operator's release forgets all.
 
-With `miss_ns`, a tracker is not believed either. A track that it discards as a glitch is held for as long as its scan
-is evidence. If the track of somebody who stood jumps away (`following.py`), their place is doubted.
+With `age_ns`, trackers are doubted as well (`following.py`). For an object that stood, a track with its id ends the
+hold, but ends the doubt only if it has a trail from the place. So a jump leaves a doubt. A lone track that is discarded
+as a glitch is held for as long as a missed one counts.
 
 Unlike the rest of the world, this memory depends on what one device has heard, and in which order. Its only clock is
 the time of the newest report.
@@ -43,6 +44,7 @@ from flockmq_agent.world.floor.cautious import (
 )
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.index import Circle
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.scatter import Scatter
 
 if TYPE_CHECKING:
@@ -150,8 +152,9 @@ class _Lost:
         )
         outside_m = SAME_PLACE_M if report.covers is None else distance_m(report.covers, place)
         reports = _SUSTAINED if followed.is_sustained else 1
+        track = (_standing(last) if followed.speed_max_mps < STANDING_MPS else last).track
         stored = LostTrack(
-            report.frame, last.device, last.sensor, last.track, outside_m, reports, *others[:2]
+            report.frame, last.device, last.sensor, track, outside_m, reports, *others[:2]
         )
         return cls(stored, last, place, others)
 
@@ -163,13 +166,13 @@ class LostObjects:
         device: This device's id.
         decider: Says which objects matter to it.
         miss_ns: How long a place is doubted although it looks empty; 0 if detectors are believed.
-        age_ns: How long a scan is evidence. A detection is held for as long, if that exceeds `EMPTY_NS`.
+        age_ns: How long a scan is evidence; 0 if trackers are believed. A hold lasts at least as long.
     """
 
     def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
         self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
-        self._evidence_ns = age_ns and age_ns + UNREPORTED_NS
+        self._evidence_ns = age_ns and max(EMPTY_NS, age_ns + UNREPORTED_NS)
         self._following = Following(self._evidence_ns)
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
         """By observer that has such detections: their frame and ground."""
@@ -261,13 +264,13 @@ class LostObjects:
         is_discarded = has_vanished and not (
             self._miss_ns and followed.is_sustained and track.age_ms
         )
-        if is_discarded and not self._evidence_ns:
+        if is_discarded and (followed.has_heir or not self._evidence_ns):
             return
         if not (has_failed or alone.stored.has_stood or self._is_near(alone)):
             return
         lost = _Lost.of(followed, followed.others())
         lost.has_failed = has_failed
-        if any(self._continues(name, lost) for name in lost.others.seen_by):
+        if self._is_found(lost, lost.others.seen_by, lost.last.at_ns):
             return
         if is_discarded:
             lost.discarded_ns = followed.detected_ns + self._evidence_ns
@@ -277,13 +280,12 @@ class LostObjects:
 
     def _doubt_jump(self, followed: Followed, observer: Observing) -> None:
         """Doubt the place from which a track has jumped, if somebody stood there whom no track accounts for."""
+        now_ns = observer.published_ns
         if _Lost.of(followed, _NOBODY).stored.has_stood and self._decider.takes(followed.last):
             lost = _Lost.of(followed, followed.others())
             lost.has_failed = False
-            if not any(
-                self._continues(name, lost) for name in (observer.name, *lost.others.seen_by)
-            ):
-                self._doubt(lost, observer.published_ns)
+            if not self._is_found(lost, (observer.name, *lost.others.seen_by), now_ns):
+                self._doubt(lost, now_ns)
                 self._add(lost)
 
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
@@ -291,7 +293,7 @@ class LostObjects:
         name, stored = observer.name, lost.stored
         if observer.report.frame != stored.frame:
             return True
-        if self._continues(name, lost):
+        if self._is_found(lost, [name], observer.published_ns):
             return False
         if name == lost.last.observer and lost.has_failed and self._has_moved_on(observer, lost):
             lost.has_failed, self._expiry_ns, self._by_frame = False, 0, None
@@ -310,11 +312,16 @@ class LostObjects:
 
     # Who is believed
 
-    def _continues(self, name: str, lost: _Lost) -> bool:
-        """Return whether an observer follows a lost object."""
-        # After a failure, reports are missing, so only the id can tell.
-        needs_trail = bool(self._miss_ns) and lost.stored.has_stood and not lost.has_failed
-        return self._following.continues(name, lost.last, lost.others, needs_trail=needs_trail)
+    def _is_found(self, lost: _Lost, names: Iterable[str], now_ns: int) -> bool:
+        """Return whether any of some observers follows a lost object. A guess that one does only ends the hold."""
+        last = lost.last
+        is_guess = self._evidence_ns and lost.stored.has_stood and not last.track.is_held
+        for name in names:
+            for each in self._following.successors(name, last, lost.others):
+                if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
+                    return True
+                self._doubt(lost, now_ns)
+        return False
 
     def _sees(self, observer: Observing, lost: _Lost) -> bool:
         """Return whether an observer looks at a lost object's place. Its own one must see it as well as before."""

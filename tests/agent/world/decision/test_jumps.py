@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq.testing import run
+from flockmq_agent.actions.lost_objects.part import _are_alike
 from flockmq_agent.world.decision.following import JUMPS_MAX
 from flockmq_agent.world.decision.lost import MISS_NS
 from flockmq_agent.world.floor.ground import Need, Sector
@@ -17,7 +18,17 @@ from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.agent.actions.commands.drives import FULL, Drive
 from tests.agent.sensors.floor.simulation import HALL, Simulation
-from tests.agent.world.decision.memories import DOUBTED, GONE, HELD, PERSON, WALKER, Memory, X, Y
+from tests.agent.world.decision.memories import (
+    DOUBTED,
+    GONE,
+    HELD,
+    PERSON,
+    WALKER,
+    Memory,
+    X,
+    Y,
+    east_of,
+)
 from tests.agent.world.floor_messages import thing
 
 AGE_NS = 500_000_000
@@ -37,7 +48,7 @@ def further_places(memory):
 @pytest.mark.parametrize("track", [thing(1, X, Y + 0.4), thing(2, X, Y + 0.4), FAR])
 def test_detection_stays_a_place_of_the_track_that_has_jumped_from_it(memory, track):
     memory.hear("camera", PERSON)
-    assert memory.hear("camera", track, times=6) == GONE
+    assert memory.hear("camera", track, times=9) == GONE
     assert further_places(memory) == [(X, Y)]
     assert memory.patch.touching(Circle((X, Y), 0)) == [track.object]
     memory.hear("camera", track)
@@ -67,12 +78,29 @@ def test_silence_keeps_the_further_places_until_a_release(memory):
 
 
 @pytest.mark.parametrize("times", [1, 4])
-def test_discarded_track_is_held_while_its_scan_is_evidence_and_is_never_stored(memory, times):
-    neighbour = thing(2, X, Y + 0.4)
+@pytest.mark.parametrize("neighbour", [thing(2, X, Y + 1.1), thing(2, X, Y + 0.4, kind="cart")])
+def test_lone_discarded_track_is_held_for_a_second_and_is_never_stored(memory, neighbour, times):
     memory.hear("camera", PERSON, neighbour, times=times)
-    assert memory.hear("camera", neighbour, times=6) == HELD
+    assert memory.hear("camera", neighbour, times=9) == HELD
     assert [each.track for each in memory.nearby() + memory.failed()] == [neighbour]
     assert memory.hear("camera", neighbour) == GONE
+
+
+def test_discarded_track_becomes_a_place_of_its_nearest_neighbour(memory):
+    others = thing(2, X, Y - 0.9), thing(3, X, Y + 0.7)
+    memory.hear("camera", PERSON, *others)
+    assert memory.hear("camera", *others) == GONE
+    assert memory.patch.touching(Circle((X, Y), 0)) == [others[1].object]
+
+
+@pytest.mark.parametrize("tracks", [(), (FAR,)])
+def test_detection_outlasts_a_long_age_by_the_scans_that_were_not_reported(tracks):
+    memory = Memory(MISS_NS, 2_000_000_000)
+    memory.hear("camera", PERSON)
+    assert memory.hear("camera", *tracks, times=19) == HELD or further_places(memory)
+    memory.hear("camera", *tracks, times=2)
+    assert len(further_places(memory)) == len(tracks)
+    assert (memory.hear("camera", *tracks), further_places(memory)) == (GONE, [])
 
 
 @pytest.mark.parametrize("missed_ms", [0, 500, 1_500])
@@ -85,10 +113,19 @@ def test_somebody_who_stood_is_remembered_when_a_neighbour_gets_their_id(memory,
     assert memory.hear("camera", thief, times=22) == GONE
 
 
+@pytest.mark.parametrize(("times", "state"), [(10, GONE), (12, DOUBTED)])
+def test_whoever_keeps_their_place_for_a_second_stands_whatever_their_velocity(
+    memory, times, state
+):
+    memory.hear("camera", thing(1, X - 0.35, Y, vx=1), times=5)
+    memory.hear("camera", thing(1, X, Y, vx=0.5), times=times)
+    assert memory.hear("camera", FAR) == state
+
+
 def test_doubt_ends_when_the_track_is_back(memory):
     memory.hear("camera", PERSON, times=4)
-    assert memory.hear("camera", thing(1, X, Y + 0.6, vy=1)) == DOUBTED
-    assert memory.hear("camera", thing(1, X, Y + 0.45)) == GONE
+    assert memory.hear("camera", thing(1, X, Y + 0.45, vy=1)) == DOUBTED
+    assert memory.hear("camera", thing(1, X, Y + 0.25)) == GONE
 
 
 @pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, DOUBTED)])
@@ -109,8 +146,31 @@ def test_new_track_accounts_for_somebody_if_it_leads_away_from_their_place(memor
     assert memory.state == state
 
 
-def test_id_is_believed_after_a_silence(memory):
-    assert memory.lose().hear("camera", FAR, times=4) == GONE
+@pytest.mark.parametrize(
+    ("track", "state"), [(PERSON, DOUBTED), (WALKER, GONE), (replace(PERSON, is_held=True), GONE)]
+)
+def test_id_that_returns_elsewhere_after_a_silence_ends_the_hold(memory, track, state):
+    assert memory.lose(track=track).hear("camera", FAR, times=4) == state
+
+
+def test_somebody_who_walks_off_from_beside_the_view_holds_no_robot(memory):
+    assert memory.drive_past(PERSON, "robot").state == HELD
+    assert memory.hear("robot", thing(1, X + 1, Y, vx=1), covers=east_of(0.5), times=4) == DOUBTED
+
+
+def test_robot_is_believed_when_its_pose_returns_elsewhere(memory):
+    memory.hear(f"r2/{POSE_REPORT}", PERSON, times=4, covers=None)
+    memory.on_silence(f"r2/{POSE_REPORT}")
+    assert memory.hear(f"r2/{POSE_REPORT}", FAR, times=4, covers=None) == GONE
+
+
+def test_doubt_outlasts_a_restart_and_is_not_stored_again_and_again(memory):
+    memory.hear("camera", PERSON, times=4)
+    memory.hear("camera", FAR, times=4)
+    assert _are_alike(memory.nearby(), memory.nearby())
+    restarted = Memory(MISS_NS, AGE_NS)
+    restarted.restore(memory.nearby(), restarted.now_ns)
+    assert restarted.hear("camera", FAR, times=4) == DOUBTED
 
 
 @pytest.mark.parametrize(
