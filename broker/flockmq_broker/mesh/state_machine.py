@@ -119,7 +119,7 @@ class Mesh:
         self._state = MeshState(device, choice, restored, now_ns, authenticator, earliest_ms)
         self._name_search = NameSearch(self._state, boot)
         self._tree = BroadcastTrees(self._state)
-        guard = BundleGuard(self._state)
+        self._guard = guard = BundleGuard(self._state)
         self.muting = Muting(self._state, self._tree)
         self._attachments = Attachments(self._state, self._tree, self.muting)
         self._intake = BundleIntake(self._state, self._tree, guard, self.muting, self._attachments)
@@ -701,6 +701,10 @@ class Mesh:
     def retained(self) -> RetainedMap:
         """Return the retained values that all devices share."""
         return self._state.retained
+
+    def has_revoked_proof(self, topic: str) -> bool:
+        """Return whether a retained value cannot be passed on, because its origin is revoked."""
+        return self._guard.has_revoked_proof(topic)
 
     @property
     def retained_local(self) -> RetainedMap:

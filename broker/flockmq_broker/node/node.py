@@ -683,6 +683,10 @@ class Node:
         """Return the hybrid clock of a retained value that all devices share; 0 if there never was one."""
         return entry.clock if (entry := self._mesh.retained.get(topic)) else 0
 
+    def has_revoked_proof(self, topic: str) -> bool:
+        """Return whether a retained value cannot be passed on, because its origin is revoked."""
+        return self._mesh.has_revoked_proof(topic)
+
     def awaits_value(self, topic: str) -> bool:
         """Return whether the topic has a large retained value whose payload has not arrived here yet."""
         return topic in self._mesh.retained.missing

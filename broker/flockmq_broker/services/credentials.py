@@ -7,6 +7,9 @@ If the topics lack a revocation or the newest key notice that a device knows, th
 REPUBLISH_S. So devices that were offline receive them, and no member can remove them. Renewed certificates of other
 devices are applied if this device checks the signatures of those devices.
 
+Models and settings bear an operator's signature, but travel under that of the device at which they were published. If
+that device is revoked, another one publishes them again, so that new devices still get them.
+
 The node's store must be open, since it holds the last time that the device knew.
 """
 
@@ -25,6 +28,7 @@ from flockmq_broker.base.files.background_writes import BackgroundWrites, RunWri
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.security.acl.permissions import OPERATOR_SIGNED
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import InvalidCertificateError, Moment
 from flockmq_broker.topics.contract import place
@@ -172,6 +176,7 @@ class CredentialUpdater:
             self._warn()
             self._republish()
             if self._authenticator is not None:
+                await self._republish_documents()
                 await self._save_signers(self._authenticator.signers)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_S):
@@ -329,10 +334,23 @@ class CredentialUpdater:
                 topic == self._revocation_topic and self._has_all_revocations(retained)
             ):
                 continue
-            try:
-                self._node.publish_nowait(topic, payload)
-            except Refused as error:
-                logger.info("%s: cannot publish on %s yet: %s", self._node.device, topic, error)
+            self._publish(topic, payload)
+
+    async def _republish_documents(self) -> None:
+        """Publish the models and settings that came through a revoked device. Each is checked in a turn of its own."""
+        node = self._node
+        for kind in sorted(OPERATOR_SIGNED):
+            for topic, _, _ in node.retained_entries(f"flock/v1/{self._site}/{kind}/#"):
+                payload = node.retained_value(topic)
+                if payload and node.has_revoked_proof(topic) and self.is_signed(topic, payload):
+                    self._publish(topic, payload)
+                await asyncio.sleep(0)
+
+    def _publish(self, topic: str, payload: bytes) -> None:
+        try:
+            self._node.publish_nowait(topic, payload)
+        except Refused as error:
+            logger.info("%s: cannot publish on %s yet: %s", self._node.device, topic, error)
 
     def _has_all_revocations(self, payload: bytes | None) -> bool:
         """Return whether a payload contains all revocations that this device knows."""

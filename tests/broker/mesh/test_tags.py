@@ -1,6 +1,7 @@
 """Integrity tags under `mac` and `signed`: altered, forged and replayed bundles."""
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq_broker.mesh.limits import PARKED_RECORDS_MAX
 from flockmq_broker.mesh.wire.bundle import Header, Message, decode_header, encode_body
@@ -400,3 +401,23 @@ def test_stored_bundles_without_tags_are_tagged_when_the_device_gets_an_identity
     network.run(5_000)
     assert network.payloads("b") == [b"before it had an identity"]
     assert not network.devices["b"].violations
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_earlier", "is_reported"),
+    [("r", False, True), ("r", True, False), ("a", False, False)],
+    ids=["the neighbour", "its predecessor", "another device"],
+)
+def test_revoked_bundle_is_dropped_and_reported_only_if_the_neighbour_has_made_it(
+    fleet, origin, is_earlier, is_reported
+):
+    signers = fleet.authenticators[origin].signers
+    revoked = {signers.get(signers.own_number).serial}
+    fleet.authenticators["b"]._revoked = lambda: revoked
+    peer = fleet.mesh()._state.peers["r"]
+    peer.hello = replace(peer.hello, incarnation=peer.hello.incarnation + is_earlier)
+    fleet.network.publish(origin, "t", b"late", qos=1, priority=0)
+    fleet.network.run(500)
+    assert not fleet.network.payloads("b")
+    assert fleet.counter("tags_refused")
+    assert bool(fleet.mesh().statistics().refused_tags) == is_reported

@@ -23,7 +23,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, decode_header
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
 
@@ -89,8 +89,19 @@ class BundleGuard:
         state.counters["tags_refused"] += 1
         if fault.blamed:
             raise InvalidFrameError(f"bundle of {header.origin}: {fault.reason}")
-        state.refused_tags[fault.reason] += 1
+        # Neighbours keep offering what a replaced board has left behind, and nobody can remedy that.
+        if not fault.is_revoked or _is_made_by(peer, header):
+            state.refused_tags[fault.reason] += 1
         return False
+
+    def has_revoked_proof(self, topic: str) -> bool:
+        """Return whether neighbours refuse a retained value because the device that has signed its proof is revoked."""
+        proof = self._state.retained.proof(topic)
+        if proof is None or self._authenticator is None:
+            return False
+        header = decode_header(proof.head)
+        fault = self._authenticator.check_tag(header, covered_bytes(header, proof.head), b"")
+        return fault is not None and fault.is_revoked
 
     def has_valid_tag(self, header: Header, head: bytes, body: bytes) -> bool:
         """Return whether a bundle's tag is valid by the keys that are known now. Nobody is blamed or asked."""
@@ -197,3 +208,9 @@ class BundleGuard:
             return False
         self._state.counters["replayed"] += 1
         return True
+
+
+def _is_made_by(peer: Peer, header: Header) -> bool:
+    """Return whether a neighbour has made a bundle itself, rather than another device or a predecessor of its name."""
+    since = peer.hello.incarnation if peer.hello is not None else 0
+    return header.origin == peer.name and header.incarnation >= since

@@ -45,6 +45,8 @@ class TagFault(NamedTuple):
     """Whether the neighbour that sent the bundle is to blame: relays must check what they forward."""
     signer: int = 0
     """The key whose certificate is missing on this device; 0 for none."""
+    is_revoked: bool = False
+    """Whether the origin's certificate is revoked. Other devices may have stored the bundle before that."""
 
 
 class Authorisation(NamedTuple):

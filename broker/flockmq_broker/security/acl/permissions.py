@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.member import Identity
 
 __all__ = [
+    "OPERATOR_SIGNED",
     "OriginPermissions",
     "classes_for",
     "client_may_publish",
@@ -53,6 +54,9 @@ __all__ = [
     "refusal_of",
     "right_for",
 ]
+
+OPERATOR_SIGNED: Final = frozenset({"model", "setting", "device-setting"})
+"""The topic classes whose messages need an operator's signature."""
 
 
 class _Writer(Enum):
@@ -149,7 +153,7 @@ def is_control_topic(topic: str) -> bool:
 
 def needs_signature(topic: str) -> bool:
     """Return whether messages on a topic need an operator's signature, whichever device is their origin."""
-    return classify(topic).name in {"model", "setting", "device-setting"}
+    return classify(topic).name in OPERATOR_SIGNED
 
 
 def refusal_of(

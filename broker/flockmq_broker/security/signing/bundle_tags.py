@@ -92,7 +92,7 @@ _WRONG_SIGNER: Final = TagFault("it is signed by another device than its origin"
 _UNKNOWN_KEY: Final = TagFault("its fleet key is not known to this device")
 _OLD_KEY: Final = TagFault("its fleet key had been replaced when it was made")
 _EXPIRED: Final = TagFault("its certificate had expired")
-_REVOKED: Final = TagFault("its certificate is revoked")
+_REVOKED: Final = TagFault("its certificate is revoked", is_revoked=True)
 
 
 class TagStatistics(NamedTuple):

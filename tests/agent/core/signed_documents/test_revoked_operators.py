@@ -52,7 +52,7 @@ def signed(fleet, who, topic, counter, value=1):
 
 
 @contextlib.asynccontextmanager
-async def running(fleet, name, *others):
+async def running(fleet, name, *others, **tls):
     if not (fleet.directory / name).exists():
         fleet.join(name)
     config = Config(
@@ -60,7 +60,7 @@ async def running(fleet, name, *others):
         site="town",
         state=str(fleet.directory / f"state-{name}"),
         broker=BrokerConfig(port=0),
-        tls=TlsConfig(identity=str(fleet.directory / name), host="127.0.0.1", port=0),
+        tls=TlsConfig(identity=str(fleet.directory / name), host="127.0.0.1", port=0, **tls),
         neighbour=tuple(
             NeighbourConfig(name=each.node.device, host="127.0.0.1", port=each.node.link_port)
             for each in others
@@ -169,3 +169,20 @@ def test_large_past_values_do_not_displace_small_ones():
     halls = {str(number): "x" * 200_000 for number in range(20)}
     kept = within_limit({"camera": {"first": "y" * 500}, "hall": halls})
     assert (list(kept["camera"]), list(kept["hall"])) == (["first"], list(halls)[10:])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("topic", "tags"), [(MODEL, "mac"), (SPEED, "signed")])
+async def test_operators_document_outlasts_the_device_at_which_it_was_published(fleet, topic, tags):
+    document = signed(fleet, "anna", topic, 1)
+    async with running(fleet, "a", tags=tags) as a:
+        async with running(fleet, "office", a, tags=tags) as office:
+            await office.node.publish(topic, document)
+            await until(lambda: a.node.retained_value(topic), "the document")
+        await a.node.publish(REVOKED, pem_payload(revocations := fleet.revoke("office")))
+        fleet.join("new")
+        fleet.trust("new").adopt_revocations(revocations)
+        async with running(fleet, "new", a, tags=tags) as new:
+            await until(lambda: new.node.retained_value(topic) == document, "the document")
+            await until(lambda: new.report()["counters"].get("tags_refused"), "its old messages")
+            assert "refused_tags" not in [each["kind"] for each in new.report()["problems"]]
