@@ -128,7 +128,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     masks: tuple[Points, ...] = ()
     """Polygons that are blacked out, both for the model and in saved images."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
-    """The calibration points: four or more points on the ground. Each has x and y as fractions of the image, from the
+    """The floor points: four or more points on the ground. Each has x and y as fractions of the image, from the
     top left, and then x and y on the map in metres. They place the camera. Six or more also reveal a typo, and the
     distortion of a wide lens."""
     lens: Intrinsics | None = None
