@@ -226,8 +226,7 @@ class BundleLog:
         row = self._rows.get(stored.stream) or self._new_row(stored.stream)
         entry = LogEntry(row.stream, stored.position, stored.head, stored.hops)
         entry.body, entry.expires_ns = stored.body, stored.expires_ns
-        if not row.positions or entry.position > row.positions[-1]:  # the common case
-            row.positions.append(entry.position)
+        if not row.entries or entry.position > row.entries[-1].position:  # the common case
             row.entries.append(entry)
         elif not row.insert(entry):
             return
@@ -433,9 +432,9 @@ class BundleLog:
         these takes milliseconds, so the result then stands until the stream has grown by a sixteenth of `bundles_max`.
         """
         row = self._rows.get(stream)
-        if row is None or not row.positions:
+        if row is None or not row.entries:
             return START
-        last = row.positions[-1]
+        last = row.entries[-1].position
         if last < row.tail[1]:
             return row.tail[0]
         start, left = START, row.irreplaceable

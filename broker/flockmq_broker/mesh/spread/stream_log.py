@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from itertools import islice
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.bundle import START, decode_header, read_body_bytes
 from flockmq_broker.mesh.wire.skip import UNCOUNTED, Skip
@@ -15,6 +17,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
 __all__ = ["Content", "LogEntry", "StreamLog"]
+
+_POSITION: Final = attrgetter("position")
 
 
 class Content(Enum):
@@ -100,18 +104,17 @@ class LogEntry:
 class StreamLog:
     """The entries of one stream, in order of their positions.
 
-    Uses two lists instead of a mapping, which would take 5 MB for 50,000 bundles.
+    Uses a list instead of a mapping, which would take 5 MB for 50,000 bundles.
 
-    Many removals are of the oldest entry. Its slot is only emptied at first, and the lists are compacted once a
-    sixteenth of the slots is empty. Compacting on every removal doubled the cost of a publish with a log of 50,000
-    bundles (measured); an empty slot takes 100 bytes.
+    Many removals are of the oldest entry. It keeps its slot at first, and the list is compacted once a
+    sixteenth of the slots is unused. Compacting on every removal doubled the cost of a publish with a log of 50,000
+    bundles (measured); a removed bundle takes 100 bytes.
     """
 
     __slots__ = (
         "_first",
         "entries",
         "irreplaceable",
-        "positions",
         "stream",
         "tail",
         "weight_bytes",
@@ -119,11 +122,10 @@ class StreamLog:
 
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
-        self.positions: list[Position] = []
-        self.entries: list[LogEntry | None] = []
-        """The entry of each position; None if it was removed."""
+        self.entries: list[LogEntry] = []
+        """Those before `_first` are removed; the last one never is."""
         self._first = 0
-        """Index of the first position that is not removed."""
+        """Index of the first entry that is not removed."""
         self.weight_bytes = 0
         """The total size of the stream's bundles, including expired bodies."""
         self.irreplaceable = 0
@@ -139,49 +141,44 @@ class StreamLog:
         """Insert an entry. Return False if its position is filled already."""
         if self.get(entry.position) is not None:
             return False
-        at = bisect_left(self.positions, entry.position, self._first)
-        self.positions.insert(at, entry.position)
-        self.entries.insert(at, entry)
+        insort(self.entries, entry, self._first, key=_POSITION)
         return True
 
     def get(self, position: Position) -> LogEntry | None:
         """Return the bundle at a position or the skip over it, or None."""
-        positions, first = self.positions, self._first
-        if first == len(positions):
+        entries, first = self.entries, self._first
+        if not entries:
             return None
-        at = len(positions) - 1 - positions[-1][1] + position[1]  # the index if there is no gap
-        if not first <= at < len(positions) or positions[at] != position:
-            at = bisect_left(positions, position, first)
-            if at == len(positions):
-                return None
-            if positions[at] != position:
-                later = self.entries[at]
-                is_over = later is not None and later.skip is not None and later.before < position
-                return later if is_over else None
-        return self.entries[at]
+        at = len(entries) - 1 - entries[-1].position[1] + position[1]  # if there is no gap
+        if first <= at < len(entries) and entries[at].position == position:
+            return entries[at]
+        at = bisect_left(entries, position, first, key=_POSITION)
+        if at == len(entries):
+            return None
+        entry = entries[at]
+        is_over = entry.skip is not None and entry.before < position
+        return entry if is_over or entry.position == position else None
 
     def remove(self, position: Position) -> None:
         """Remove the entry that ends at a position, which must be present."""
-        if position != self.positions[self._first]:
-            at = bisect_left(self.positions, position, self._first)
-            del self.positions[at], self.entries[at]
+        if position != self.entries[self._first].position:
+            del self.entries[bisect_left(self.entries, position, self._first, key=_POSITION)]
             return
-        self.entries[self._first] = None
         self._first += 1
-        if self._first * 16 > len(self.positions):
-            del self.positions[: self._first], self.entries[: self._first]
+        if self._first * 16 > len(self.entries):
+            del self.entries[: self._first]
             self._first = 0
 
     def between(self, after: Position, upto: Position) -> list[LogEntry]:
         """Return the entries that fill a part of (after, upto], in order."""
-        first = bisect_right(self.positions, after, self._first)
-        end = bisect_right(self.positions, upto, first)
+        first = bisect_right(self.entries, after, self._first, key=_POSITION)
+        end = bisect_right(self.entries, upto, first, key=_POSITION)
         if after < upto and end < len(self.entries):
             later = self.entries[end]
-            if later is not None and later.skip is not None and later.before < upto:
+            if later.skip is not None and later.before < upto:
                 end += 1
-        return [entry for entry in self.entries[first:end] if entry is not None]
+        return self.entries[first:end]
 
     def newest_first(self) -> Iterator[LogEntry]:
         """Yield all entries, the newest first."""
-        return (entry for entry in reversed(self.entries) if entry is not None)
+        return islice(reversed(self.entries), len(self.entries) - self._first)
