@@ -21,6 +21,8 @@ AISLES_Y = {"1": 1.4, "2": 5.0, "3": 8.6}
 STREAM_PORT = 8554
 """It is free, since each board has a network of its own."""
 WIDTH, HEIGHT = 320, 180
+PERIOD_S = 0.1
+"""The hardware's own pace: the page asks for ten frames, poses and scans a second. No test waits by it."""
 
 
 def picture(camera):
@@ -44,7 +46,7 @@ def be_camera(y_m):
                 jpeg = picture(Pinhole(0, y_m))
                 head = f"--frame\r\nContent-Type: image/jpeg\r\nContent-Length: {len(jpeg)}\r\n\r\n"
                 self.wfile.write(head.encode() + jpeg + b"\r\n")
-                time.sleep(0.1)
+                time.sleep(PERIOD_S)
 
     Path("person").touch()
     ThreadingHTTPServer(("127.0.0.1", STREAM_PORT), Stream).serve_forever()
@@ -59,7 +61,7 @@ def be_robot(name, y_m):
     while True:
         client.publish(f"flock/v1/home/sensor/{name}/pose", json.dumps(pose))
         client.publish("local/flockmq/scan/lidar", "[]")
-        time.sleep(0.1)
+        time.sleep(PERIOD_S)
 
 
 if __name__ == "__main__":

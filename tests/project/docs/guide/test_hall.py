@@ -82,6 +82,7 @@ def test_hall_is_commissioned_and_operated(tmp_path):
         move_a_shelf(hall)
         replace_a_board(hall)
         release_a_robot(hall)
+        release_in_a_dead_spot(hall)
 
 
 def create_the_fleet(hall):
@@ -194,3 +195,16 @@ def release_a_robot(hall):
     hall.wait_for_speed("r1", 0)
     hall.office.shell(*commands(OPERATE, "Release a robot"))
     hall.wait_for_speed("r1", 1.5)
+
+
+def release_in_a_dead_spot(hall):
+    robot, speed = hall.boards["r3"], "mosquitto_sub -t robots/r3/speed -C 1"
+    (hall.boards["cam3"].folder / "person").write_text("5.8 8.6")
+    hall.wait_for_speed("r3", 0)
+    robot.shell("mosquitto_sub -t flock/v1/home/tracks/cam3/aisle -C 10")
+    hall.office.shell("ip link set to-r3 nomaster")
+    wait_for(robot, "flockmq status", "cam3/aisle saw it there last")
+    assert float(robot.shell(speed)) == 0
+    robot.shell(*commands(OPERATE, "In a radio dead spot"))
+    # Its own LiDAR allows more than a crawl, but does not see behind the shelf.
+    poll_until(lambda: float(robot.shell(speed)), lambda found: found > 1)
