@@ -97,6 +97,10 @@ class _Node:
         """Return the hybrid time."""
         return self._device.time.now_ms << 16
 
+    def retained_entries(self, _topic_filter: str) -> list[tuple[str, bytes, int]]:
+        """Return no models or settings, since these sites have none."""
+        return []
+
     def judge_again(self) -> None:
         """There are no connections."""
 
