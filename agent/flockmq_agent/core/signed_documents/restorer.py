@@ -1,9 +1,10 @@
-"""Republishes the winning manifest when a losing one with the same counter is retained on the topic.
+"""Republishes the winning manifest when a losing one is retained on the topic.
 
 The retained map breaks ties between equal counters by time, but devices break them by digest (`selection.py`). So after
 two operators have used the same counter, the topic may retain a manifest that the devices do not run, and a new device
-would adopt it. Each device that has the winning manifest therefore republishes it. This terminates, because the greater
-digest always replaces the lesser.
+would adopt it. The same holds when a device that was away publishes an old manifest for a revoked device. Each device
+that has the winning manifest therefore republishes it. This terminates, because the greater counter and digest always
+replace the lesser.
 
 A device first waits for a random delay, within which another device usually publishes. It repeats the publish every
 REPEAT_S while the losing manifest is still on the topic.

@@ -81,6 +81,16 @@ async def test_operators_mistakes_are_refused_with_the_reason(tmp_path, models):
         await it.wait_for_status("2", "active", "2")
 
 
+async def test_newest_manifest_is_restored_when_an_older_one_takes_its_topic(tmp_path, models):
+    newest = payload(good(models), 5)
+    async with running_follower(tmp_path, models) as it:
+        it.follower.on_manifest(newest)
+        await it.wait_for_status("1", "active")
+        it.follower.on_manifest(payload(good(models, "2", OTHER), 4))
+        await until(lambda: it.put_back, "that it is put back")
+        assert it.put_back == [newest]
+
+
 async def test_unsigned_manifests_are_refused_with_the_reason(tmp_path, models):
     desk = Desk(tmp_path / "fleet")
     first, other = good(models), good(models, "2", OTHER)

@@ -73,14 +73,19 @@ class ManifestRefusedError(Exception):
         reason: The category under which the refusal is counted.
         detail: A human-readable explanation.
         published: The manifest, if an operator signed it.
+        other: The manifest that wins against it, if there is one and this device still has it.
     """
 
     def __init__(
-        self, reason: str, detail: str = "", published: PublishedManifest | None = None
+        self,
+        reason: str,
+        detail: str = "",
+        published: PublishedManifest | None = None,
+        other: PublishedManifest | None = None,
     ) -> None:
         super().__init__(f"{reason}: {detail}" if detail else reason)
         self.reason = reason
-        self.published = published
+        self.published, self.other = published, other
 
 
 class CounterNotStoredError(ManifestRefusedError):
@@ -106,8 +111,8 @@ class CounterConflictError(ManifestRefusedError):
             f"{winner} has the same counter, {manifest.counter}, and wins; "
             f"publish {manifest.version} again to run it",
             published,
+            other,
         )
-        self.other = other
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,9 +293,13 @@ class ManifestValidator:
         """Check counter, key and expiry."""
         try:
             was_accepted = self._documents.was_accepted(self._model, document, self._gives_way)
+        except SupersededError as error:
+            floor = self._history.floor(self._model)
+            other = None if floor is None else self._find_stored(floor.sha256)
+            if error.winner:
+                raise CounterConflictError(published, other) from None
+            raise ManifestRefusedError(error.reason, error.detail, published, other) from None
         except DocumentRefusedError as error:
-            if isinstance(error, SupersededError) and error.winner:
-                raise CounterConflictError(published, self._find_stored(error.winner)) from None
             raise ManifestRefusedError(error.reason, error.detail, published) from None
         if not was_accepted and self.has_expired(published):
             advice = "publish the version again, or set this device's clock if that is wrong"

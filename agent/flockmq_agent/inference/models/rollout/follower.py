@@ -301,6 +301,8 @@ class ModelFollower:
             # While another manifest is in progress, the published status is about that one.
             self._reporter.report_refusal(error, announce=self._pending is None)
             self._expired = error.published if error.reason == "expired" else None
+            if error.other is not None:
+                self._restore(error.other.payload, payload)
             if isinstance(error, CounterNotStoredError):
                 self._checked = False
                 raise RetryLaterError(FETCH_RETRY_S) from None
