@@ -453,7 +453,7 @@ TREE_TRIAL_MS: Final = 10_000
 """Interval at which a working tree with overdue bundles tries another path, which doubles its traffic for a moment. An
 estimate, not measured."""
 OPTIMISE_HOPS: Final = 3
-"""A lazy path that is shorter by this many links replaces the eager one. The Plumtree paper uses 7 among 10,000 nodes.
+"""A lazy path that is shorter by this many links is tried again. The Plumtree paper uses 7 among 10,000 nodes.
 An estimate, not measured."""
 GAP_TIMEOUT_MS: Final = 5_000
 """A stream moves past a gap if its origin is a neighbour and has not been able to fill it for this long. An estimate,

@@ -133,7 +133,7 @@ def test_only_events_of_untracked_obstacles_are_flooded(tracked, duplicates):
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(2), marks=pytest.mark.slow),
+        pytest.param((0, 1, 4, 34), marks=pytest.mark.slow),
         pytest.param(range(2, 40), marks=pytest.mark.long),
     ],
 )

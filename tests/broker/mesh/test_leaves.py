@@ -137,7 +137,7 @@ def test_leaf_whose_parent_dies_gets_a_muted_topic_from_its_other_uplink_at_once
     assert len(network.payloads("r")) == 120
 
 
-def test_device_that_finds_a_shorter_path_fetches_for_the_leaf_that_was_its_parent():
+def test_device_that_hears_of_a_shorter_path_keeps_its_parent_until_that_path_delivers():
     network = hall(graphs.line("abcdref"))
     network.devices["a"].running.sample("report", 2_000)
     network.devices["r"].running.muting.readers.append(lambda _: True)
@@ -149,7 +149,8 @@ def test_device_that_finds_a_shorter_path_fetches_for_the_leaf_that_was_its_pare
     first_report = ("a", 4, network.devices["a"].running.incarnation, 1, 0)
     mesh.receive("f", encode_frame([encode_control(IHave([first_report]))]), network.now_ns)
     network.turn("e")
-    assert not mesh.muting.muted
+    assert mesh._state.counters["optimised"] == 1
+    assert mesh._tree._is_parent("a", "r")
 
 
 def test_lost_attachment_is_repeated():

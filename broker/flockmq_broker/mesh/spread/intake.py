@@ -222,7 +222,7 @@ class BundleIntake:
         if self._muting.hear(header, now_ns):
             self._muting.learn(header.origin, self._decode(peer, stored, now_ns), now_ns)
         if self._tree.is_child(header.origin, peer.name):
-            self._tree.on_first_copy(peer, stored)
+            self._tree.on_first_copy(peer, stored, is_expired=True)
 
     def _may_start_stream(self, header: Header) -> bool:
         """Return whether to process a bundle that belongs to no known reliable stream."""

@@ -12,6 +12,7 @@ Differences from the paper:
 
 - Urgent lanes change no tree, and are flooded over every link unless a bundle is narrow (`wire/narrow.py`).
 - A neighbour that has muted a topic (`interest/`) is pushed only its samples, and gets no announcements of it.
+  So a narrow bundle changes no tree: it may take another path than a heartbeat, and the two would prune both.
 - Bundles that were resent on request are announced and not pushed, and change no tree. So after a network split each
   device fetches its history once, from one neighbour.
 - Best-effort bundles are announced too, although they are not resent. Otherwise an origin that only sends heartbeats
@@ -167,9 +168,11 @@ class BroadcastTrees:
         newest.is_sampled = newest.is_sampled or is_narrow(header)
 
     def _shapes_tree(self, header: Header) -> bool:
-        """Return whether a bundle's path counts: it is not urgent, and no timely bundle has overtaken it."""
+        """Return whether a bundle's path counts: it is not urgent, narrow, or overtaken by a timely bundle."""
+        if header.lane >> 1 == _URGENT or is_narrow(header):
+            return False
         newest = self._timely.get(header.origin)
-        return header.lane >> 1 != _URGENT and (
+        return (
             newest is None or (header.incarnation, header.clock) >= newest.made or is_timely(header)
         )
 
@@ -191,8 +194,11 @@ class BroadcastTrees:
         """Make all neighbours eager for an origin, until duplicates prune them again."""
         self._lazy.pop(origin, None)
 
-    def on_first_copy(self, peer: Peer, stored: EncodedBundle) -> None:
-        """Make the neighbour that delivered a new bundle first the parent in its origin's tree."""
+    def on_first_copy(self, peer: Peer, stored: EncodedBundle, *, is_expired: bool = False) -> None:
+        """Make the neighbour that delivered a new bundle first the parent in its origin's tree.
+
+        A narrow bundle counts only if it has expired, because an overloaded device learns its parent from no other.
+        """
         header, hops = stored.header, stored.hops
         if hops == RESENT or peer.role.use == SPARE:
             return
@@ -201,7 +207,7 @@ class BroadcastTrees:
         route = self._state.routes.hops.get(header.origin)
         if route is None or route[0] != peer.name:
             self._state.routes.note_first(header.origin, peer.name)
-        if not self._shapes_tree(header):
+        if not (is_expired or self._shapes_tree(header)):
             return
         if not self._is_parent(header.origin, peer.name):
             self.grown.add(header.origin)
@@ -409,17 +415,16 @@ class BroadcastTrees:
         return fresh.position if fresh is not None else START
 
     def _optimise(self, peer: Peer, origin: str, hops: int) -> None:
-        """Replace the parent if a lazy neighbour received the same bundle over far fewer links."""
+        """Ask a lazy neighbour to push, if it received the same bundle over far fewer links.
+
+        It becomes the parent once it delivers first. To switch now would lose the bundles that are in flight.
+        """
         path = self._paths.get(origin)
         if path is None or hops + OPTIMISE_HOPS > path[1] or path[0] == peer.name:
             return
-        parent = self._state.peers.get(path[0])
-        self._paths[origin] = (peer.name, hops + 1)
-        self.grown.add(origin)  # an uplink stays eager, so the former parent may be a child now
-        self.graft(origin, peer)
-        if parent is not None:
-            self._set_lazy(origin, parent, notify=True)
-        self._state.counters["optimised"] += 1
+        if peer.role.use != SPARE:
+            peer.queue_tree_change(origin, eager=True)
+            self._state.counters["optimised"] += 1
 
     # Timers.
 
