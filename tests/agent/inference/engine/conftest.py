@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from flockmq_agent.sensors.mqtt.positions.jq_process import JQ
 from tests.agent.inference.engine.stub_tpu import library, tpu
 from tests.support.fork_servers import start_program
 
@@ -14,3 +15,4 @@ __all__ = ["library", "tpu"]
 def own_fork_server(monkeypatch):
     """Start fork servers as devices do, so that they are children of this process: see support/fork_servers.py."""
     monkeypatch.setattr(asyncio, "create_subprocess_exec", start_program)
+    JQ._end()  # an earlier test may have started this child, which lasts as long as the process
