@@ -182,6 +182,17 @@ def test_jump_leaves_no_doubt_for_a_walker_an_unread_kind_or_a_pose(memory, name
     assert memory.hear(name, replace(track, position=FAR.position)) == GONE
 
 
+def test_pose_is_no_guess_and_leaves_no_further_place(memory):
+    memory.hear(f"r2/{POSE_REPORT}", PERSON)
+    memory.hear(f"r2/{POSE_REPORT}", FAR)
+    assert further_places(memory) == []
+
+
+def test_jump_under_a_new_id_leaves_a_doubt_and_no_second_object(memory):
+    memory.hear("camera", PERSON, times=4)
+    assert memory.hear("camera", thing(2, X, Y + 0.4)) == DOUBTED
+
+
 def test_trackers_are_believed_without_reach():
     memory = Memory()
     memory.hear("camera", PERSON, times=4)
