@@ -123,7 +123,7 @@ class StreamLog:
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
         self.entries: list[LogEntry] = []
-        """Those before `_first` are removed; the last one never is."""
+        """The entries in order. Those before the index `_first` count as removed; the last entry never does."""
         self._first = 0
         """Index of the first entry that is not removed."""
         self.weight_bytes = 0

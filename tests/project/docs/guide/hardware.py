@@ -46,7 +46,7 @@ def be_camera(y_m):
                 jpeg = picture(Pinhole(0, y_m))
                 head = f"--frame\r\nContent-Type: image/jpeg\r\nContent-Length: {len(jpeg)}\r\n\r\n"
                 self.wfile.write(head.encode() + jpeg + b"\r\n")
-                time.sleep(PERIOD_S)
+                time.sleep(PERIOD_S)  # the frame rate of the camera
 
     Path("person").touch()
     ThreadingHTTPServer(("127.0.0.1", STREAM_PORT), Stream).serve_forever()
@@ -61,7 +61,7 @@ def be_robot(name, y_m):
     while True:
         client.publish(f"flock/v1/home/sensor/{name}/pose", json.dumps(pose))
         client.publish("local/flockmq/scan/lidar", "[]")
-        time.sleep(PERIOD_S)
+        time.sleep(PERIOD_S)  # the scan rate of the robot
 
 
 if __name__ == "__main__":
