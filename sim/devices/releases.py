@@ -27,6 +27,7 @@ COMMITS: Final = {
     "0.4.0": "29c0f1a6",
     "0.5.0": "7f30d77b",
     "0.6.0": "7b381282",
+    "0.7.0": "b2876591",
 }
 EARLIER: Final = "0.2.0", "0.3.0", "0.4.0"
 """The releases that are simulated. Release 0.1.0 has amqtt's broker open its sockets."""
