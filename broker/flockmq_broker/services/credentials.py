@@ -28,10 +28,9 @@ from flockmq_broker.base.files.background_writes import BackgroundWrites, RunWri
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.security.acl.permissions import OPERATOR_SIGNED
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import InvalidCertificateError, Moment
-from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.contract import TABLE, place
 from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
 
 if TYPE_CHECKING:
@@ -339,7 +338,7 @@ class CredentialUpdater:
     async def _republish_documents(self) -> None:
         """Publish the models and settings that came through a revoked device. Each is checked in a turn of its own."""
         node = self._node
-        for kind in sorted(OPERATOR_SIGNED):
+        for kind in (row.name for row in TABLE if row.needs_signature):
             for topic, _, _ in node.retained_entries(f"flock/v1/{self._site}/{kind}/#"):
                 payload = node.retained_value(topic)
                 if payload and node.has_revoked_proof(topic) and self.is_signed(topic, payload):

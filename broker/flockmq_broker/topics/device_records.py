@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from flockmq_broker.topics.contract import classify
+from flockmq_broker.topics.contract import Writer, classify
 
 __all__ = ["has_records", "is_record"]
 
@@ -29,7 +29,7 @@ _KEYS: Final[dict[str, type[msgspec.Struct]]] = {"commands": _Claim, "wanted": _
 
 def has_records(topic: str) -> bool:
     """Return whether a device may keep a record on a topic."""
-    return classify(topic).name in _KEYS
+    return classify(topic).writer is Writer.RECORD
 
 
 def is_record(topic: str, payload: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Publish authorisation: who may publish on which topic, by the contract's `written by` column and `rights.py`.
+"""Publish authorisation: who may publish on which topic, by the contract's `writer` column and `rights.py`.
 
 `client_may_publish` decides what a client may publish through a device, whether over MQTT or HTTP, as a will, or
 through a bridge. It is checked where a message enters. `origin_may_publish` decides what a device may publish as the
@@ -16,7 +16,6 @@ unreadable payload grants no additional permission.
 
 from __future__ import annotations
 
-from enum import Enum
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
@@ -29,6 +28,7 @@ from flockmq_broker.topics.contract import (
     REFUTATION_BITS,
     TABLE,
     Priority,
+    Writer,
     classify,
     parse,
     status_rank,
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.member import Identity
 
 __all__ = [
-    "OPERATOR_SIGNED",
     "OriginPermissions",
     "classes_for",
     "client_may_publish",
@@ -55,30 +54,6 @@ __all__ = [
     "right_for",
 ]
 
-OPERATOR_SIGNED: Final = frozenset({"model", "setting", "device-setting"})
-"""The topic classes whose messages need an operator's signature."""
-
-
-class _Writer(Enum):
-    """The permitted publisher of a topic class. Values are the beginnings of the `written by` column."""
-
-    DEVICE = "that device"
-    RECORD = "that device; other payloads by ACL"
-    FROM = "`from`"
-    OPERATOR = "role operator"
-    ON_DEVICE = "anyone on the device"
-    ANY_DEVICE = "any device"
-    ANYBODY = "by ACL"
-    LINK = "link's own"
-    ANNOUNCER = "that device, at a hub"
-
-
-def _writer(written_by: str) -> _Writer:
-    """Return the writer whose value is the longest prefix of the column. The rest of the column is commentary."""
-    fitting = [writer for writer in _Writer if written_by.startswith(writer.value)]
-    return max(fitting, key=lambda writer: len(writer.value))
-
-
 KNOWN_TOPICS_MAX: Final = 20_000
 """Size of the cache of permitted topics, over all origins, at about 100 bytes each. The cache is cleared when full: a
 check costs 3 us."""
@@ -88,15 +63,14 @@ OWN_SERVICES: Final = frozenset(
 """Services that only devices may call, not their programs. Gateways use them to forward messages from remote sites
 (`elsewhere`) and to fetch readings, the page to fetch the frames of cameras, and any device to release a robot."""
 _NONE: Final[frozenset[str]] = frozenset()
-_WRITERS: Final = {row.name: _writer(row.written_by) for row in TABLE}
 _RIGHTS: Final = {
-    _Writer.DEVICE: Right.OWN,
-    _Writer.FROM: Right.CALLS,
-    _Writer.OPERATOR: Right.SIGNED,
-    _Writer.ON_DEVICE: Right.LOCAL,
-    _Writer.ANY_DEVICE: Right.ALERTS,
-    _Writer.ANYBODY: Right.OTHER,
-    _Writer.RECORD: Right.OTHER,
+    Writer.DEVICE: Right.OWN,
+    Writer.FROM: Right.CALLS,
+    Writer.OPERATOR: Right.SIGNED,
+    Writer.ON_DEVICE: Right.LOCAL,
+    Writer.ANY_DEVICE: Right.ALERTS,
+    Writer.ANYBODY: Right.OTHER,
+    Writer.RECORD: Right.OTHER,
 }
 """The right that a client needs, by writer of the topic class. Classes of other writers are reserved for devices."""
 
@@ -107,10 +81,10 @@ def right_for(topic: str, device: str) -> Right | None:
         return None
     if robot_to_release(topic):
         return Right.OPERATE
-    writer = _WRITERS[classify(topic).name]
-    if writer is _Writer.DEVICE and parse(topic)["device"] != device:
+    writer = classify(topic).writer
+    if writer is Writer.DEVICE and parse(topic)["device"] != device:
         return None
-    if writer is _Writer.FROM:
+    if writer is Writer.FROM:
         names = parse(topic)
         if names["from"] != device or names.get("service") in OWN_SERVICES:
             return None
@@ -119,7 +93,7 @@ def right_for(topic: str, device: str) -> Right | None:
 
 def classes_for(*rights: Right) -> list[str]:
     """Return the topic classes on which a client needs one of these rights to publish."""
-    return [name for name, writer in _WRITERS.items() if _RIGHTS.get(writer) in rights]
+    return [row.name for row in TABLE if _RIGHTS.get(row.writer) in rights]
 
 
 def client_may_publish(topic: str, device: str, client: Identity | None, *, secured: bool) -> bool:
@@ -153,7 +127,7 @@ def is_control_topic(topic: str) -> bool:
 
 def needs_signature(topic: str) -> bool:
     """Return whether messages on a topic need an operator's signature, whichever device is their origin."""
-    return classify(topic).name in OPERATOR_SIGNED
+    return classify(topic).needs_signature
 
 
 def refusal_of(
@@ -169,10 +143,10 @@ def refusal_of(
 
 def _may_always_publish(origin: str, topic: str) -> bool:
     """Return whether a device may publish on a topic regardless of the payload."""
-    match _WRITERS[classify(topic).name]:
-        case _Writer.DEVICE | _Writer.RECORD:
+    match classify(topic).writer:
+        case Writer.DEVICE | Writer.RECORD:
             return parse(topic)["device"] == origin
-        case _Writer.FROM:
+        case Writer.FROM:
             return parse(topic)["from"] == origin
         case _:
             return True

@@ -2,9 +2,9 @@
 
 import pytest
 
-from flockmq_broker.security.acl.permissions import _WRITERS, client_may_publish, origin_may_publish
+from flockmq_broker.security.acl.permissions import client_may_publish, origin_may_publish
 from flockmq_broker.security.identity.member import Identity, Role
-from flockmq_broker.topics.contract import TABLE, place
+from flockmq_broker.topics.contract import place
 
 OPERATOR = Identity("town", "desk", Role.OPERATOR)
 VIEWER = Identity("town", "screen", Role.VIEWER)
@@ -30,10 +30,6 @@ MAY = {
     VIEWER: set(),
 }
 ALL = [OWN, OTHERS, MODEL, CALL, FORGED_CALL, LOCAL, FREE, UNFIT]
-
-
-def test_every_row_of_the_topic_table_has_a_writer():
-    assert set(_WRITERS) == {row.name for row in TABLE}
 
 
 @pytest.mark.parametrize("client", MAY, ids=lambda who: who.name if who else "program")
