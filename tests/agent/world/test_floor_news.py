@@ -1,6 +1,7 @@
 """Which changes of the floor cause a decision at once."""
 
 import asyncio
+from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
@@ -92,36 +93,47 @@ def test_scan_is_news_if_a_command_rests_on_one_that_will_soon_be_too_old():
     assert is_news(scan(30), age_ns=400 * MS, range_m=25)
 
 
-@pytest.mark.virtual_time
-@pytest.mark.parametrize(("hurried", "expected_ms"), [((), [30, 210]), (["speed"], [30, 120, 210])])
-async def test_steady_decisions_follow_near_scans_and_no_distant_ones(hurried, expected_ms):
-    world, decided_ms = world_of(layout("reader", (0, 0, 0)), scan(0, at=0), scan(30, at=0)), []
+async def decisions_ms(scans_ms, x=0):
+    """Return which scans of an observer at `x` cause a decision. The first is news."""
+    world, decided_ms = world_of(layout("reader", (0, 0, 0)), scan(x, at=0)), []
 
     def decide():
         decided_ms.append(at_ms)
         trigger.decided(FloorBasis(world.floors(), "reader", None, NOW_NS, [PEOPLE]))
 
     trigger = FloorTrigger(world, decide)
-    world.floor_state.required.hurried.update(hurried)
-    for at_ms in range(30, 600, 30):
-        await asyncio.sleep(0.03)
-        world.apply(scan(0 if at_ms < 300 else 30, at=at_ms), NOW_NS)
+    for before_ms, at_ms in pairwise([0, *scans_ms]):
+        await asyncio.sleep((at_ms - before_ms) / 1e3)
+        world.apply(scan(x, at=at_ms), NOW_NS)
         trigger.hear()
-
-    assert decided_ms == expected_ms
+    return decided_ms
 
 
 @pytest.mark.virtual_time
-async def test_timer_quickens_at_once_for_a_command_in_a_hurry():
+async def test_each_near_scan_decides_even_after_a_delayed_one():
+    scans_ms = [100, 200, 340, 400, 500]
+    assert await decisions_ms(scans_ms) == scans_ms
+
+
+@pytest.mark.virtual_time
+async def test_near_scans_decide_at_most_ten_times_a_second():
+    assert await decisions_ms(range(20, 600, 20)) == [20, 80, 180, 280, 380, 480, 580]
+
+
+@pytest.mark.virtual_time
+async def test_distant_scans_do_not_decide():
+    assert await decisions_ms([100, 200, 300], x=30) == [100]
+
+
+@pytest.mark.virtual_time
+async def test_timer_decides_ten_times_a_second_without_scans():
     world, decided_ms, loop = world_of(), [], asyncio.get_running_loop()
     began_s = loop.time()
     trigger = FloorTrigger(
         world, lambda: decided_ms.append(round((loop.time() - began_s) * 1e3, -1))
     )
     running = asyncio.create_task(trigger.run())
-    await asyncio.sleep(0.45)
-    world.floor_state.required.hurried.add("speed")
-    await asyncio.sleep(0.2)
+    await asyncio.sleep(0.35)
     running.cancel()
 
-    assert decided_ms == [0, 200, 400, 500, 600]
+    assert decided_ms == [0, 100, 200, 300]
