@@ -1,4 +1,9 @@
-"""Passes delivered messages to the callbacks of this process. An exception in one is logged, and harms no other."""
+"""Passes delivered messages to the callbacks of this process. An exception in one is logged, and harms no other.
+
+A callback that waits for the disk, such as a program's subscription, gets messages after their commit, so that a kill
+repeats none. Latest values are never stored, and wait only behind an earlier message on their topic. Other callbacks,
+such as the world, get each message as soon as it is delivered.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +11,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.peer.traffic_classes import is_timely
 from flockmq_broker.mesh.write_barrier import HeldMessages
 from flockmq_broker.topics.delivered import Delivered, batch_of
 from flockmq_broker.topics.topic_names import is_of_other_site
@@ -22,7 +28,7 @@ logger = get_logger(__name__)
 
 
 class Subscribers:
-    """The callbacks of one node, and the messages that wait for them at the write barrier."""
+    """The callbacks of one node, and the messages that wait for their commit."""
 
     def __init__(self, device: str, barrier: WriteBarrier) -> None:
         self._device = device
@@ -30,6 +36,9 @@ class Subscribers:
         self._held: HeldMessages[tuple[int, Delivered]] = HeldMessages(barrier)
         """Each message with the number of its batch."""
         self._batches = 0
+        self._uncommitted: list[list[Delivered]] = []
+        """The batches that were delivered ahead of this turn's commit."""
+        self._uncommitted_topics: set[str] = set()
         self.prefixes: tuple[str, ...] = ()
         """The topic prefixes of all subscribers together."""
 
@@ -44,31 +53,59 @@ class Subscribers:
         self._callbacks.append((callback, prefixes, waits_for_disk))
         self.prefixes = ("",) if "" in self.prefixes or not prefixes else self.prefixes + prefixes
 
+    def deliver_early(self, event: DeliveryEvent, site: str) -> bool:
+        """Pass on the messages of an event ahead of its commit. Return whether a callback got any."""
+        batch = _batch_for(site, event)
+        topics = [each.topic for each in batch]
+        is_latest = event.header is not None and is_timely(event.header)
+        if is_latest and self._uncommitted_topics.isdisjoint(topics):
+            return self._call(batch, batch)
+        self._uncommitted.append(batch)
+        self._uncommitted_topics.update(topics)
+        return self._call(batch, [])
+
     def deliver(self, event: DeliveryEvent, site: str) -> None:
-        """Pass on the messages of an event, except those of other sites."""
-        batch = batch_of(event)
-        if site:
-            batch = [each for each in batch if not is_of_other_site(each.topic, site)]
-        free = batch
-        if self._held.barrier.turn:
-            self._batches += 1
-            free = [m for m in batch if not self._held.hold(m.topic, (self._batches, m))]
-        self._call(batch, free)
+        """Pass on the messages of an event after `on_commit`."""
+        batch = _batch_for(site, event)
+        self._call(batch, self._pass_barrier(batch))
 
-    def release_held(self) -> None:
-        """Pass on the messages whose turns are written now, in their original batches."""
+    def on_commit(self) -> None:
+        """Pass on what has waited for this commit or a stalled one, in its original batches."""
         if free := self._held.release():
-            for _, batch in groupby(free, lambda each: each[0]):
-                self._call([], [message for _, message in batch])
+            for _, held in groupby(free, lambda each: each[0]):
+                self._call([], [message for _, message in held])
+        if batches := self._uncommitted:
+            self._uncommitted = []
+            self._uncommitted_topics.clear()
+            for batch in batches:
+                self._call([], self._pass_barrier(batch))
 
-    def _call(self, new: list[Delivered], free: list[Delivered]) -> None:
-        """Pass `free` to the callbacks that wait for the disk, and `new` to the others."""
+    def _pass_barrier(self, batch: list[Delivered]) -> list[Delivered]:
+        """Hold the messages that must wait for a stalled write, and return the others."""
+        if not self._held.barrier.turn:
+            return batch
+        self._batches += 1
+        return [m for m in batch if not self._held.hold(m.topic, (self._batches, m))]
+
+    def _call(self, new: list[Delivered], free: list[Delivered]) -> bool:
+        """Pass `free` to the callbacks that wait for the disk, and `new` to the others. Return whether one ran."""
+        has_called = False
         for callback, prefixes, waits_for_disk in self._callbacks:
             batch = free if waits_for_disk else new
+            if not batch:
+                continue
             wanted = [m for m in batch if m.topic.startswith(prefixes)] if prefixes else batch
             try:
                 if wanted:
+                    has_called = True
                     callback(wanted)
             except Exception:
                 # A fault of the subscriber must not stop the mesh.
                 logger.exception("%s: a subscriber failed", self._device)
+        return has_called
+
+
+def _batch_for(site: str, event: DeliveryEvent) -> list[Delivered]:
+    """Return the messages of an event, except those of other sites."""
+    batch = batch_of(event)
+    return [each for each in batch if not is_of_other_site(each.topic, site)] if site else batch

@@ -79,7 +79,7 @@ async def test_own_report_is_delivered_before_the_commit_too(row):
 
 async def test_idle_node_needs_no_tick(row):
     await relay(row, UNREAD)
-    assert row.steps[:2] == ["commit", UNREAD]
+    assert row.steps[:2] == [UNREAD, "commit"]
     assert not row.b._turn.tick.due_ns
 
 
@@ -91,7 +91,7 @@ async def test_busy_relay_forwards_at_once_and_keeps_its_books_with_the_tick(bus
     await relay(busy, topic, KINDS[topic])
     assert (len(arrived), busy.steps) == (2, [])
     await asyncio.sleep(TICK_NS / 1e9)
-    assert busy.steps[:3] == ["commit", topic, topic]
+    assert sorted(busy.steps[:3]) == ["commit", topic, topic]
 
 
 async def test_relayed_heartbeats_share_a_frame_at_the_tick(busy):
@@ -112,7 +112,19 @@ async def test_relayed_heartbeats_share_a_frame_at_the_tick(busy):
 async def test_other_messages_never_wait_and_follow_their_commit(busy, topic, payload):
     await relay(busy, UNREAD)
     await relay(busy, topic, payload, qos=1)
-    assert busy.steps[:3] == ["commit", UNREAD, topic]
+    assert busy.steps[:3] == [UNREAD, "commit", topic]
+
+
+async def test_read_event_reaches_the_world_behind_the_held_ones_of_its_stream(busy):
+    busy.b.subscribe(
+        lambda batch: busy.steps.append(batch[0].topic[-1]),
+        waits_for_disk=False,
+        takes_samples=True,
+    )
+    busy.b.add_reader(f"{OBSTACLE}-2".__eq__)
+    for number in (1, 2):
+        await relay(busy, f"{OBSTACLE}-{number}", TRACKED)
+    assert busy.steps[:5] == ["1", "2", "commit", f"{OBSTACLE}-1", f"{OBSTACLE}-2"]
 
 
 async def test_report_overtakes_held_events_but_no_value_of_its_origin(busy):
