@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.devices import simulation as devices
 from sim.devices.simulator import DEVICES
+from sim.lives import simulation as lives
+from sim.lives.simulator import LIVES
 from sim.loop import simulation as loop
 from sim.loop.simulator import LOOP
 from sim.runs.meshes import MESHES
@@ -36,6 +38,7 @@ SEEDS_SHOWN: Final = 12
 LEVELS: Final[dict[str, tuple[Simulator[Any], Any]]] = {
     "": (MESHES, Options),
     "--devices": (DEVICES, devices.Options),
+    "--lives": (LIVES, lives.Options),
     "--loop": (LOOP, loop.Options),
 }
 """By its flag: each kind of simulation, and the class of its options."""
@@ -45,7 +48,7 @@ def main() -> int:
     """Run the command line."""
     gc.set_threshold(COLLECT_AFTER)
     arguments = _parser().parse_args()
-    if arguments.level == "--devices" and sys.flags.hash_randomization:
+    if arguments.level in {"--devices", "--lives"} and sys.flags.hash_randomization:
         # Unlike the mesh, a whole device may go through a set of strings, whose order depends on this variable.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606 - this program
     simulator = LEVELS[arguments.level][0]
@@ -183,6 +186,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_mutually_exclusive_group().add_argument
     for flag, text in (
         ("--devices", "simulate whole devices, with clients and a hub"),
+        ("--lives", "simulate months of a fleet's life, and check that all devices agree"),
         ("--loop", "simulate robots that obey their devices, and check them against ground truth"),
     ):
         add(flag, dest="level", action="store_const", const=flag, default="", help=text)
@@ -199,6 +203,8 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("whole devices").add_argument
     add("--clients", help="swarm (the seed selects them), or a comma-separated list of roles")
     add("--checks", help="all, or a comma-separated list")
+    add = parser.add_argument_group("lives").add_argument
+    add("--releases", help="those that devices run, such as 0.7.0,present; default: present")
     return parser
 
 

@@ -92,7 +92,7 @@ class Client:
             self._connection.end("loses its connection silently")
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        self._process.spawn(work).add_done_callback(self._site.on_task_done)
+        self._process.spawn(work).add_done_callback(self._site.log.on_task_done)
 
     def _add_filter(self) -> None:
         self.filters.append(self.role.later_filter)

@@ -11,7 +11,9 @@ import errno
 import os
 import shutil
 import sqlite3
+import tempfile
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
@@ -25,17 +27,25 @@ from sim.devices.machines import current
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
-    from pathlib import Path
     from random import Random
 
     from sim.devices.releases import Release
 
-__all__ = ["Disk", "simulated_disks"]
+__all__ = ["Disk", "folder_for_disks", "simulated_disks"]
 
 BLOCKS: Final = 1 << 20
 """The size of a disk in blocks of 4 KiB."""
 STALLS_S: Final = 0.01, 0.05, 0.05, 0.3, 1.5
 """How long a stalled commit waits before its data reaches the file, and how long afterwards."""
+_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - the folder in it has a random name
+
+
+@contextmanager
+def folder_for_disks() -> Iterator[Path]:
+    """Yield a temporary folder, in memory if the system offers that."""
+    memory = _MEMORY if _MEMORY.is_dir() else None
+    with tempfile.TemporaryDirectory(prefix="flockmq-sim-", dir=memory) as folder:
+        yield Path(folder)
 
 
 class Disk:
@@ -56,13 +66,16 @@ class Disk:
         self._copies += 1
         before, self.folder = self.folder, self._root / str(self._copies)
         self.folder.mkdir(parents=True)
-        for path in sorted(before.glob("*")):
-            if not path.name.endswith("-shm"):
-                shutil.copyfile(path, self.folder / path.name)
+        for path in sorted(before.rglob("*")):
+            copy = self.folder / path.relative_to(before)
+            if path.is_dir():
+                copy.mkdir(mode=0o700)
+            elif not path.name.endswith("-shm"):
+                shutil.copy(path, copy)
             unsynced = self.unsynced.get(path.stat().st_ino)
             if power_cut is not None and unsynced is not None and ".journal." in path.name:
                 size = power_cut.choice([unsynced[0], power_cut.randint(*unsynced)])
-                os.truncate(self.folder / path.name, size)
+                os.truncate(copy, size)
         self.unsynced.clear()
 
 
@@ -85,7 +98,7 @@ def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> I
 
     def unless_full(original: Any, error: Callable[[], Exception]) -> Any:
         def guarded(*arguments: Any, **options: Any) -> Any:
-            if disk().fillers:
+            if any(each.fillers for each in disks.values()) and disk().fillers:
                 raise error()
             return original(*arguments, **options)
 
@@ -138,7 +151,6 @@ def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> I
         (secret_file, "_write_temporary", unless_full(secret_file._write_temporary, _no_space)),
         (Database, "write", unless_full(Database.write, _database_full)),
         (Store, "_load_copy", in_memory(Store._load_copy)),
-        (WriteThread, "run", run),
         (os, "fsync", lambda _: None),
         (os, "statvfs", statvfs),
     ]
@@ -147,6 +159,8 @@ def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> I
             (code.journal, "_write", unless_full(write, _no_space)),
             (code.journal, "_sync", sync),
         ]
+        if code.write_thread:
+            replacements.append((code.write_thread.WriteThread, "run", run))
         if code.sync:
             replacements.append((code.sync.BackgroundSync, "_start_in_kernel", lambda _: False))
     with ExitStack() as stack:

@@ -11,6 +11,7 @@ comes from the seed, CPU time stands still, and objects that are kept in sets ar
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import random
 import time
@@ -110,6 +111,8 @@ class MachineLoop(VirtualLoop):
         machine, future = current().machine, self.create_future()
 
         def work() -> None:
+            if future.cancelled():
+                return
             try:
                 outcome: tuple[Any, Any] = future.set_result, func(*args)
             except Exception as error:  # noqa: BLE001 - the caller gets it
@@ -122,6 +125,12 @@ class MachineLoop(VirtualLoop):
 
         self.call_later(machine.random.random() * machine.thread_s, work)
         return future
+
+    def skip(self, seconds: float) -> None:
+        """Let time pass in one step. Each timer that becomes due fires once, as if all processes had stood still."""
+        self._virtual.passed_ns += round(seconds * 1e9)
+        # After months a float no longer resolves nanoseconds, and asyncio would never find a timer due.
+        self._clock_resolution = max(1e-9, 4 * math.ulp(self.time()))
 
     def end_processes(self) -> None:
         """Cancel all tasks, also those of killed processes, and let them end. Their failures no longer count."""

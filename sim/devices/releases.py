@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from bench.common.archives import unpack
 
-__all__ = ["COMMITS", "EARLIER", "PRESENT", "Release", "release"]
+__all__ = ["COMMITS", "EARLIER", "PRESENT", "WITH_AGENT", "Release", "release"]
 
 COMMITS: Final = {
     "0.1.0": "072a2fe",
@@ -30,7 +30,9 @@ COMMITS: Final = {
     "0.7.0": "b2876591",
 }
 EARLIER: Final = "0.2.0", "0.3.0", "0.4.0"
-"""The releases that are simulated. Release 0.1.0 has amqtt's broker open its sockets."""
+"""The releases whose nodes the fault `upgrade` runs. Release 0.1.0 has amqtt's broker open its sockets."""
+WITH_AGENT: Final = "0.6.0", "0.7.0"
+"""The releases whose agent can be simulated too, since their packages have the present layout."""
 PRESENT: Final = "present"
 
 _ROOT: Final = Path(__file__).parents[2]
@@ -42,7 +44,7 @@ class Release:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._package = "flockmq_broker" if name == PRESENT else f"{_unpacked(name)}.broker"
+        self._prefix = "" if name == PRESENT else f"{_unpacked(name)}."
         self.node = self._module("node.node", "node")
         self.store = self._module("storage.store.state_store", "store.store")
         self.journal = self._module("base.files.journal", "store.journal")
@@ -57,12 +59,24 @@ class Release:
         self.sync = name != "0.2.0" and self._module(
             "storage.store.background_sync", "store.background_sync"
         )
-        self.logger = "flockmq" if name == PRESENT else self._package
+        self.write_thread = name not in EARLIER and self.broker("storage.store.write_thread")
+        self.logger = f"{self._prefix}broker" if name in EARLIER else "flockmq"
+        self.has_halls_and_leaves = name not in {*EARLIER, "0.6.0"}
         self.has_log = name not in {"0.2.0", "0.3.0"}
         """Whether the release has a delivery log, with which sessions move and bridges keep their backlogs."""
 
+    def broker(self, module: str) -> Any:
+        """Return a module of `flockmq_broker`."""
+        return import_module(f"{self._prefix}flockmq_broker.{module}")
+
+    def agent(self, module: str) -> Any:
+        """Return a module of `flockmq_agent`."""
+        return import_module(f"{self._prefix}flockmq_agent.{module}")
+
     def _module(self, present: str, earlier: str) -> Any:
-        return import_module(f"{self._package}.{present if self.name == PRESENT else earlier}")
+        if self.name in EARLIER:
+            return import_module(f"{self._prefix}broker.{earlier}")
+        return self.broker(present)
 
 
 @cache
@@ -80,22 +94,24 @@ def _unpacked(name: str) -> str:
     package = f"flockmq_{name.replace('.', '_')}"
     if not (_FOLDER / package).is_dir():
         paths = ["broker"] + ["flockmq/earlier_names.py", "flockmq/version.py"] * (name != "0.2.0")
+        paths += ["agent"] * (name in WITH_AGENT)
         command = ["git", "archive", COMMITS[name], *paths]
         packed = subprocess.run(command, cwd=_ROOT, capture_output=True, check=False)  # noqa: S603 - constants
         if packed.returncode:
-            raise ValueError(f"the fault `upgrade` needs release {name} from the git history")
+            raise ValueError(f"this run needs release {name} from the git history")
         _FOLDER.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=_FOLDER) as temporary:
             folder = Path(temporary, package)
             unpack(packed.stdout, folder)
-            for path in folder.glob("flockmq/*.py"):
+            for path in [*folder.glob("flockmq/*.py"), *folder.glob("*/flockmq_*")]:
                 path.rename(folder / path.name)
             (folder / "broker/__init__.py").write_text(
                 ""
             )  # it would register earlier names of modules
             for path in folder.rglob("*.py"):
                 imports = r"(?m)^(\s*from )(?:flockmq\.|(?=broker\b))"
-                path.write_text(re.sub(imports, rf"\1{package}.", path.read_text()))
+                text = re.sub(imports, rf"\1{package}.", path.read_text())
+                path.write_text(re.sub(r"\b(?=flockmq_(agent|broker)\.)", f"{package}.", text))
             with suppress(OSError):  # another process was faster
                 folder.rename(_FOLDER / package)
     if str(_FOLDER) not in sys.path:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import tempfile
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from sim.checkers.checker import Violation
 from sim.devices.checks import CHECKS, Judge
 from sim.devices.client import Client
+from sim.devices.disk import folder_for_disks
 from sim.devices.faults import KINDS, FaultRunner, draw_faults, draw_kinds, earlier_releases
 from sim.devices.ledger import Ledger
 from sim.devices.machines import running
@@ -25,10 +24,11 @@ from sim.randomness import stream
 
 if TYPE_CHECKING:
     from collections.abc import Collection
+    from pathlib import Path
 
     from sim.devices.faults import Fault
 
-__all__ = ["REPEATS", "Options", "Result", "simulate"]
+__all__ = ["REPEATS", "Options", "Result", "chosen", "simulate"]
 
 REPEATS: Final = "repeats: "
 """The prefix of the counts of repeats, before their reason."""
@@ -42,7 +42,6 @@ QUIET_S: Final = 4.0
 """How long all must have been well at the end of a run, so that late repeats show."""
 SETTLE_S: Final = 70.0
 """The time after the last fault by which all must be well. The longest timeout of a device is a minute."""
-_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - the folder in it has a random name
 _MAY_HEAL: Final = "served", "lost", "retained", "one-session", "replicated", "will-published"
 """The checks whose findings may go away with time."""
 
@@ -99,34 +98,32 @@ def simulate(options: Options) -> Result:
     if options.nodes < 2:
         raise ValueError("a site needs at least two devices")
     kinds = (
-        draw_kinds(seed) if options.faults == "swarm" else _chosen(options.faults, KINDS, "fault")
+        draw_kinds(seed) if options.faults == "swarm" else chosen(options.faults, KINDS, "fault")
     )
     roles = (
-        draw_roles(seed)
-        if options.clients == "swarm"
-        else _chosen(options.clients, ROLES, "client")
+        draw_roles(seed) if options.clients == "swarm" else chosen(options.clients, ROLES, "client")
     )
-    checks = list(CHECKS) if options.checks == "all" else _chosen(options.checks, CHECKS, "check")
-    _chosen(options.plant or "none", PLANTS, "bug")
+    checks = list(CHECKS) if options.checks == "all" else chosen(options.checks, CHECKS, "check")
+    chosen(options.plant or "none", PLANTS, "bug")
     result = Result(options, draw_faults(seed, kinds, options.nodes, options.seconds), roles)
     for name in (PRESENT, *result.releases.values()):
         release(name)  # before the clocks are replaced, of which a module may keep a reference
     with ExitStack() as stack:
-        memory = _MEMORY if _MEMORY.is_dir() else None
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="flockmq-sim-", dir=memory))
+        folder = stack.enter_context(folder_for_disks())
         stack.enter_context(planted(PLANTS.get(options.plant)))
         loop = stack.enter_context(running(seed))
         try:
-            loop.run_until_complete(_run(result, checks, Path(folder), stack))
+            loop.run_until_complete(_run(result, checks, folder, stack))
         finally:
             loop.end_processes()
     return result
 
 
-def _chosen(text: str, known: Collection[str], what: str) -> list[str]:
+def chosen(text: str, known: Collection[str], what: str) -> list[str]:
+    """Return the names in an option's list, or raise ValueError. A known name may have a dot and a number."""
     names = [] if text == "none" else text.split(",")
     for name in names:
-        if name.partition(".")[0] not in known:
+        if name not in known and name.partition(".")[0] not in known:
             raise ValueError(f"unknown {what} {name!r}; choose {', '.join(known)}")
     return names
 

@@ -6,24 +6,23 @@ The hub is a node without neighbours, which serves as an ordinary MQTT 5 broker.
 from __future__ import annotations
 
 import asyncio
-import logging
-import traceback
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from itertools import combinations
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
 from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS
 from sim.devices.disk import Disk, simulated_disks
-from sim.devices.machines import Machine, Process, current, hashed_by_serial
+from sim.devices.logs import LogRecorder
+from sim.devices.machines import Machine, Process, hashed_by_serial
 from sim.devices.releases import PRESENT, release
 from sim.devices.tcp import PORT, Network
 from sim.randomness import stream
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
+    from pathlib import Path
 
     from flockmq_broker.node.node import Node
     from flockmq_broker.storage.store.state_store import Store
@@ -68,13 +67,13 @@ class Device:
         if not self.machine.has_power:
             self.machine.restore_power()
         self.process, self._has_process = Process(self.machine), True
-        self.process.spawn(self._run()).add_done_callback(self._site.on_task_done)
+        self.process.spawn(self._run()).add_done_callback(self._site.log.on_task_done)
 
     def stop(self) -> None:
         """Have the process shut down in order."""
         if self.node is not None and self._has_process:
             self.process.spawn(self._shut_down(self.node)).add_done_callback(
-                self._site.on_task_done
+                self._site.log.on_task_done
             )
 
     def kill(self, *, cuts_power: bool = False) -> None:
@@ -135,8 +134,8 @@ class Device:
                 ledger.messages[name].arrived_s.setdefault(self.name, ledger.now())
 
 
-class Site(logging.Handler):
-    """The devices and their network. As a handler, it records the exceptions that the devices log.
+class Site:
+    """The devices and their network.
 
     `releases` has the devices that begin with an earlier release.
     """
@@ -151,8 +150,7 @@ class Site(logging.Handler):
         *,
         has_hub: bool,
     ) -> None:
-        super().__init__()
-        self.ledger, self.network, self._folder = ledger, Network(seed), folder
+        self.ledger, self.network, self.log = ledger, Network(seed), LogRecorder(ledger, folder)
         self.stores: list[Store] = []
         self.names = names = device_names(size)
         """The devices of the mesh, without the hub."""
@@ -189,7 +187,6 @@ class Site(logging.Handler):
     def installed(self, log_level: int) -> Iterator[None]:
         """Give the nodes this site's network and disks, and tell their log from a level on in the story."""
         loop = self.network.loop
-        loop.set_exception_handler(self._on_loop_error)
         releases = {release(PRESENT), *(each.release for each in self.devices.values())}
         classes = [
             kind for code in releases for kind in (code.stream.ByteStream, code.session.Session)
@@ -200,14 +197,11 @@ class Site(logging.Handler):
             enter(
                 simulated_disks({name: each.disk for name, each in self.devices.items()}, releases)
             )
+            enter(self.log.installed(releases, log_level))
             enter(hashed_by_serial(classes))
             for code in releases:
                 enter(patch.object(code.host_lookup, "_open", self._open))
                 enter(patch.object(code.wall_clock, "is_synchronised", lambda: True))
-                logger = logging.getLogger(code.logger)
-                enter(patch.multiple(logger, handlers=[self], propagate=False))
-                stack.callback(logger.setLevel, logger.level)
-                logger.setLevel(log_level)
             yield
 
     def close(self) -> None:
@@ -215,38 +209,7 @@ class Site(logging.Handler):
         for store in self.stores:
             store.close()
 
-    def emit(self, record: logging.LogRecord) -> None:
-        """Record a line of a device's log."""
-        text = record.getMessage().replace(f"{self._folder}/", "")
-        self.ledger.tell(f"log of {_machine()}: {text}")
-        if record.exc_info and record.exc_info[1] is not None:
-            self._record(record.exc_info[1])
-
-    def on_task_done(self, task: asyncio.Task[Any]) -> None:
-        """Record the exception of a task that nobody awaits."""
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._record(error)
-
-    def _on_loop_error(self, _: object, context: dict[str, Any]) -> None:
-        # The garbage collector decides when an exception that was never retrieved is reported.
-        if "exception" in context and "never retrieved" not in context["message"]:
-            self._record(context["exception"])
-
-    def _record(self, error: BaseException) -> None:
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        frames = reversed(traceback.extract_tb(error.__traceback__)[-4:])
-        where = " < ".join(f"{Path(each.filename).name}:{each.lineno}" for each in frames)
-        self.ledger.exceptions.append((self.ledger.now(), _machine(), f"{error!r} at {where}"))
-
     async def _open(
         self, family: int, address: tuple[str, int], protocol: Callable[[], Any], *_: object
     ) -> asyncio.Transport:
         return await self.network.connect(address[0], protocol)
-
-
-def _machine() -> str:
-    try:
-        return current().machine.name
-    except LookupError:
-        return ""

@@ -58,28 +58,41 @@ class Network:
         """The open ones, oldest first."""
         self.trace = blake2b(digest_size=16)
         """A hash of all bytes that have arrived, with their times."""
+        self.carried_bytes = 0
         self._seed = seed
-        self._listeners: dict[str, _Listener] = {}
+        self._listeners: dict[tuple[str, int], _Listener] = {}
         self._connections: Counter[tuple[str, str]] = Counter()
 
     async def listen(self, protocol: Callable[[], Any], **_: object) -> _Listener:
         """Accept connections at the current machine. This replaces the loop's `create_server`."""
-        listener = self._listeners[current().machine.address] = _Listener(current(), protocol)
+        return self.accept(protocol, PORT)
+
+    def accept(self, protocol: Callable[[], Any], port: int) -> _Listener:
+        """Accept connections at a port of the current machine."""
+        listener = _Listener(current(), protocol, port)
+        self._listeners[listener.getsockname()] = listener
         return listener
 
-    async def connect(self, address: str, protocol: Callable[[], Any]) -> Endpoint:
+    async def connect(
+        self, address: str, protocol: Callable[[], Any], port: int = PORT
+    ) -> Endpoint:
         """Connect the current process to an address. While nothing answers, this waits until it is cancelled.
 
         Raises:
             ConnectionRefusedError: No process listens there.
         """
+        if (address, port) not in self._listeners:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         process = current()
-        pair = here, there = process.machine.name, self._listeners[address].process.machine.name
+        pair = here, there = (
+            process.machine.name,
+            self._listeners[address, port].process.machine.name,
+        )
         self._connections[pair] += 1
         latency_s = stream(self._seed, f"{pair} {self._connections[pair]}").uniform(*LATENCY_S)
         await asyncio.sleep(2 * latency_s)
         while True:
-            listener = self._listeners[address]
+            listener = self._listeners[address, port]
             is_cut = self.cuts[here, there] or self.cuts[there, here]
             if listener.process.machine.has_power and not is_cut:
                 break
@@ -94,9 +107,9 @@ class Network:
 
     def end_process(self, process: Process) -> None:
         """Close the sockets of a process that has ended; silently, if its machine has lost power."""
-        listener = self._listeners.get(process.machine.address)
-        if listener is not None:
-            listener.close()
+        for listener in self._listeners.values():
+            if listener.process is process:
+                listener.close()
         for endpoint in [each for each in self.endpoints if each.process is process]:
             if process.machine.has_power:
                 endpoint.close()
@@ -107,13 +120,13 @@ class Network:
 class _Listener:
     """A listening socket, as `create_server` returns it."""
 
-    def __init__(self, process: Process, protocol: Callable[[], Any]) -> None:
-        self.process, self.protocol = process, protocol
+    def __init__(self, process: Process, protocol: Callable[[], Any], port: int) -> None:
+        self.process, self.protocol, self._port = process, protocol, port
         self.is_open = True
         self.sockets = [self]
 
     def getsockname(self) -> tuple[str, int]:
-        return self.process.machine.address, PORT
+        return self.process.machine.address, self._port
 
     def close(self) -> None:
         self.is_open = False
@@ -135,6 +148,8 @@ class Endpoint(asyncio.Transport):
         """Whether nothing that this end sends arrives any more, as after a NAT has forgotten the connection."""
         self.is_proxied = False
         """Whether a load balancer acknowledges what is sent to this end, even after it is severed."""
+        self.tls_info: dict[str, object] = {}
+        """What `get_extra_info` tells about TLS; empty for a plain connection."""
         self._network, self._loop, self._latency_s = network, network.loop, latency_s
         self._protocol: Any = None
         self._outgoing: deque[tuple[float, bytes | _Signal | Callable[[], None]]] = deque()
@@ -229,11 +244,14 @@ class Endpoint(asyncio.Transport):
         """Set the sizes at which the protocol is told to pause and to resume."""
         self._high_bytes, self._low_bytes = high or self._high_bytes, low or self._low_bytes
 
+    def set_read_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Do nothing. Only a real TLS transport has such a buffer."""
+
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return the socket, or an address."""
+        """Return the socket, an address, or a fact about TLS."""
         if name in {"sockname", "peername"}:
             return (self if name == "sockname" else self.far).process.machine.address, 0
-        return self if name == "socket" else default
+        return self if name == "socket" else self.tls_info.get(name, default)
 
     # The socket.
 
@@ -273,6 +291,9 @@ class Endpoint(asyncio.Transport):
         outgoing, far, now_s = self._outgoing, self.far, self._loop.time()
         if not outgoing or self.is_severed:
             return
+        if self._is_closed and far._is_closed:  # nobody would read it
+            outgoing.clear()
+            return
         if not self._passes():
             self._loop.call_later(self._resend_s, self._transmit)
             self._resend_s = min(2 * self._resend_s, RESEND_S_MAX)
@@ -291,6 +312,7 @@ class Endpoint(asyncio.Transport):
             far._incoming.append(item)
             if type(item) is bytes:
                 self._network.trace.update(b"%f%s" % (now_s, item))
+                self._network.carried_bytes += len(item)
             far._has_seen_end |= type(item) is _Signal
         if outgoing:
             self._loop.call_at(outgoing[0][0], self._transmit)

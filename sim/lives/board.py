@@ -1,0 +1,165 @@
+"""A board: a machine with a disk, which runs a whole `flockmq.Device` of some release."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from functools import cache
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from sim.devices.disk import Disk
+from sim.devices.machines import Process
+from sim.devices.tcp import PORT
+from sim.lives.programs import OrderReader, Turnstile
+from sim.lives.system import TLS_PORT
+from sim.lives.view import written_values
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from flockmq_agent.device import Device
+    from sim.devices.machines import Machine
+    from sim.devices.releases import Release
+    from sim.lives.fleet import Fleet
+    from sim.lives.history import Holdings
+
+__all__ = ["UNSTORED_S", "Board", "Image"]
+
+T = TypeVar("T")
+
+UNSTORED_S: Final = {"stop": 0.0, "kill": 1.5, "power": 6.0}
+"""By the way in which a process ends: for how long a device may have shown a value without having stored it."""
+
+
+class Image(NamedTuple):
+    """A copy of a disk."""
+
+    folder: Path
+    holdings: Holdings
+    joined_s: float
+
+
+class Board:
+    """One device of the fleet, across its starts, disks and releases."""
+
+    process: Process
+    device: Device
+    turnstile: Turnstile
+
+    def __init__(self, fleet: Fleet, machine: Machine, code: Release, *, is_leaf: bool) -> None:
+        self.name, self.machine, self.is_leaf = machine.name, machine, is_leaf
+        self.release = code
+        self.disk = Disk(fleet.folder / self.name)
+        self.disk.folder.mkdir(parents=True)
+        self.holdings: Holdings = {}
+        self.backup: Image | None = None
+        self.is_running = False
+        self.started_s = 0.0
+        self.joined_s = inf
+        """When the device was first seen to hear another one, since its disk was empty."""
+        self._fleet = fleet
+        self.reader = self._new_reader()
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.release.name}{', a leaf' * self.is_leaf})"
+
+    @property
+    def identity(self) -> Path:
+        """The identity folder."""
+        return self.disk.folder / "identity"
+
+    async def start(self) -> None:
+        """Start the device and its programs."""
+        if not self.machine.has_power:
+            self.machine.restore_power()
+        self.process, self.started_s = Process(self.machine), self._fleet.ledger.now()
+        await self.process.spawn(self._start())
+        self.is_running = True
+
+    async def end(self, how: str) -> None:
+        """End the process in a way of UNSTORED_S, if there is one."""
+        if not self.is_running:
+            return
+        self.observe()
+        if how == "stop":
+            await self.process.spawn(self.device.stop())
+            await asyncio.sleep(0)  # the transports report their ends
+        self.is_running, self.machine.has_power = False, how != "power"
+        self.process.pause()
+        self._fleet.network.end_process(self.process)
+        self.disk.leave(self.machine.random if how == "power" else None)
+        stored_s = max(self.started_s, self._fleet.ledger.now() - UNSTORED_S[how])
+        self.holdings = {each: at_s for each, at_s in self.holdings.items() if at_s <= stored_s}
+
+    def read(self, reader: Callable[[Device], T]) -> T:
+        """Read from the device in its own process."""
+        return self.process.context.run(reader, self.device)
+
+    def observe(self) -> None:
+        """Note which writes the device shows."""
+        if self.read(lambda device: device.world.snapshot().peers):
+            self.joined_s = min(self.joined_s, self._fleet.ledger.now())
+        self._fleet.history.observe(
+            self.holdings, self.read(written_values), self._fleet.ledger.now()
+        )
+
+    async def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
+        """Publish at QoS 1, and wait for the acknowledgement."""
+        await self.process.spawn(self.device.publish(topic, payload, qos=1, retain=retain))
+
+    def back_up(self) -> None:
+        """Copy the disk of the stopped device."""
+        folder = self._fleet.folder / f"backup-{self._fleet.next_number()}"
+        self.backup = Image(
+            shutil.copytree(self.disk.folder, folder), dict(self.holdings), self.joined_s
+        )
+
+    def lose_state(self, image: Image | None) -> None:
+        """Put an image on the disk, or else empty it except for the identity. The board gets a new reader."""
+        if image is None:
+            shutil.rmtree(self.disk.folder / "state")
+        else:
+            shutil.rmtree(self.disk.folder)
+            shutil.copytree(image.folder, self.disk.folder)
+        self.holdings = {} if image is None else dict(image.holdings)
+        self.joined_s = inf if image is None else image.joined_s
+        self.reader = self._new_reader()
+
+    def _new_reader(self) -> OrderReader:
+        reader = OrderReader(f"reader-{len(self._fleet.readers)}")
+        self._fleet.readers.append((self.name, reader))
+        return reader
+
+    async def _start(self) -> None:
+        self.turnstile = Turnstile(self.release)
+        self.device = self.release.agent("device").Device(self._config(), sensor=self.turnstile)
+        store: Any = self.device.node._commits._store
+        store.close = cache(store.close)  # a device that is killed does not close it
+        self._fleet.cleanup.callback(store.close)
+        await self.device.start()
+        await self._fleet.network.connect(self.machine.address, lambda: self.reader)
+
+    def _config(self) -> dict[str, Any]:
+        tags = self._fleet.tags
+        config: dict[str, Any] = {
+            "device": self.name,
+            "state": str(self.disk.folder / "state"),
+            "broker": {"host": "localhost", "plain_listen": not tags},
+            "discovery": {"mdns": False},
+            "topology": {"wireless": self.is_leaf} if self.release.has_halls_and_leaves else {},
+            "floor": {"zones": {f"at-{self.name}": [[0, 0], [1, 0], [1, 1]]}},
+            "neighbour": [
+                {
+                    "name": each.name,
+                    "host": each.machine.address,
+                    "port": TLS_PORT if tags else PORT,
+                }
+                for each in self._fleet.boards
+                if each is not self
+            ],
+        }
+        if tags:
+            config["tls"] = {"identity": str(self.identity), "port": TLS_PORT, "tags": tags}
+        return config

@@ -1,0 +1,121 @@
+"""The boards of a life, with their network, their authority and their calendar."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count, permutations
+from typing import TYPE_CHECKING, Final, cast
+
+from sim.devices.disk import simulated_disks
+from sim.devices.ledger import Ledger
+from sim.devices.logs import LogRecorder
+from sim.devices.machines import Machine
+from sim.devices.releases import PRESENT, release
+from sim.devices.tcp import Network
+from sim.lives.board import Board
+from sim.lives.history import History
+from sim.lives.office import Office
+from sim.lives.system import simulated_system
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from contextlib import ExitStack
+    from pathlib import Path
+
+    from sim.devices.disk import Disk
+    from sim.devices.machines import MachineLoop
+    from sim.devices.releases import Release
+    from sim.lives.programs import OrderReader
+
+__all__ = ["DAY_S", "Fleet"]
+
+DAY_S: Final = 86_400
+STEP_DAYS: Final = 7
+"""The most days that pass in one step. After a longer one, a device that runs could take itself for long absent."""
+AWAKE_S: Final = 1.5
+"""How long the devices run between two steps: enough to link again, and for their housekeeping."""
+
+
+class Fleet:
+    """A fleet, which begins without boards.
+
+    Args:
+        folder: An empty folder for all disks.
+        seed: Decides all that is random below the devices.
+        releases: The releases that boards may run.
+        tags: As in `[tls]`; empty for a fleet without identities.
+        log_level: From which level on the story has the devices' log.
+        cleanup: Is closed after all processes have ended.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        seed: int,
+        releases: Sequence[Release],
+        *,
+        tags: str,
+        log_level: int,
+        cleanup: ExitStack,
+    ) -> None:
+        self.folder, self.releases, self.tags, self.cleanup = folder, releases, tags, cleanup
+        self.ledger, self.history, self.network = Ledger(), History(), Network(seed)
+        self.next_number = count(1).__next__
+        self.boards: list[Board] = []
+        self.shelved: list[Board] = []
+        """The boards that stay off until the last check."""
+        self.retired: list[str] = []
+        self.readers: list[tuple[str, OrderReader]] = []
+        """All readers that there ever were, each with its board."""
+        self._seed = seed
+        self._disks: dict[str, Disk] = {}
+        self._parts: dict[str, int] = {}
+        """By board: its part of a split network. The others are in the main part."""
+        used = {release(PRESENT), *releases}
+        cleanup.enter_context(simulated_system(self.network, used, seed))
+        cleanup.enter_context(simulated_disks(self._disks, used))
+        cleanup.enter_context(LogRecorder(self.ledger, folder).installed(used, log_level))
+        self.office = Office(folder / "authority", has_identities=bool(tags))
+
+    @property
+    def running(self) -> list[Board]:
+        """The boards that run."""
+        return [each for each in self.boards if each.is_running]
+
+    def add(self, name: str, code: Release, *, is_leaf: bool) -> Board:
+        """Add a board with a new identity, without starting it."""
+        machine = Machine(name, f"192.0.2.{len(self._disks) + 1}", self._seed)
+        board = Board(self, machine, code, is_leaf=is_leaf)
+        self._disks[name] = board.disk
+        self.boards.append(board)
+        self.office.issue(name, board.identity)
+        self._cut()
+        return board
+
+    def split(self, *boards: Board) -> None:
+        """Cut these boards off from all others."""
+        self._parts |= dict.fromkeys((each.name for each in boards), self.next_number())
+        self._cut()
+
+    def heal(self, *boards: Board) -> None:
+        """Bring these boards back to the main part of the network."""
+        for each in boards:
+            self._parts.pop(each.name, None)
+        self._cut()
+
+    async def wait(self, seconds: float) -> None:
+        """Let the devices run, and then note what they show."""
+        await asyncio.sleep(seconds)
+        for each in self.running:
+            each.observe()
+
+    async def pass_days(self, days: int) -> None:
+        """Let days pass, in which the devices run only for moments."""
+        for left in range(days, 0, -STEP_DAYS):
+            await self.wait(AWAKE_S)
+            cast("MachineLoop", self.network.loop).skip(min(left, STEP_DAYS) * DAY_S)
+        await self.wait(AWAKE_S)
+
+    def _cut(self) -> None:
+        for one, other in permutations(self._disks, 2):
+            self.network.cuts[one, other] = self._parts.get(one) != self._parts.get(other)

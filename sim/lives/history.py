@@ -1,0 +1,65 @@
+"""The acknowledged writes of a life, and the evidence of which disks have them.
+
+A disk has a write if its device has acknowledged it, or has been seen to show it. Nothing inside a device is consulted.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, TypeAlias
+
+if TYPE_CHECKING:
+    from sim.lives.view import Key, View
+
+__all__ = ["History", "Holdings", "Write"]
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A value that a device has accepted."""
+
+    key: Key
+    value: int | None
+    """None for a deletion."""
+    order: int
+    """Of two writes the higher wins: the later one, or for signed documents the one with the higher counter."""
+    device: str
+    release: str
+    at_s: float
+    operator: str = ""
+
+    def __str__(self) -> str:
+        return f"{'the deletion' if self.value is None else self.value} from {self.device}"
+
+
+Holdings: TypeAlias = dict[Write, float]
+"""The writes that a disk has, each with the time since when. 0 stands for a write that was acknowledged as stored."""
+
+
+class History:
+    """All writes of a life."""
+
+    def __init__(self) -> None:
+        self.writes: dict[Key, list[Write]] = defaultdict(list)
+        """Oldest first."""
+        self.orders: dict[int, Write] = {}
+        """The messages that are not retained, by their number."""
+
+    def write_of(self, key: Key, value: object) -> Write | None:
+        """Return the newest write of a value."""
+        return next(
+            (each for each in reversed(self.writes.get(key, [])) if each.value == value), None
+        )
+
+    def observe(self, holdings: Holdings, view: View, now_s: float) -> None:
+        """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion."""
+        for key, writes in self.writes.items():
+            if key in view:
+                shown = self.write_of(key, view[key])
+            else:
+                had = [each.order for each in writes if each in holdings and each.value is not None]
+                deletions = (each for each in writes if each.value is None)
+                shown = next((each for each in deletions if had and each.order > max(had)), None)
+            if shown is not None:
+                holdings.setdefault(shown, now_s)

@@ -1,0 +1,127 @@
+"""Runs one life: its steps in order, with a check after each quiet period. The first check that fails ends it."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final
+
+from sim.checkers.checker import Violation
+from sim.devices.disk import folder_for_disks
+from sim.devices.machines import running
+from sim.devices.releases import PRESENT, WITH_AGENT, release
+from sim.devices.simulation import chosen
+from sim.lives.check import check
+from sim.lives.fleet import DAY_S, Fleet
+from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, WRITES, Step, draw_steps
+from sim.lives.view import KINDS
+from sim.randomness import stream
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from sim.devices.releases import Release
+
+__all__ = ["Options", "Result", "simulate"]
+
+NODES: Final = 3, 3, 3, 4
+TAGS: Final = "mac", "mac", "mac", "signed", ""
+START_S: Final = 1.0
+"""The time for the first boards to link."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The options of a life. The same options give the same life. Lists are separated by commas."""
+
+    seed: int
+    nodes: int = 0
+    """The number of boards at the beginning; 0: the seed draws it from NODES."""
+    faults: str = "swarm"
+    """`swarm` for steps that the seed draws, `none`, or a list of steps in their order."""
+    releases: str = PRESENT
+    """The releases from which each board draws its own."""
+    checks: str = "all"
+    """`all`, or the kinds of values to judge."""
+    log: bool = False
+    """Whether the story has all that the devices log, instead of their warnings."""
+
+
+@dataclass(slots=True)
+class Result:
+    """The result of a life. It depends on the options only."""
+
+    options: Options
+    steps: list[str]
+    timeline: str = ""
+    violations: list[Violation] = field(default_factory=list)
+    story: list[tuple[float, str]] = field(default_factory=list)
+    counts: dict[str, int] = field(default_factory=dict)
+
+
+def simulate(options: Options) -> Result:
+    """Run a life.
+
+    Raises:
+        ValueError: An option names something that does not exist.
+    """
+    options = replace(options, nodes=options.nodes or stream(options.seed, "size").choice(NODES))
+    releases = [
+        release(each) for each in chosen(options.releases, [*WITH_AGENT, PRESENT], "release")
+    ]
+    if options.nodes < 2 or not releases:
+        raise ValueError("a fleet needs at least two devices, and a release")
+    steps = draw_steps(options.seed)
+    if options.faults != "swarm":
+        named = chosen(options.faults, [*WRITES, *EVENTS, CHECK], "step")
+        steps = [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
+    result = Result(options, steps)
+    with ExitStack() as stack:
+        folder = stack.enter_context(folder_for_disks())
+        loop = stack.enter_context(running(options.seed))
+        try:
+            loop.run_until_complete(_live(result, releases, folder, stack))
+        finally:
+            loop.end_processes()
+    return result
+
+
+async def _live(result: Result, releases: list[Release], folder: Path, stack: ExitStack) -> None:
+    options = result.options
+    seed, random = options.seed, stream(options.seed, "fleet")
+    kinds = KINDS if options.checks == "all" else chosen(options.checks, KINDS, "check")
+    level = logging.INFO if options.log else logging.WARNING
+    fleet = Fleet(folder, seed, releases, tags=random.choice(TAGS), log_level=level, cleanup=stack)
+    ledger = fleet.ledger
+    for number in range(1, options.nodes + 1):
+        code = stream(seed, f"release {number}").choice(releases)
+        fleet.add(f"d{number}", code, is_leaf=random.random() < LEAF_SHARE)
+    ledger.tell(f"{', '.join(map(str, fleet.boards))} start; tags: {fleet.tags or 'no identities'}")
+    for board in fleet.boards:
+        await board.start()
+    await fleet.wait(START_S)
+
+    for name in result.steps:
+        if not name.startswith(CHECK):
+            await Step(fleet, seed, name).run()
+        elif findings := await check(fleet, seed, name, kinds):
+            break
+    else:
+        fleet.shelved.clear()
+        findings = await check(fleet, seed, f"{CHECK}.last", kinds)
+
+    result.violations = [
+        *(
+            Violation(round(at_s * 1000), "no-exception", name, text)
+            for at_s, name, text in ledger.exceptions
+        ),
+        *(
+            Violation(round(ledger.now() * 1000), each.check, each.key.name, each.text)
+            for each in findings
+        ),
+    ]
+    result.story = [(at_s, text) for at_s, _, text in ledger.story]
+    result.timeline = fleet.network.trace.hexdigest()
+    ledger.counts["days"], ledger.counts["seconds"] = divmod(round(ledger.now()), DAY_S)
+    result.counts = dict(sorted((+ledger.counts).items()))

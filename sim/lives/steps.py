@@ -1,0 +1,399 @@
+"""The steps of a life: what programs and operators write, and what happens to the fleet.
+
+Each step has its own source of randomness, so that the others stay much the same when shrinking leaves it out.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from flockmq_agent.contract.errors import AgentError
+from flockmq_agent.contract.local_topics import REMOVE_TOPIC
+from flockmq_agent.contract.payloads.hall import hall_setting
+from sim.lives.board import UNSTORED_S
+from sim.lives.history import Write
+from sim.lives.programs import ORDERS
+from sim.lives.view import COUNT_BASE, PREFIX, Key
+from sim.randomness import stream
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sim.lives.board import Board, Image
+    from sim.lives.fleet import Fleet
+
+__all__ = ["CHECK", "EVENTS", "WRITES", "Step", "draw_steps"]
+
+T = TypeVar("T")
+
+WRITES: Final = {
+    "retain": 5,
+    "delete": 3,
+    "order": 3,
+    "reading": 3,
+    "count": 3,
+    "setting": 1,
+    "hall": 1,
+    "model": 1,
+}
+EVENTS: Final = {
+    "off": 2,
+    "on": 2,
+    "restart": 2,
+    "split": 3,
+    "heal": 1,
+    "weeks": 2,
+    "holidays": 1,
+    "shelve": 1,
+    "join": 1,
+    "bench": 1,
+    "wipe": 1,
+    "replace": 1,
+    "backup": 1,
+    "restore": 2,
+    "retire": 1,
+    "renew": 1,
+    "rotate": 2,
+    "dismiss": 1,
+    "upgrade": 3,
+}
+"""The kinds of steps with their weights. Each is a method of `Step`."""
+CHECK: Final = "check"
+"""The step in which the fleet has a quiet period, and is judged."""
+ROUNDS: Final = 2
+EVENTS_IN_ROUND: Final = 5
+KINDS_SHARE: Final = 0.6
+"""The share of the kinds of events that a seed draws from. With fewer kinds, the same ones meet more often."""
+PAUSES_S: Final = 0.01, 0.01, 0.1, 0.1, 0.3, 0.6, 2.5
+BOARDS_MAX: Final = 5
+TOPICS: Final = 5
+COUNTS_MAX: Final = 26
+"""The digits of the largest total that a counter can have."""
+LEAF_SHARE: Final = 0.35
+SILENCE_S: Final = 8.0
+"""How long an operator waits before removing a device that was switched off, so that it no longer counts as alive."""
+
+
+def draw_steps(seed: int) -> list[str]:
+    """Return the names of a life's steps, such as `restore.12`."""
+    random = stream(seed, "steps")
+    events = random.sample(list(EVENTS), round(KINDS_SHARE * len(EVENTS)))
+
+    def writes(number: int) -> list[str]:
+        return random.choices(list(WRITES), list(WRITES.values()), k=number)
+
+    kinds = writes(4) + ["backup"] * ("restore" in events) + writes(4)
+    for number in range(ROUNDS):
+        kinds += [CHECK] * bool(number)
+        for event in random.choices(events, [EVENTS[each] for each in events], k=EVENTS_IN_ROUND):
+            kinds += [event, *writes(random.randint(1, 4))]
+    return [f"{kind}.{number}" for number, kind in enumerate(kinds, 1)]
+
+
+class _ImpossibleError(Exception):
+    """The fleet has nothing to which a step could happen."""
+
+
+class Step:
+    """One step of a life."""
+
+    def __init__(self, fleet: Fleet, seed: int, name: str) -> None:
+        self._fleet, self._office, self._name = fleet, fleet.office, name
+        self._random = stream(seed, name)
+
+    async def run(self) -> None:
+        """Take the step if it is possible, and pause."""
+        kind = self._name.partition(".")[0]
+        with suppress(_ImpossibleError):
+            await getattr(self, f"_{kind}")()
+            self._fleet.ledger.counts[kind] += 1
+            await self._pause()
+
+    async def send_order(self, board: Board) -> None:
+        """Publish a message that all present subscribers must get."""
+        fleet, number = self._fleet, self._fleet.next_number()
+        for each in fleet.boards:
+            if each.reader.is_subscribed:
+                each.reader.owed.add(number)
+        await board.publish(ORDERS, b"%d" % number)
+        write = Write(
+            Key("order", str(number)),
+            number,
+            number,
+            board.name,
+            board.release.name,
+            fleet.ledger.now(),
+        )
+        fleet.history.orders[number], board.holdings[write] = write, 0
+        self._tell(f"order {number} at {board.name}")
+
+    # Writes.
+
+    async def _order(self) -> None:
+        await self.send_order(self._running())
+
+    async def _retain(self, board: Board | None = None) -> None:
+        board, number = board or self._running(), self._fleet.next_number()
+        topic = f"kept/{self._random.randrange(TOPICS)}"
+        await board.publish(topic, b"%d" % number, retain=True)
+        board.holdings[self._record(board, Key("retained", topic), number)] = 0
+
+    async def _delete(self) -> None:
+        board = self._running()
+        key = self._pick(each for each in self._fleet.history.writes if each.kind == "retained")
+        await board.publish(key.name, b"", retain=True)
+        board.holdings[self._record(board, key, None)] = 0
+
+    async def _reading(self, board: Board | None = None) -> None:
+        board, number = board or self._running(), self._fleet.next_number()
+        name = f"{board.name}/{self._pick(['door', 'door', 'window'])}"
+        await board.publish(f"{PREFIX}/sensor/{name}", b'{"number": %d}' % number)
+        self._record(board, Key("reading", name), number)
+
+    async def _count(self, board: Board | None = None) -> None:
+        board = board or self._running()
+        place = sum(each.kind == "count" for each in self._fleet.history.writes)
+        if place < COUNTS_MAX:
+            board.turnstile.amounts.put_nowait(COUNT_BASE**place)
+            self._record(board, Key("count", str(place)), 1)
+
+    async def _setting(self) -> None:
+        name, number = self._pick(["speed", "load"]), self._fleet.next_number()
+        await self._set(name, number, Key("setting", name), number)
+
+    async def _hall(self) -> None:
+        number = 100 + self._fleet.next_number()
+        shelf = {"outline": [[3, 3], [13, 3], [13, 4], [3, 4]], "height_m": number / 100}
+        plan = {"walls": [[0, 0], [16, 0], [16, 10], [0, 10]], "solid": [shelf]}
+        await self._set(hall_setting("map"), plan, Key("hall", "map"), number)
+
+    async def _set(self, name: str, value: object, key: Key, number: int) -> None:
+        board, operator = self._running(), self._pick(self._office.operators)
+        try:
+            counter = await self._office.change_setting(operator, board, name, value)
+        except AgentError as error:
+            self._tell(f"the command fails: {error}")
+            self._record(board, key, number, 0, operator)
+        else:
+            board.holdings[self._record(board, key, number, counter, operator)] = 0
+
+    async def _model(self) -> None:
+        board, operator = self._running(), self._pick(self._office.operators)
+        key, number = Key("model", "detector"), self._fleet.next_number()
+        counter = await self._office.publish_model(operator, board, key.name, number)
+        board.holdings[self._record(board, key, number, counter, operator)] = 0
+
+    # Power, network and time.
+
+    async def _off(self) -> None:
+        self._require(len(self._fleet.running) > 1)
+        await self._end(self._running())
+
+    async def _on(self) -> None:
+        await self._start(self._pick(each for each in self._at_hand() if not each.is_running))
+
+    async def _restart(self) -> None:
+        await self._end(board := self._running())
+        await self._start(board)
+
+    async def _shelve(self) -> None:
+        self._require(len(self._fleet.running) > 2)
+        await self._end(board := self._running())
+        self._fleet.shelved.append(board)
+
+    async def _split(self) -> None:
+        self._cut_off(*self._random.sample(self._fleet.boards, self._pick([1, 1, 2])))
+
+    async def _heal(self) -> None:
+        self._tell("the network heals")
+        self._fleet.heal(*self._fleet.boards)
+
+    async def _weeks(self) -> None:
+        days = self._pick([3, 12, 12, 14, 21, 35])
+        self._tell(f"{days} days pass")
+        await self._fleet.pass_days(days)
+
+    async def _holidays(self) -> None:
+        boards = self._fleet.running
+        for each in boards:
+            await self._end(each)
+        await self._weeks()
+        for each in self._random.sample(boards, len(boards)):
+            await self._start(each)
+            await self._pause()
+
+    # Boards and disks.
+
+    async def _join(self) -> None:
+        await self._start(self._new_board())
+
+    async def _bench(self) -> None:
+        self._cut_off(board := self._new_board())
+        await self._start(board)
+        await self._weeks()
+        await self._heal()
+
+    async def _backup(self) -> None:
+        await self._end(board := self._running())
+        self._tell(f"the disk of {board.name} is copied")
+        board.back_up()
+        await self._start(board)
+
+    async def _restore(self) -> None:
+        board = self._pick(each for each in self._at_hand() if each.backup)
+        await self._lose_state(board, board.backup)
+        await self._commission(board)
+
+    async def _wipe(self) -> None:
+        await self._lose_state(board := self._pick(self._at_hand()), None)
+        await self._commission(board)
+
+    async def _replace(self) -> None:
+        self._require(self._fleet.tags)
+        board = self._pick(self._at_hand())
+        via = self._running(but=board)
+        await self._lose_state(board, None)
+        self._tell(f"{board.name} is revoked at {via.name}, and gets a new identity")
+        await self._office.revoke(board.name, via)
+        shutil.rmtree(board.identity)
+        board.backup = None
+        self._office.issue(board.name, board.identity)
+        await self._commission(board)
+
+    async def _retire(self) -> None:
+        fleet = self._fleet
+        self._require(len(self._at_hand()) > 2)
+        board = self._pick(self._at_hand())
+        via = self._running(but=board)
+        await self._end(board)
+        fleet.boards.remove(board)
+        if fleet.tags:
+            await self._office.revoke(board.name, via)
+        await fleet.wait(SILENCE_S)
+        self._tell(f"{board.name} is retired at {via.name}")
+        await via.publish(REMOVE_TOPIC, board.name.encode())
+        fleet.retired.append(board.name)
+
+    async def _upgrade(self) -> None:
+        board = self._running()
+        code = self._pick(each for each in self._fleet.releases if each is not board.release)
+        await self._end(board)
+        board.release = code
+        await self._start(board)
+
+    # Trust.
+
+    async def _renew(self) -> None:
+        self._require(self._fleet.tags)
+        board, via = self._pick(self._fleet.boards), self._running()
+        self._tell(f"the certificate of {board.name} is renewed at {via.name}")
+        await self._office.renew(board.name, via)
+
+    async def _rotate(self) -> None:
+        self._require(self._fleet.tags)
+        via = self._running()
+        for _ in range(self._pick([1, 3, 4])):
+            self._tell(f"the key changes at {via.name}")
+            await self._office.rotate_key(via)
+            await self._pause()
+
+    async def _dismiss(self) -> None:
+        self._require(self._fleet.tags)
+        operator, via = self._pick(self._office.operators), self._running()
+        self._tell(f"{operator} is revoked at {via.name}")
+        await self._office.replace_operator(operator, f"fitter-{self._fleet.next_number()}", via)
+
+    # Parts of several steps.
+
+    def _new_board(self) -> Board:
+        fleet = self._fleet
+        self._require(len(fleet.boards) < BOARDS_MAX)
+        is_leaf = self._random.random() < LEAF_SHARE
+        return fleet.add(self._name.replace(".", "-"), self._pick(fleet.releases), is_leaf=is_leaf)
+
+    async def _lose_state(self, board: Board, image: Image | None) -> None:
+        other = self._running(but=board)
+        await self._end(board)
+        self._tell(f"{board.name} gets {'its backup' if image else 'an empty disk'}")
+        board.lose_state(image)
+        if self._office.messenger is board:  # the authority's last word may be lost with the disk
+            await self._office.publish(other)
+
+    async def _commission(self, board: Board) -> None:
+        """Start a board that has lost its state. It may work and restart before its first link."""
+        starts_alone = self._pick([0, 0, 1, 2])
+        if not starts_alone:
+            await self._start(board)
+            return
+        self._cut_off(board)
+        for _ in range(starts_alone):
+            await self._end(board)
+            await self._start(board)
+            for write in self._random.sample(
+                [self.send_order, self._retain, self._count, self._reading], 3
+            ):
+                await write(board)
+            await self._fleet.wait(self._pick([0.3, 1.5, 1.5, 1.5, 18]))
+        self._tell(f"{board.name} is connected")
+        self._fleet.heal(board)
+
+    async def _start(self, board: Board) -> None:
+        self._tell(f"{board} starts")
+        await board.start()
+
+    async def _end(self, board: Board) -> None:
+        if board.is_running:
+            how = self._pick(UNSTORED_S)
+            self._tell(f"{board.name} ends ({how})")
+            await board.end(how)
+
+    def _cut_off(self, *boards: Board) -> None:
+        self._tell(f"{'+'.join(each.name for each in boards)} cannot reach the others")
+        self._fleet.split(*boards)
+
+    def _record(
+        self,
+        board: Board,
+        key: Key,
+        value: int | None,
+        counter: int | None = None,
+        operator: str = "",
+    ) -> Write:
+        writes = self._fleet.history.writes[key]
+        order = len(writes) if counter is None else counter
+        writes.append(
+            Write(
+                key,
+                value,
+                order,
+                board.name,
+                board.release.name,
+                self._fleet.ledger.now(),
+                operator,
+            )
+        )
+        signed = f", by {operator} with counter {counter}" if operator else ""
+        self._tell(f"{key} = {value} at {board.name}{signed}")
+        return writes[-1]
+
+    async def _pause(self) -> None:
+        await self._fleet.wait(self._pick(PAUSES_S))
+
+    def _at_hand(self) -> list[Board]:
+        return [each for each in self._fleet.boards if each not in self._fleet.shelved]
+
+    def _running(self, but: Board | None = None) -> Board:
+        return self._pick(each for each in self._fleet.running if each is not but)
+
+    def _pick(self, choices: Iterable[T]) -> T:
+        self._require(listed := list(choices))
+        return self._random.choice(listed)
+
+    def _require(self, condition: object) -> None:
+        if not condition:
+            raise _ImpossibleError
+
+    def _tell(self, text: str) -> None:
+        self._fleet.ledger.tell(f"{self._name}: {text}")

@@ -1,0 +1,92 @@
+"""What a user can read at a device: its snapshot, and the values that a new subscriber gets."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from sim.lives.programs import COUNTER
+
+if TYPE_CHECKING:
+    from flockmq_agent.device import Device
+
+__all__ = [
+    "COUNT_BASE",
+    "KINDS",
+    "PREFIX",
+    "SITE",
+    "Key",
+    "View",
+    "reading_ages_s",
+    "whole_view",
+    "written_values",
+]
+
+SITE: Final = "home"
+PREFIX: Final = f"flock/v1/{SITE}"
+KINDS: Final = (
+    "retained",
+    "order",
+    "count",
+    "reading",
+    "setting",
+    "hall",
+    "model",
+    "state",
+    "zones",
+    "topic",
+)
+"""The kinds of keys."""
+COUNT_BASE: Final = 4
+"""The n-th count adds COUNT_BASE ** n. So the n-th digit of the total tells how often it was counted."""
+
+
+class Key(NamedTuple):
+    """The name of something that a device shows."""
+
+    kind: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
+
+
+View: TypeAlias = dict[Key, object]
+
+
+def written_values(device: Device) -> View:
+    """Return what a device shows of the values that a life writes. Each is the number that was written."""
+    world, view = device.world.snapshot(), View()
+    for topic, payload, _ in device.node.retained_matching("kept/#"):
+        view[Key("retained", topic)] = int(payload)
+    for name, reading in world.all_readings.items():
+        view[Key("reading", "/".join(name))] = reading.message["number"]
+    view |= {Key("setting", name): n for name, n in world.settings.items() if isinstance(n, int)}
+    view |= {Key("model", name): int(each.version) for name, each in world.models.items()}
+    if (hall := getattr(world.floor("map"), "hall", None)) and hall.shelves:
+        view[Key("hall", "map")] = round(hall.shelves[0].height_m * 100)
+        view[Key("hall", "is confirmed")] = hall.is_confirmed
+    total = world.counts.get(COUNTER, 0)
+    for place in range(total.bit_length()):
+        if times := total // COUNT_BASE**place % COUNT_BASE:
+            view[Key("count", str(place))] = times
+    return view
+
+
+def whole_view(device: Device) -> View:
+    """Return all that must be the same on all devices. Call it in the device's process, which has its clock."""
+    world, view = device.world.snapshot(), written_values(device)
+    view |= {Key("state", name): state for name, state in world.states(time.monotonic_ns()).items()}
+    view |= {Key("zones", name): tuple(each.zones) for (name, _), each in world.layouts.items()}
+    for topic, payload, _ in device.node.retained_matching(f"{PREFIX}/#"):
+        if not topic.startswith(f"{PREFIX}/link/"):  # round-trip times never come to rest
+            view[Key("topic", topic.removeprefix(f"{PREFIX}/"))] = payload
+    return view
+
+
+def reading_ages_s(device: Device) -> dict[Key, float]:
+    """Return how old each reading looks. Call it in the device's process."""
+    return {
+        Key("reading", "/".join(name)): (time.monotonic_ns() - each.heard_ns) / 1e9
+        for name, each in device.world.snapshot().all_readings.items()
+    }
