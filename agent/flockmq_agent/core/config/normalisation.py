@@ -23,6 +23,7 @@ from flockmq_agent.contract.text.typed_values import (
 from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.addresses import AddressError, asks_for_tls, parse_address
 from flockmq_agent.core.config.short_forms import MQTT_FACTORY, expand_short_form
+from flockmq_agent.core.config.tables import amqtt
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -89,7 +90,16 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
     for (name, entry), given in zip(_tables(table, *_DEFAULTS), options, strict=True):
         if given is not None:
             entry["options"] = _with_paths(name, entry, given, folder)
+    _make_room_for_amqtt(table)
     return table
+
+
+def _make_room_for_amqtt(table: dict[str, Any]) -> None:
+    """Swap the default ports if amqtt takes flockmq's, unless `[broker]` names a port."""
+    if any(entry.get("port") == amqtt.STANDARD_PORT for _, entry in _tables(table, "amqtt")):
+        table.setdefault("broker", {})
+        for _, entry in _tables(table, "broker"):
+            entry.setdefault("port", amqtt.PORT)
 
 
 def _tables(table: dict[str, Any], *names: str) -> Iterator[tuple[str, dict[str, Any]]]:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import ValueReplaced
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.server.admission.plugins import Plugins
+    from flockmq_broker.server.clients.in_process.guests import Guests
     from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Trie
@@ -133,6 +134,8 @@ class EmbeddedBroker:
             self._addresses[_TLS] = (tls.host, tls.port)
         self._listeners: dict[str, _Listener] = {}
         self._links = links
+        self.guests: Guests | None = None
+        """The clients of another broker in this process, which are shown with this one's."""
         self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
@@ -321,7 +324,7 @@ class EmbeddedBroker:
         sessions = self._router.sessions
         return BrokerStatistics(
             connections=len(self._connections.open),
-            clients=count_connected(sessions.values()),
+            clients=count_connected(sessions.values(), self.guests),
             sessions=len(sessions),
             subscriptions=self.filters.count - self._router.reader_filters,
             log=self._router.backlogs.statistics(sessions.values(), self._router.migration),

@@ -10,6 +10,7 @@ from flockmq_broker.server.links.link import claimed_device
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
+    from flockmq_broker.server.clients.in_process.guests import Guests
     from flockmq_broker.server.clients.sessions.session import Session
 
 __all__ = ["ClientRow", "TopicPreview", "count_connected", "list_clients", "writers_of"]
@@ -40,7 +41,7 @@ class ClientRow(NamedTuple):
     """The number of messages that wait for the client."""
 
 
-def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
+def list_clients(sessions: Iterable[Session], guests: Guests | None) -> list[ClientRow]:
     """Return the clients, connected ones first."""
     rows = [
         ClientRow(
@@ -53,17 +54,31 @@ def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
         )
         for session in _clients(sessions)
     ]
+    rows += [
+        ClientRow(
+            each.name,
+            each.who,
+            each.is_connected,
+            _preview(each.topics),
+            _preview(each.filters),
+            each.waiting,
+        )
+        for each in (guests.describe() if guests else ())
+    ]
     return sorted(rows, key=lambda row: (not row.is_connected, row.name))
 
 
-def count_connected(sessions: Iterable[Session]) -> int:
+def count_connected(sessions: Iterable[Session], guests: Guests | None) -> int:
     """Return the number of connected clients."""
-    return sum(each.output is not None for each in _clients(sessions))
+    own = sum(each.output is not None for each in _clients(sessions))
+    return own + (guests.count_connected() if guests else 0)
 
 
-def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:
+def writers_of(sessions: Iterable[Session], guests: Guests | None, topic: str) -> list[str]:
     """Return the clients that have published on a topic lately."""
-    return sorted(each.sent_id for each in _clients(sessions) if topic in each.writable_topics)
+    names = [each.sent_id for each in _clients(sessions) if topic in each.writable_topics]
+    names += [each.name for each in (guests.describe() if guests else ()) if topic in each.topics]
+    return sorted(names)
 
 
 def _clients(sessions: Iterable[Session]) -> Iterator[Session]:

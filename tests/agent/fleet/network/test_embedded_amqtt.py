@@ -9,7 +9,8 @@ import aiomqtt
 import pytest
 from amqtt.plugins.base import BaseAuthPlugin
 
-from flockmq import ConfigError, Device
+from flockmq import ConfigError, Device, load_config
+from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
     client_at,
@@ -40,6 +41,56 @@ async def test_bare_table_serves_the_fleet_on_loopback(tmp_path, monkeypatch):
     async with Device(file) as device, client_at(device, "flock/v1/+/heartbeat/a") as client:
         assert device._amqtt._settings.addresses == {"default": ("127.0.0.1", 0)}
         await until(lambda: client.got, "a heartbeat")
+
+
+def addresses(**tables):
+    config = load_config({"device": "a", **tables})
+    return *read_settings(config.amqtt, config).addresses["default"], config.broker.port
+
+
+@pytest.mark.parametrize(
+    ("amqtt", "broker", "ports"),
+    [
+        ({}, {}, (1884, 1883)),
+        ({"port": 1883}, {}, (1883, 1884)),
+        ({"port": 1883.0}, {"port": 2000}, (1883, 2000)),
+        ({"port": 1883}, {"host": "127.0.0.1:2000"}, (1883, 2000)),
+        ({"port": 2000}, {}, (2000, 1883)),
+    ],
+)
+def test_own_port_moves_only_if_amqtt_takes_it(amqtt, broker, ports):
+    assert addresses(amqtt=amqtt, **({"broker": broker} if broker else {})) == ("127.0.0.1", *ports)
+
+
+def test_port_is_public_only_where_the_own_port_admits_anybody():
+    broker = {"host": "192.0.2.7", "plain_listen": True}
+    assert addresses(amqtt={"port": 1883}, broker=broker)[0] == "192.0.2.7"
+    assert addresses(amqtt={"port": 1883}, broker=broker, users={})[0] == "127.0.0.1"
+    assert addresses(amqtt={}, broker=broker)[0] == "127.0.0.1"
+
+
+@pytest.mark.parametrize(
+    ("amqtt", "says"),
+    [
+        ({"port": 1883}, r"port in \[amqtt\] and port in \[broker\] are both 1883"),
+        ({"port": 2000, "config_file": "a.yaml"}, "both port and config_file"),
+        ({"port": 70_000}, "port"),
+        ({"port": "1883"}, "port"),
+    ],
+)
+def test_unusable_port_is_explained(amqtt, says):
+    with pytest.raises(ConfigError, match=says):
+        addresses(amqtt=amqtt, broker={"port": 1883})
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("plugin", [ANONYMOUS, f"{__name__}.Password"])
+async def test_neighbour_that_dials_amqtt_is_told_the_right_port(tmp_path, plugin):
+    async with device_with(tmp_path, text=configured({plugin: {}})) as a:
+        wrong = [{"name": "a", "host": "127.0.0.1", "port": port_of(a)}]
+        async with device_with(tmp_path, "b", neighbour=wrong) as b:
+            advice = f"port, which carries no links; use port {a.port} for a"
+            await until(lambda: advice in str(b.report()["problems"]), "the advice")
 
 
 @pytest.mark.virtual_time

@@ -85,7 +85,7 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
     if config.broker.plugins:
         yield _check_plugins(config.broker.plugins)
     if config.amqtt is not None:
-        yield _check_amqtt(config.amqtt, config)
+        yield from _check_amqtt(config.amqtt, config, is_running=is_running)
     for sensor in config.sensors:
         what = f"sensor {sensor.name}".rstrip()
         try:
@@ -226,14 +226,17 @@ def _check_users(config: Config) -> Iterator[Finding]:
         )
 
 
-def _check_amqtt(table: AmqttConfig, config: Config) -> Finding:
+def _check_amqtt(table: AmqttConfig, config: Config, *, is_running: bool) -> Iterator[Finding]:
     from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings  # noqa: PLC0415 - amqtt takes long to import
 
     try:
-        read_settings(table, config)
+        settings = read_settings(table, config)
     except FlockmqError as error:
-        return Finding("missing", str(error))
-    return Finding("ok", "amqtt's configuration")
+        yield Finding("missing", str(error))
+        return
+    yield Finding("ok", "amqtt's configuration")
+    if not is_running:
+        yield from (check_port(host, port) for host, port in settings.addresses.values())
 
 
 def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:

@@ -14,16 +14,17 @@ from flockmq_agent.core.config.tables.brokers import (
 )
 from flockmq_agent.core.config.tables.types import ConfigTable
 
-__all__ = ["EVERYTHING", "PORT", "AmqttConfig"]
+__all__ = ["EVERYTHING", "PORT", "STANDARD_PORT", "AmqttConfig"]
 
+STANDARD_PORT: Final = 1883
 PORT: Final = 1884
-"""amqtt's port if there is no `config_file`."""
+"""amqtt's default port, and flockmq's own if amqtt has `STANDARD_PORT`."""
 EVERYTHING: Final = (CrossingConfig("#"),)
 """The default of `in` and `out`. Unlike an entry that is written out, it leaves QoS 2 as it is."""
 
 
 class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "out"}):
-    """`[amqtt]`: starts amqtt's broker in the device, as a second port to the fleet."""
+    """`[amqtt]`: starts amqtt's broker in the device, as a port to the fleet."""
 
     config_file: str | None = None
     """amqtt's own configuration, in YAML, with its listeners and plugins; by default anybody on 127.0.0.1:1884. Its
@@ -42,9 +43,15 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
     """The most messages a second that amqtt gets from the mesh, commands aside; by default unlimited. Beyond it, QoS 0
     is dropped, and the rest waits on disk."""
+    port: Annotated[int, Meta(ge=0, le=65_535)] | None = None
+    """amqtt's port if there is no `config_file`; by default 1884 on 127.0.0.1. With 1883, flockmq's own port moves to
+    1884, unless `[broker]` names one. A port that is written out is opened on `host` of `[broker]`, but only on
+    127.0.0.1 if `[users]`, `plugins` or `proxies` guard that address."""
 
     def problem(self) -> str:
-        """Check filters and login like those of a bridge. Return the first error, or an empty string."""
+        """Check the port, and filters and login like those of a bridge. Return the first error, or an empty string."""
+        if self.port is not None and self.config_file is not None:
+            return "[amqtt] has both port and config_file; remove port, and write it in `bind` of that file's listener"
         login = self.username, self.password_file
         bridge = BridgeConfig("amqtt", "", 0, self.inward, self.outward, *login)
         return bridge_problem(bridge, "[amqtt]")

@@ -1,6 +1,10 @@
-"""`FleetBroker`: amqtt's broker, with its routing replaced by `routing.py` and its sockets guarded by `connection.py`.
+"""`FleetBroker`: amqtt's broker as a port to the fleet.
 
-amqtt keeps its listeners, its protocol handling, its sessions and its plugins with all their events.
+amqtt keeps its configuration, its listeners, its codec, and its plugins with all their events. What fails the
+conformance tests is replaced: the end of a packet (`connection.py`), take-over and resumption (`session_table.py`), the
+order of requests (`client_loop.py`), and delivery (`routing.py`, `outbox.py`).
+
+Decides: the plugins judge a login by its own connection, before it touches any stored session.
 
 Why a subclass and not a plugin: the event `MESSAGE_BROADCAST` has QoS and retain flag, but cannot keep a forged command
 from amqtt's subscribers, and does not come for wills. A plugin's `broadcast_message` ignores the subscriber's QoS, and
@@ -14,32 +18,35 @@ from __future__ import annotations
 import asyncio
 import resource
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from amqtt.adapters import WebSocketsWriter
 from amqtt.broker import Broker
-from amqtt.contexts import Action
 from amqtt.events import BrokerEvents
-from amqtt.mqtt.disconnect import DisconnectPacket
+from amqtt.mqtt.publish import PublishPacket
 
-from flockmq_agent.fleet.network.embedded_amqtt.connection import (
-    PACKET_BYTES_MAX,
-    Connection,
-    LoopWatch,
-    VersionRefusedError,
-)
-from flockmq_agent.fleet.network.embedded_amqtt.crossing import DeviceUser, may
-from flockmq_agent.fleet.network.embedded_amqtt.routing import Client, Routing
-from flockmq_broker.api.mqtt import MIB
-from flockmq_broker.api.node import Message
-from flockmq_broker.api.runtime import get_logger
+from flockmq_agent.fleet.network.embedded_amqtt.client import shown_id
+from flockmq_agent.fleet.network.embedded_amqtt.client_loop import ClientLoop
+from flockmq_agent.fleet.network.embedded_amqtt.connection import CONNECT_S, Connection, LoopWatch
+from flockmq_agent.fleet.network.embedded_amqtt.crossing import DeviceUser, TopicRights
+from flockmq_agent.fleet.network.embedded_amqtt.decoding import read_connect
+from flockmq_agent.fleet.network.embedded_amqtt.routing import Routing
+from flockmq_agent.fleet.network.embedded_amqtt.session_table import SessionTable
+from flockmq_agent.fleet.network.embedded_amqtt.streams import WebSocketReader
+from flockmq_broker.api.mqtt import packets
+from flockmq_broker.api.node import LINK_PORT_TOPIC, Message, claimed_device
+from flockmq_broker.api.runtime import get_logger, root_reason
 
 if TYPE_CHECKING:
     from amqtt.adapters import ReaderAdapter, WriterAdapter
+    from amqtt.contexts import Action
     from amqtt.mqtt.protocol.broker_handler import BrokerProtocolHandler
     from amqtt.session import Session
+    from websockets.asyncio.server import ServerConnection
 
+    from flockmq_agent.fleet.network.embedded_amqtt.client import Client
     from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicFilters
-    from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink, Uplink
+    from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink
     from flockmq_agent.fleet.network.embedded_amqtt.settings import Settings
 
 __all__ = ["FleetBroker"]
@@ -48,37 +55,10 @@ logger = get_logger(__name__)
 
 _CONNECTIONS_MAX: Final = max(256, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 768)
 """Leaves 768 of the process's open files, usually 1024, to the node's connections and files."""
-_ABSENT_MAX: Final = 1024
-"""Sessions without a connection, as at the node's own port. Beyond it, the one that has been away longest ends."""
-_QUEUED_BYTES_MAX: Final = 64 * MIB
-"""All outboxes together, half of what the node's own port may use. Beyond it, the largest is halved."""
 _CHECK_S: Final = 1.0
-"""Interval for checking these limits."""
+"""Interval for checking the limits of sessions."""
 _LOGIN_CHECKS: Final = 10
 """Checks after which a refused password is tried again."""
-_REFUSED: Final = 0x80
-_CLIENT: Final = "flockmq.client"
-"""The key of a `Client` in the attributes of its session."""
-
-
-class _Visit(Connection):
-    """A connection with what the broker keeps for it."""
-
-    def __init__(
-        self, reader: ReaderAdapter, writer: WriterAdapter, watch: LoopWatch, uplink: Uplink
-    ) -> None:
-        super().__init__(reader, writer, watch)
-        self.uplink = uplink
-        self.client: Client | None = None
-        self.will: Message | None = None
-        self.has_left = asyncio.Event()
-
-
-def _client(session: Session) -> Client:
-    client: Client | None = session.attributes.get(_CLIENT)
-    if client is None:
-        client = session.attributes[_CLIENT] = Client(session)
-    return client
 
 
 class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
@@ -88,16 +68,17 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self, settings: Settings, node: NodeLink, filters: TopicFilters, username: str | None
     ) -> None:
         super().__init__(settings.broker)
-        self.user = DeviceUser(self.plugins_manager, filters, username, settings.passwords)
-        self.routing = Routing(self, node, filters, self.user)
+        self.rights = TopicRights(self.plugins_manager)
+        self.user = DeviceUser(self.rights, filters, username, settings.passwords)
+        self.routing = Routing(self, node, filters, self.user, self.rights)
+        self.table = SessionTable(self, node.is_exclusive)
+        self.link_port = 0
+        """The node's port for neighbours; 0 until the node has started."""
         self._is_used = asyncio.Event()
         self.is_open = asyncio.Event()
         """Set while clients are served."""
-        self._node = node
         self._watch = LoopWatch()
-        self._visits: set[_Visit] = set()
-        self._latest: dict[str, _Visit] = {}
-        """By client id: the connection that has the session, or waits for it."""
+        self._connections: set[Connection] = set()
         self._plugin_uplink = self.routing.uplink()
 
     def ports(self) -> dict[str, int]:
@@ -108,7 +89,7 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
     @property
     def has_unsent(self) -> bool:
         """Whether messages wait for a connected client."""
-        outboxes = (each.client.outbox for each in self._visits if each.client is not None)
+        outboxes = (each.outbox for each in self.table.clients.values() if each.connection)
         return self.routing.is_delivering or any(each.size_bytes for each in outboxes)
 
     async def close_connections(self) -> None:
@@ -117,146 +98,98 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         for server in self._servers.values():
             if server.instance:
                 server.instance.close()
-        for each in self._visits:
-            each.will = None
-        await asyncio.gather(*(each.close() for each in self._visits))
+        await asyncio.gather(*(each.close() for each in self._connections))
+        await asyncio.gather(*(each.has_ended.wait() for each in self.table.owners.values()))
 
     async def _session_monitor(self) -> None:
-        """Run amqtt's monitor and the checks of limits, but only while there are sessions, so that idling is free."""
+        """Check the limits, but only while there are sessions, so that idling is free."""
         await self.is_open.wait()
+        checks = 0
         while True:
-            monitor, checks = asyncio.create_task(super()._session_monitor()), 0
-            try:
-                while self.sessions or self._visits or self.user.is_refused:
-                    await asyncio.sleep(_CHECK_S)
-                    checks += 1
-                    if self.user.is_refused and not checks % _LOGIN_CHECKS:
-                        await self.user.identify()
-                    await self._check_sessions([_client(one) for one, _ in self.sessions.values()])
-            finally:
-                monitor.cancel()
+            while self.sessions or self._connections or self.user.is_refused:
+                await asyncio.sleep(_CHECK_S)
+                checks += 1
+                if self.user.is_refused and not checks % _LOGIN_CHECKS:
+                    await self.user.identify()
+                self.table.enforce_limits()
             self._is_used.clear()
             await self._is_used.wait()
 
-    async def _check_sessions(self, clients: list[Client]) -> None:
-        while sum(each.outbox.size_bytes for each in clients) > _QUEUED_BYTES_MAX:
-            self.routing.shed(max(clients, key=lambda each: each.outbox.size_bytes))
-        for each in clients:
-            unreleased = each.session.inflight_in
-            if sum(len(one.data) for one in unreleased.values()) > 2 * PACKET_BYTES_MAX:
-                unreleased.clear()
-                if each.connection is not None:
-                    each.connection.abort("it does not release its messages of QoS 2")
-        for topic_filter in [each for each, sessions in self.subscriptions.items() if not sessions]:
-            del self.subscriptions[topic_filter]  # amqtt leaves it after UNSUBSCRIBE
-        absent = [each.session for each in clients if each.connection is None]
-        if len(absent) > _ABSENT_MAX:
-            absent.sort(key=lambda each: each.last_disconnect_time or 0)
-            for session in absent[:-_ABSENT_MAX]:
-                logger.warning("amqtt has too many sessions, and ends %s", session.client_id)
-                await self._delete_session(session.client_id)
-
     # Connections.
+
+    async def ws_connected(self, websocket: ServerConnection, listener_name: str) -> None:
+        """Serve a client of a WebSocket listener."""
+        websocket.ping_timeout = None  # the client's keep-alive says how long it may be busy
+        reader, writer = WebSocketReader(websocket), WebSocketsWriter(websocket)
+        await self._client_connected(listener_name, reader, writer)
 
     async def _client_connected(
         self, listener_name: str, reader: ReaderAdapter, writer: WriterAdapter
     ) -> None:
-        """Serve a client through a `Connection`, and clean up however it ends."""
-        visit = _Visit(reader, writer, self._watch, self.routing.uplink())
-        self._visits.add(visit)
+        """Serve a client within the limits of connections, and clean up however it ends."""
+        connection = Connection(reader, writer, self._watch)
+        self._connections.add(connection)
         self._is_used.set()
         try:
-            if len(self._visits) > _CONNECTIONS_MAX:
-                visit.abort(f"{_CONNECTIONS_MAX} clients are connected already")
+            if len(self._connections) > _CONNECTIONS_MAX:
+                connection.abort(f"{_CONNECTIONS_MAX} clients are connected already")
                 return
             await self.is_open.wait()
-            await super()._client_connected(listener_name, visit, visit)
-        except VersionRefusedError:
-            self._servers[listener_name].release_connection()
+            listener = self._servers[listener_name]
+            await listener.acquire_connection()
+            try:
+                await self._serve(connection, listener_name)
+            finally:
+                listener.release_connection()
+            await connection.close()
         finally:
-            visit.release()
-            if (client := visit.client) is not None:
-                client.connection = None
-                if client.session.transitions.is_connected():  # as after a refused login
-                    client.session.transitions.disconnect()
-            if self._latest.get(visit.name) is visit:
-                del self._latest[visit.name]
-            visit.has_left.set()
-            await visit.uplink.flush()
-            self._visits.remove(visit)
+            connection.release()
+            self._connections.remove(connection)
 
-    async def _initialize_client_session(
-        self, reader: _Visit, writer: _Visit, remote_address: str, remote_port: int
-    ) -> tuple[BrokerProtocolHandler, Session]:
-        """Read CONNECT, and end the client's earlier connection, which amqtt would leave open."""
-        found = await super()._initialize_client_session(
-            reader, writer, remote_address, remote_port
-        )
-        handler, session = found
-        visit, client = reader, _client(session)
-        visit.name = session.client_id
-        earlier, self._latest[visit.name] = self._latest.get(visit.name), visit
-        if earlier is not None:
-            earlier.abort()
-            await earlier.has_left.wait()
-            if session.clean_session:  # the earlier one may have been logging in
-                await self._delete_session(visit.name)
-        visit.client, client.connection = client, visit
-        session.delivered_message_queue = visit.inbox
-        # amqtt misses a DISCONNECT that it reads before its message loop runs. Only a resumed session must read.
-        if not (session.inflight_in or session.inflight_out or session.retained_messages_count):
-            visit.may_read.clear()
-        return handler, session
-
-    async def _client_message_loop(self, session: Session, handler: BrokerProtocolHandler) -> None:
-        """Enforce the keep-alive and send the session's outbox while amqtt serves the client."""
-        visit, outbox = handler.reader, _client(session).outbox
-        if session.will_flag and _is_publishable(session.will_topic):
-            payload, is_retained = bytes(session.will_message), bool(session.will_retain)
-            visit.will = Message(session.will_topic, payload, session.will_qos, is_retained)
-        visit.start_keep_alive(session.keep_alive)
-        outbox.is_connected = True
-        send = outbox.send_forever(handler, lambda: visit.heard_s, self._node.is_exclusive)
-        sending = asyncio.create_task(send)
-        visit.may_read.set()
+    async def _serve(self, connection: Connection, listener_name: str) -> None:
         try:
-            await super()._client_message_loop(session, handler)
-        finally:
-            outbox.is_connected = False
-            sending.cancel()
-            await asyncio.gather(sending, return_exceptions=True)
+            handler, session = await read_connect(connection, self.plugins_manager)
+        except EOFError:
+            return
+        connection.name = shown_id(session)
+        if session.keep_alive:
+            session.keep_alive += self.config.timeout_disconnect_delay or 0
+        handler.attach(session, None, connection)
+        if not await self._is_admitted(session, listener_name):
+            if claimed_device(session.client_id) and session.username is None:
+                await self.link_port_notice(connection).to_stream(connection)
+            await handler.mqtt_connack_authorize(authorize=False)
+            return
+        if connection.fault or not self.is_open.is_set():
+            return
+        about = {"client_id": session.client_id, "client_session": session}
+        async with self.table.opened(session, handler, connection) as client:
+            await self.plugins_manager.fire_event(BrokerEvents.CLIENT_CONNECTED, **about)
+            connection.start_keep_alive(session.keep_alive)
+            await ClientLoop(self, client, connection).run()
+        handler.detach()  # the stored session must not keep the connection's buffers
+        await self.plugins_manager.fire_event(BrokerEvents.CLIENT_DISCONNECTED, **about)
 
-    async def _handle_disconnect(
-        self, session: Session, handler: BrokerProtocolHandler, waiter: asyncio.Future[Any]
-    ) -> None:
-        """Route the client's last messages, which amqtt would drop, and then its will."""
-        visit = handler.reader
-        await self._handle_message_delivery(session, handler, None)
-        will = None if isinstance(waiter.result(), DisconnectPacket) else visit.will
-        if will and await may(self.plugins_manager, session, Action.PUBLISH, will.topic):
-            await self.routing.publish(visit.uplink, will, time.monotonic_ns())
-        without_will = asyncio.get_running_loop().create_future()
-        without_will.set_result(DisconnectPacket())
-        await super()._handle_disconnect(session, handler, without_will)
+    async def _is_admitted(self, session: Session, listener_name: str) -> bool:
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                return bool(await self._authenticate(session, self.listeners_config[listener_name]))
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            reason = root_reason(error)
+            logger.warning(
+                "amqtt refuses %s, as a plugin has failed: %s", shown_id(session), reason
+            )
+            return False
 
-    # Messages.
+    def link_port_notice(self, connection: Connection) -> PublishPacket:
+        """Log that a neighbour has dialled amqtt, and return the packet that tells it the right port."""
+        port = self.link_port
+        logger.info("%s dials amqtt's port, but links need port %d", connection.name, port)
+        return PublishPacket.build(
+            LINK_PORT_TOPIC, port.to_bytes(2), None, dup_flag=False, qos=0, retain=False
+        )
 
-    async def _handle_message_delivery(
-        self, session: Session, handler: BrokerProtocolHandler, _: object
-    ) -> bool:
-        """Route the messages that a client has sent, with amqtt's events and checks."""
-        visit, plugins = handler.reader, self.plugins_manager
-        while (received := visit.next_message()) is not None:
-            sent, arrived_ns = received
-            about = {"client_id": session.client_id, "message": sent}
-            await plugins.fire_event(BrokerEvents.MESSAGE_RECEIVED, **about)
-            if not _is_publishable(sent.topic):
-                visit.abort(f"it publishes on {sent.topic[:80]!r}")
-            elif await may(plugins, session, Action.PUBLISH, sent.topic):
-                await plugins.fire_event(BrokerEvents.MESSAGE_BROADCAST, **about)
-                message = Message(sent.topic, bytes(sent.data), sent.qos, sent.retain)
-                await self.routing.publish(visit.uplink, message, arrived_ns)
-        return True
+    # Messages and subscriptions.
 
     async def internal_message_broadcast(
         self, topic: str, data: bytes, qos: int | None = None
@@ -265,32 +198,29 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         message = Message(topic, bytes(data), 1 if qos is None else qos)
         await self.routing.publish(self._plugin_uplink, message, time.monotonic_ns())
 
-    # Subscriptions.
+    def create_offline_session(self, client_id: str) -> tuple[BrokerProtocolHandler, Session]:
+        """Create a session for a plugin."""
+        handler, session = super().create_offline_session(client_id)
+        self.table.add(session)
+        self._is_used.set()
+        return handler, session
+
+    async def _topic_filtering(self, session: Session, topic: str, action: Action) -> bool:
+        return await self.rights.may(session, action, topic)
 
     async def add_subscription(self, subscription: tuple[str, int], session: Session) -> int:
-        """Subscribe at the node too. The values for the subscription wait until its SUBACK is sent."""
-        client, topic_filter = _client(session), subscription[0]
+        """Subscribe in amqtt's table and at the node. Return the code for the SUBACK."""
+        client, topic_filter = self.table.clients[session.client_id], subscription[0]
         if not self.routing.accepts(client, topic_filter):
-            return _REFUSED
-        self._is_used.set()
+            return packets.SUBACK_REFUSED
         qos: int = await super().add_subscription(subscription, session)
-        if qos != _REFUSED:
-            if client.connection is not None and client.connection.task is asyncio.current_task():
-                client.outbox.hold(is_held=True)  # a plugin's subscription has no SUBACK
+        if qos != packets.SUBACK_REFUSED:
             await self.routing.subscribe(client, topic_filter, qos)
         return qos
 
-    async def _publish_retained_messages_for_subscription(
-        self, _: tuple[str, int], session: Session
-    ) -> None:
-        """Send the values that `add_subscription` has queued. amqtt would send those of all clients' filters."""
-        _client(session).outbox.hold(is_held=False)
-
-    def _del_subscription(self, a_filter: str, session: Session) -> int:
-        """Unsubscribe at the node too."""
-        self.routing.unsubscribe(_client(session), a_filter)
-        return int(super()._del_subscription(a_filter, session))
-
-
-def _is_publishable(topic: str) -> bool:
-    return bool(topic) and not topic.startswith("$") and "#" not in topic and "+" not in topic
+    def unsubscribe(self, client: Client, topic_filter: str) -> None:
+        """Undo `add_subscription`, if the client has that filter."""
+        self.routing.unsubscribe(client, topic_filter)
+        self._del_subscription(topic_filter, client.session)
+        if not self.subscriptions.get(topic_filter):
+            self.subscriptions.pop(topic_filter, None)

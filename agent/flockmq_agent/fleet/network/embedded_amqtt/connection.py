@@ -1,10 +1,10 @@
-"""`Connection`: stands between amqtt and a client's socket, and adds the limits that amqtt lacks.
+"""`Connection`: splits a client's stream into packets, and adds the limits that amqtt lacks.
 
-Decides: when a client is read from, how long its messages may have waited, and when it is closed. Closing aborts the
-socket, so amqtt takes it for a lost connection, and the will is due.
+Decides: where a packet ends, how long it may have waited, and when the client is closed. amqtt itself decodes straight
+from the socket, so that after an invalid packet it takes a payload for further packets.
 
-Assumes: amqtt reads the fixed header of a packet byte by byte, and queues a message from a task that it starts after
-reading it. All calls come from amqtt's thread.
+Assumes: all calls come from amqtt's thread, and one task writes at a time. On failure: the socket is aborted, and the
+stream ends as that of a lost connection.
 """
 
 from __future__ import annotations
@@ -13,49 +13,35 @@ import asyncio
 import time
 from collections import deque
 from contextlib import suppress
-from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from amqtt.adapters import ReaderAdapter, WriterAdapter
-from amqtt.mqtt.connack import UNACCEPTABLE_PROTOCOL_VERSION, ConnackPacket
+from amqtt.mqtt.packet import MQTTFixedHeader
 from websockets import ConnectionClosed
 
+from flockmq_agent.fleet.network.embedded_amqtt.streams import keep_data_on_loss
 from flockmq_broker.api.mqtt import MIB
 from flockmq_broker.api.node import enable_keepalive, unread_bytes
 from flockmq_broker.api.runtime import CATCH_UP_DIVISOR, get_logger
 
-if TYPE_CHECKING:
-    from amqtt.session import ApplicationMessage
-
-__all__ = ["PACKET_BYTES_MAX", "Connection", "LoopWatch", "VersionRefusedError"]
+__all__ = ["CONNECT_S", "LINGER_S", "Connection", "LoopWatch"]
 
 logger = get_logger(__name__)
 
-PACKET_BYTES_MAX: Final = 16 * MIB
+_PACKET_BYTES_MAX: Final = 16 * MIB
 """The largest message between amqtt's clients. amqtt holds three copies of it while reading."""
-_CONNECT_S: Final = 60.0
+CONNECT_S: Final = 60.0
 """Time from connecting to being served, as for the node's own clients."""
 _KEEP_ALIVE_FACTOR: Final = 1.5  # MQTT 3.1.1, 3.1.2.10
 _GRACE_S: Final = 0.2
 """Time to read what a seemingly silent client has sent while this thread was blocked."""
-_LINGER_S: Final = 2.0
+LINGER_S: Final = 2.0
 """How long a closing connection waits for its client to read the rest."""
-_INBOX_BYTES: Final = MIB
-"""Messages that amqtt has read and not handled. Beyond it, the client is not read from."""
-_MESSAGE_BYTES: Final = 2000
-"""Memory of amqtt's objects and task for a message. An estimate."""
+_READ_BYTES: Final = 4096
+"""Each such part of a packet counts for the keep-alive, so that a long message may cross a slow radio."""
+_LENGTH_BITS_MAX: Final = 28  # MQTT 3.1.1, 2.2.3
 _TICK_S: Final = 0.01
 """Resolution of `LoopWatch`. A message seems older by up to twice this time."""
-_MQTT5: Final = b"\x00\x04MQTT\x05"
-_HEAD_BYTES: Final = 12
-"""The protocol's name and level in a CONNECT, and the most bytes up to their end."""
-
-_arrived_ns: ContextVar[int] = ContextVar("arrived_ns", default=0)
-"""The arrival of the packet that was read last. amqtt's task for that packet inherits it."""
-
-
-class VersionRefusedError(Exception):
-    """A client has asked for MQTT 5. That is no fault: flockmq's commands try it first."""
 
 
 class LoopWatch:
@@ -84,45 +70,33 @@ class LoopWatch:
             asyncio.get_running_loop().call_later(_TICK_S, self._tick)
 
 
-class _Inbox(asyncio.Queue[Any]):
-    """Replaces a session's queue of received messages. They are kept in `waiting`; the queue only wakes amqtt."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.waiting: deque[tuple[ApplicationMessage, int]] = deque()
-        self.size_bytes = 0
-
-    def put_nowait(self, item: ApplicationMessage) -> None:
-        self.waiting.append((item, _arrived_ns.get()))
-        self.size_bytes += len(item.data) + _MESSAGE_BYTES
-        if self.empty():
-            super().put_nowait(None)
-
-
-class Connection(ReaderAdapter, WriterAdapter):  # type: ignore[misc]  # amqtt ships no types, so its bases are Any
-    """One client's connection. amqtt uses it as reader and as writer."""
+class Connection(WriterAdapter):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
+    """One client's connection."""
 
     def __init__(self, reader: ReaderAdapter, writer: WriterAdapter, watch: LoopWatch) -> None:
         self.name = "a client without a name"
-        self.task = asyncio.current_task()
-        """amqtt's task for this connection."""
-        self.inbox = _Inbox()
-        self.heard_s = time.monotonic()
+        self.fault = ""
+        """Why the broker has closed the connection, if the client was at fault."""
+        self.has_ended = asyncio.Event()
+        """Set once all that the client has sent is handled."""
+        self._heard_s = time.monotonic()
         self.may_read = asyncio.Event()
         self.may_read.set()
         self._reader, self._writer, self._watch = reader, writer, watch
+        # A transport forgets these when it is lost, which may be before its CONNECT is read.
+        self._peer, self._tls = writer.get_peer_info(), writer.get_ssl_info()
         stream = getattr(writer, "_writer", None) or getattr(writer, "_protocol", None)
         self._transport: asyncio.Transport | None = getattr(stream, "transport", None)
         """None at an external listener."""
+        if self._transport is not None and not self._transport.is_closing():
+            keep_data_on_loss(self._transport)
         self._loop = asyncio.get_running_loop()
-        self._timer = self._loop.call_later(_CONNECT_S, self.abort, "it has not logged in in time")
+        self._timer = self._loop.call_later(CONNECT_S, self.abort, "it has not logged in in time")
         self._silence_max_s = 0.0
-        self._arrived_ns, self._caught_up_ns = time.monotonic_ns(), 0
-        self._is_reading = self._is_probing = self._is_drained = self._is_writing = False
-        self._is_at_fault = False
-        self._head = b""
-        self._unanswered_bytes = 0
-        """What the client has sent since a write to it began to wait."""
+        self.arrived_ns = time.monotonic_ns()
+        """The earliest monotonic time at which the packet that was read last may have arrived."""
+        self._caught_up_ns = 0
+        self._is_reading = self._is_probing = self._is_drained = False
         watch.start()
 
     def start_keep_alive(self, keep_alive_s: int) -> None:
@@ -134,87 +108,77 @@ class Connection(ReaderAdapter, WriterAdapter):  # type: ignore[misc]  # amqtt s
         elif self._transport is not None:
             enable_keepalive(self._transport)
 
+    def stop_timer(self) -> None:
+        """Expect nothing more from the client."""
+        self._timer.cancel()
+
     def _check_alive(self, is_suspect: bool) -> None:  # noqa: FBT001 - the callback is called by position
         if not self.may_read.is_set():
-            self.heard_s = time.monotonic()
-        left_s = self.heard_s + self._silence_max_s - time.monotonic()
+            self._heard_s = time.monotonic()
+        left_s = self._heard_s + self._silence_max_s - time.monotonic()
         if left_s <= 0 and is_suspect:
             self.abort("it was silent for longer than its keep-alive allows")
         else:
             delay_s = max(left_s, _GRACE_S)
             self._timer = self._loop.call_later(delay_s, self._check_alive, left_s <= 0)
 
-    def next_message(self) -> tuple[ApplicationMessage, int] | None:
-        """Return the oldest unhandled message, and the earliest monotonic time at which it may have arrived."""
-        if not self.inbox.waiting:
-            return None
-        message, arrived_ns = self.inbox.waiting.popleft()
-        self.inbox.size_bytes -= len(message.data) + _MESSAGE_BYTES
-        if self.inbox.size_bytes <= _INBOX_BYTES // 2:
-            self.may_read.set()
-        return message, arrived_ns
-
-    def abort(self, reason: str = "") -> None:
-        """Close at once. If there is a reason, log it, and ignore what the client has sent since."""
-        self._is_at_fault |= bool(reason)
-        if self._transport is not None:
-            if reason and not self._transport.is_closing():
-                logger.warning("amqtt disconnects %s: %s", self.name, reason)
-            self._transport.abort()
-        self._reader.feed_eof()
-        self.may_read.set()
+    def abort(self, fault: str = "") -> None:
+        """Close at once. What has arrived can still be read, unless the client is at fault."""
+        if fault and not self.fault:
+            self.fault = fault
+            logger.warning("amqtt disconnects %s: %s", self.name, fault)
+        if self._transport is None:
+            self._reader.feed_eof()
+        else:
+            with suppress(AttributeError):  # Python 3.11 cannot abort TLS that was closed twice
+                self._transport.abort()
 
     def release(self) -> None:
-        """Free everything, once amqtt is done with the connection."""
+        """Free everything, once the broker is done with the connection."""
         self.abort()
         self._timer.cancel()
         self._watch.users -= 1
+        self.has_ended.set()
 
-    # amqtt's adapter interfaces.
+    async def read_packet(
+        self, bytes_max: int = _PACKET_BYTES_MAX
+    ) -> tuple[MQTTFixedHeader, bytes]:
+        """Return the fixed header and the body of the next packet. Raises EOFError if none follows."""
+        first, digit = await self._read_start()
+        length, bits = digit & 0x7F, 7
+        while digit & 0x80 and bits < _LENGTH_BITS_MAX:
+            (digit,) = await self._read(1)
+            length, bits = length | (digit & 0x7F) << bits, bits + 7
+        if digit & 0x80 or length > bytes_max:
+            self.abort(f"it sends a packet of more than {bytes_max} bytes")
+            raise EOFError
+        parts = [
+            await self._read(min(left, _READ_BYTES)) for left in range(length, 0, -_READ_BYTES)
+        ]
+        return MQTTFixedHeader(first >> 4, first & 0x0F, length), b"".join(parts)
 
-    async def read(self, n: int = -1) -> bytes:
-        """Read exactly `n` bytes."""
-        if self._is_writing:
-            self._unanswered_bytes += n + _MESSAGE_BYTES // 4
-        if n > PACKET_BYTES_MAX or self._unanswered_bytes > 2 * PACKET_BYTES_MAX:
-            self.abort(f"it sends more than {PACKET_BYTES_MAX} bytes at once, or without reading")
-        if n == 1:  # as at the start of each packet
-            if self.inbox.size_bytes > _INBOX_BYTES:
-                self.may_read.clear()
-            if not self.may_read.is_set():
-                await self.may_read.wait()
-            self._is_reading = True
-            if not self._is_probing:
-                self._is_probing = True
-                self._loop.call_soon(self._probe)
-        data = b""
-        try:
-            with suppress(asyncio.IncompleteReadError, OSError):
-                data = b"" if self._is_at_fault else await self._reader.read(n)
-        finally:
-            self._is_reading = False
-        if len(data) < n:
-            # At the end of the stream, amqtt cancels the tasks of the last packets, even if they have not begun.
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
-            return data
-        if len(self._head) < _HEAD_BYTES:
-            self._head += data[:_HEAD_BYTES]
-            if self._head.endswith(_MQTT5):
-                await self._refuse_version()
+    async def _read_start(self) -> bytes:
+        """Read the first two bytes of a packet, and estimate when they arrived."""
+        await self.may_read.wait()
+        self._is_reading = True
+        if not self._is_probing:
+            self._is_probing = True
+            self._loop.call_soon(self._probe)
+        start = await self._read(2)
         if self._is_drained and time.monotonic_ns() >= self._caught_up_ns:
-            self._arrived_ns, self._caught_up_ns = max(self._arrived_ns, self._watch.polled_ns), 0
-        self._is_drained = False
-        _arrived_ns.set(self._arrived_ns)
-        self.heard_s = time.monotonic()
-        return data
+            self.arrived_ns, self._caught_up_ns = max(self.arrived_ns, self._watch.polled_ns), 0
+        self._is_reading = self._is_drained = False
+        return start
 
-    async def _refuse_version(self) -> None:
-        """Refuse MQTT 5, so that the client can fall back. amqtt would misread its CONNECT, and wait for more."""
-        self.write(ConnackPacket.build(0, UNACCEPTABLE_PROTOCOL_VERSION).to_bytes())
-        await self.drain()
-        await self.close()
-        raise VersionRefusedError
+    async def _read(self, count: int) -> bytes:
+        try:
+            data: bytes = await self._reader.read(count)
+        except OSError:
+            raise EOFError from None
+        if len(data) < count or self.fault:
+            raise EOFError
+        self._heard_s = time.monotonic()
+        return data
 
     def _probe(self) -> None:
         """Note if nothing waits in the socket. Until the client has caught up, all data is as old as its backlog."""
@@ -222,12 +186,10 @@ class Connection(ReaderAdapter, WriterAdapter):  # type: ignore[misc]  # amqtt s
         if self._is_reading and not (self._transport and unread_bytes(self._transport)):
             self._is_drained, now_ns = True, time.monotonic_ns()
             # More may wait in the client's own buffers.
-            catch_up_ns = (now_ns - self._arrived_ns) // CATCH_UP_DIVISOR
+            catch_up_ns = (now_ns - self.arrived_ns) // CATCH_UP_DIVISOR
             self._caught_up_ns = self._caught_up_ns or now_ns + catch_up_ns
 
-    def feed_eof(self) -> None:
-        """End the stream."""
-        self._reader.feed_eof()
+    # amqtt's interface of a writer.
 
     def write(self, data: bytes) -> None:
         """Write, unless the connection is closing."""
@@ -236,26 +198,22 @@ class Connection(ReaderAdapter, WriterAdapter):  # type: ignore[misc]  # amqtt s
 
     async def drain(self) -> None:
         """Wait until the socket takes more. A lost connection is left to the reader, which may have data left."""
-        self._is_writing = True
-        try:
-            with suppress(OSError, ConnectionClosed):
-                await self._writer.drain()
-        finally:
-            self._is_writing, self._unanswered_bytes = False, 0
+        with suppress(OSError, ConnectionClosed):
+            await self._writer.drain()
 
     async def close(self) -> None:
-        """Close once everything is sent, or after `_LINGER_S`."""
+        """Close once everything is sent, or after `LINGER_S`."""
         with suppress(
             OSError, RuntimeError
         ):  # including TimeoutError, and a transport that is closed
-            async with asyncio.timeout(_LINGER_S):
+            async with asyncio.timeout(LINGER_S):
                 await self._writer.close()
         self.abort()
 
     def get_peer_info(self) -> Any:
         """Return the client's address and port."""
-        return self._writer.get_peer_info()
+        return self._peer
 
     def get_ssl_info(self) -> Any:
         """Return the TLS connection, if there is one."""
-        return self._writer.get_ssl_info()
+        return self._tls

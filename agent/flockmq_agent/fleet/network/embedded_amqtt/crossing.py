@@ -27,7 +27,14 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.amqtt import AmqttConfig
     from flockmq_agent.core.config.tables.brokers import CrossingConfig, Crossings
 
-__all__ = ["CLIENT_ID", "DeviceUser", "TopicFilters", "admits_strangers", "may", "stays_in_amqtt"]
+__all__ = [
+    "CLIENT_ID",
+    "DeviceUser",
+    "TopicFilters",
+    "TopicRights",
+    "admits_strangers",
+    "stays_in_amqtt",
+]
 
 logger = get_logger(__name__)
 
@@ -103,9 +110,9 @@ class DeviceUser:
     """
 
     def __init__(
-        self, plugins: PluginManager, filters: TopicFilters, name: str | None, passwords: list[str]
+        self, rights: TopicRights, filters: TopicFilters, name: str | None, passwords: list[str]
     ) -> None:
-        self._plugins = plugins
+        self._rights = rights
         self._filters = filters
         self._name = name
         self._passwords = passwords
@@ -121,7 +128,7 @@ class DeviceUser:
         """Present the user to the authentication plugins, which may attach its rights to the session."""
         for password in self._passwords or (None,):
             session = _session(CLIENT_ID, self._name, password)
-            if is_admitted := await _is_admitted(self._plugins, session):
+            if is_admitted := await _is_admitted(self._rights.plugins, session):
                 break
         self._session = session if is_admitted or self._name is not None else None
         self.is_refused = bool(self._passwords) and not is_admitted
@@ -159,19 +166,31 @@ class DeviceUser:
     async def _may(self, action: Action, topic: str) -> bool:
         if self.is_refused:
             return False
-        return self._session is None or await may(self._plugins, self._session, action, topic)
+        return self._session is None or await self._rights.may(self._session, action, topic)
 
 
-async def may(plugins: PluginManager, session: Session, action: Action, topic: str) -> bool:
-    """Ask the topic plugins as amqtt does. A plugin that fails allows nothing."""
-    if not plugins.is_topic_filtering_enabled():
-        return True
-    try:
-        answers = await plugins.map_plugin_topic(session=session, topic=topic, action=action)
-    except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-        logger.warning("a plugin of amqtt has failed: %s", root_reason(error))
-        return False
-    return all(answers.values())
+class TopicRights:
+    """Asks the topic plugins as amqtt does. A plugin that fails allows nothing, and its failure is counted."""
+
+    def __init__(self, plugins: PluginManager) -> None:
+        self.plugins = plugins
+        self.failures = 0
+        self.last_failure = ""
+
+    async def may(self, session: Session, action: Action, topic: str) -> bool:
+        """Return whether a session may publish on, subscribe to or receive a topic."""
+        if not self.plugins.is_topic_filtering_enabled():
+            return True
+        try:
+            answers = await self.plugins.map_plugin_topic(
+                session=session, topic=topic, action=action
+            )
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            self.failures += 1
+            self.last_failure = root_reason(error)
+            logger.warning("a plugin of amqtt has failed: %s", self.last_failure)
+            return False
+        return all(answers.values())
 
 
 async def admits_strangers(plugins: PluginManager) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.api.mqtt import MIB
@@ -16,6 +17,8 @@ __all__ = ["NodeLink", "Uplink"]
 
 _UPLINK_BYTES: Final = MIB
 """One publisher's messages that may wait for the node. Beyond it, the publisher is not read from."""
+_CALLBACKS_MAX: Final = 4096
+"""The same limit for its acknowledgements: about as many as small messages fit into `_UPLINK_BYTES`."""
 
 
 class NodeLink:
@@ -34,7 +37,7 @@ class NodeLink:
         """See `InProcessClient.remove_filter`."""
         self._loop.call_soon_threadsafe(self._client.remove_filter, topic_filter)
 
-    def publish(self, batch: list[Publish]) -> Awaitable[list[Message]]:
+    def publish(self, batch: list[Publish]) -> Awaitable[list[bool]]:
         """See `InProcessClient.publish`."""
         work = self._client.publish(batch)
         return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
@@ -58,16 +61,29 @@ class Uplink:
         self._on_refused = on_refused
         self._batch: list[Publish] = []
         self._size_bytes = 0
+        self._sent = self._taken = 0
+        self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()
+        """Each with the number of messages that the node must have taken before it is called."""
         self._sending: asyncio.Task[None] | None = None
 
     async def send(self, publish: Publish) -> None:
         """Send a message, and wait if too many are on their way."""
         self._batch.append(publish)
+        self._sent += 1
         self._size_bytes += publish.message.size_bytes
         if self._sending is None:
             self._sending = asyncio.create_task(self._send_batches())
         if self._size_bytes > _UPLINK_BYTES:
             await self.flush()
+
+    async def when_taken(self, callback: Callable[[], None]) -> None:
+        """Call back, in order, once the node has all messages so far; never, if it stops before."""
+        if len(self._callbacks) >= _CALLBACKS_MAX:
+            await self.flush()
+        if self._taken == self._sent:
+            callback()
+        elif self._sending is not None:
+            self._callbacks.append((self._sent, callback))
 
     async def flush(self) -> None:
         """Wait until the node has all messages."""
@@ -78,7 +94,12 @@ class Uplink:
         try:
             while self._batch:
                 batch, self._batch, self._size_bytes = self._batch, [], 0
-                for message in await self._node.publish(batch):
-                    await self._on_refused(message)
+                outcomes = await self._node.publish(batch)
+                for each, is_accepted in zip(batch, outcomes, strict=False):
+                    if each.returns and not is_accepted:
+                        await self._on_refused(each.message)
+                self._taken += len(outcomes)
+                while self._callbacks and self._callbacks[0][0] <= self._taken:
+                    self._callbacks.popleft()[1]()
         finally:
             self._sending = None

@@ -1,4 +1,4 @@
-"""`AmqttPart`: runs amqtt's own broker as a second port of the device.
+"""`AmqttPart`: runs amqtt's own broker as a port of the device.
 
 amqtt has a thread of its own, since its plugins may block. `broker.py` joins it to the node, whose side is
 `flockmq_broker/server/clients/in_process/`. amqtt opens before the node starts and closes after it has stopped, so
@@ -23,6 +23,8 @@ from flockmq_agent.fleet.network.embedded_amqtt.broker import FleetBroker
 from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicFilters, admits_strangers
 from flockmq_agent.fleet.network.embedded_amqtt.logs import LogLimit
 from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink
+from flockmq_agent.fleet.network.embedded_amqtt.roster import Roster
+from flockmq_agent.fleet.network.embedded_amqtt.session_table import ABSENT_MAX
 from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
 from flockmq_broker.api.node import InProcessClient
 from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, start_task
@@ -60,6 +62,7 @@ class AmqttPart(Part):
         self._table = table = config.amqtt
         self._device = config.device
         self._users = users
+        self._own_broker = node.clients
         self._settings = read_settings(table, config)
         self._filters = TopicFilters(table, is_public=bool(self._settings.public))
         keep_s = max((each.keep_s for each in table.outward), default=0.0)
@@ -89,6 +92,7 @@ class AmqttPart(Part):
         finally:
             if self._broker is None:
                 self._end_thread()
+        self._own_broker.guests = Roster(self._broker, self._thread)
         for each in self._table.outward:
             if each.retain:  # amqtt retains these messages for clients that come later
                 self._client.add_filter(each.filter)
@@ -101,6 +105,7 @@ class AmqttPart(Part):
         broker, self._broker = self._broker, None
         if broker is None:
             return
+        self._own_broker.guests = None
         try:
             async with asyncio.timeout(STOP_S):
                 await self._thread.call(self._close(broker))
@@ -110,7 +115,12 @@ class AmqttPart(Part):
 
     def runs(self) -> PartTasks:
         """Exchange messages with amqtt."""
-        return {"amqtt": self._client.run}
+        return {"amqtt": self._run}
+
+    async def _run(self) -> None:
+        if self._broker is not None:
+            self._broker.link_port = self._own_broker.link_port
+        await self._client.run()
 
     async def stop(self) -> None:
         """Take no more of amqtt's messages. It delivers the node's until `close`."""
@@ -140,6 +150,17 @@ class AmqttPart(Part):
                 f"{lost} in all, most recently {broker.routing.last_loss}",
                 "connect clients that are slow or long away to flockmq's own port, which queues on disk",
                 NOTE, times=lost,
+            )  # fmt: skip
+        if evicted := broker.table.evicted:
+            yield ProblemFinding(
+                "amqtt_sessions", "amqtt has ended sessions of absent clients",
+                f"{evicted} in all, since it keeps at most {ABSENT_MAX}",
+                "give clients with changing ids a clean session", NOTE, times=evicted,
+            )  # fmt: skip
+        if failures := broker.rights.failures:
+            yield ProblemFinding(
+                "amqtt_plugin", "amqtt drops messages and subscriptions, since a topic plugin fails",
+                broker.rights.last_failure, f"check the plugins in {source}", times=failures,
             )  # fmt: skip
 
     def _users_limit_strangers(self) -> bool:
@@ -188,9 +209,10 @@ class AmqttPart(Part):
             return None
         host, port = self._settings.addresses[closed[0]]
         if cause.errno == errno.EADDRINUSE:
+            key = "`bind` in amqtt's config_file" if self._table.config_file else "port in [amqtt]"
             return ConfigError(
                 f"port {port} of listener {closed[0]} is in use; stop the other program, or choose another port "
-                "with `bind` in amqtt's config_file"
+                f"with {key}"
             )
         return ConfigError(f"listener {closed[0]} cannot use {host}:{port}: {error_text(cause)}")
 

@@ -13,30 +13,33 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from amqtt.broker import RetainedApplicationMessage
 from amqtt.contexts import Action
 from amqtt.events import BrokerEvents
 from amqtt.session import IncomingApplicationMessage
 
-from flockmq_agent.fleet.network.embedded_amqtt.crossing import CLIENT_ID, may
+from flockmq_agent.fleet.network.embedded_amqtt.crossing import CLIENT_ID
 from flockmq_agent.fleet.network.embedded_amqtt.node_link import Uplink
-from flockmq_agent.fleet.network.embedded_amqtt.outbox import Outbox
 from flockmq_broker.api.mqtt import MIB
 from flockmq_broker.api.node import Message, Publish, Subscribed, Trie
 from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import check_topic_filter, topic_matcher
+from flockmq_broker.api.topics import check_topic_filter, forbidden_character, topic_matcher
 
 if TYPE_CHECKING:
     from amqtt.broker import Broker
-    from amqtt.session import Session
 
-    from flockmq_agent.fleet.network.embedded_amqtt.connection import Connection
-    from flockmq_agent.fleet.network.embedded_amqtt.crossing import DeviceUser, TopicFilters
+    from flockmq_agent.fleet.network.embedded_amqtt.client import Client
+    from flockmq_agent.fleet.network.embedded_amqtt.crossing import (
+        DeviceUser,
+        TopicFilters,
+        TopicRights,
+    )
     from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink
+    from flockmq_agent.fleet.network.embedded_amqtt.outbox import Outbox
 
-__all__ = ["Client", "Routing"]
+__all__ = ["Routing"]
 
 logger = get_logger(__name__)
 
@@ -52,16 +55,6 @@ _LAG_POLL_S: Final = 0.01
 
 
 @dataclass(eq=False)
-class Client:
-    """What flockmq keeps for one of amqtt's sessions."""
-
-    session: Session
-    outbox: Outbox = field(default_factory=Outbox)
-    filters: set[str] = field(default_factory=set)
-    connection: Connection | None = None
-
-
-@dataclass(eq=False)
 class _Request:
     """A subscription that begins when its `Subscribed` comes from the node."""
 
@@ -72,17 +65,30 @@ class _Request:
     done: asyncio.Event = field(default_factory=asyncio.Event)
 
 
+class _Resumption(NamedTuple):
+    """A resumed subscription, which needs only the current commands of its `Subscribed`."""
+
+    client: Client
+    topic_filter: str
+
+
 class Routing:
     """Routes the messages of one amqtt broker."""
 
     def __init__(
-        self, broker: Broker, node: NodeLink, filters: TopicFilters, user: DeviceUser
+        self,
+        broker: Broker,
+        node: NodeLink,
+        filters: TopicFilters,
+        user: DeviceUser,
+        rights: TopicRights,
     ) -> None:
         self._broker = broker
         self._plugins = broker.plugins_manager
         self._node = node
         self._filters = filters
         self._user = user
+        self._rights = rights
         self._trie: Trie[Client] = Trie()
         self._lagging: set[Outbox] = set()
         self._retained_bytes = 0
@@ -114,12 +120,32 @@ class Routing:
         self._node.subscribe(topic_filter, request, own_values)
         await request.done.wait()
 
+    def resume(self, client: Client) -> None:
+        """Queue the current commands for a returning client, which may have missed a fallback."""
+        for topic_filter in client.filters:
+            self._node.subscribe(topic_filter, _Resumption(client, topic_filter), [])
+            self._node.remove_filter(topic_filter)
+
+    def subscribers(self, topic: str) -> list[tuple[Client, int]]:
+        """Return the clients whose filters match a topic, each with its QoS."""
+        return [(client, qos) for client, qos, _ in self._trie.match(topic)[0]]
+
     def unsubscribe(self, client: Client, topic_filter: str) -> None:
         """Remove a subscription, if there is one."""
         if topic_filter in client.filters:
             client.filters.remove(topic_filter)
             self._trie.remove(topic_filter, client)
             self._node.remove_filter(topic_filter)
+
+    async def _on_subscribed(self, subscribed: Subscribed) -> None:
+        match subscribed.token:
+            case _Request() as request:
+                await self._begin(request, subscribed)
+                request.done.set()
+            case _Resumption(client, topic_filter) if topic_filter in client.filters:
+                for each in subscribed.values:
+                    if each.is_command and await self._user.may_leave(each.topic):
+                        await self._queue(client, each._replace(qos=0))
 
     async def _begin(self, request: _Request, subscribed: Subscribed) -> None:
         client, topic_filter = request.client, request.topic_filter
@@ -168,7 +194,7 @@ class Routing:
             await self._announce_retained(message, None)
 
     def _waits_for_subscriber(self, topic: str) -> bool:
-        return any(qos and each.outbox.is_lagging for each, qos, _ in self._trie.match(topic)[0])
+        return any(qos and each.outbox.is_lagging for each, qos in self.subscribers(topic))
 
     async def deliver_forever(self) -> None:
         """Deliver what the node passes on."""
@@ -178,9 +204,7 @@ class Routing:
             self.is_delivering = True
             for each in batch:
                 if isinstance(each, Subscribed):
-                    assert isinstance(each.token, _Request), "as given to the node"
-                    await self._begin(each.token, each)
-                    each.token.done.set()
+                    await self._on_subscribed(each)
                 elif each.is_own:
                     await self._deliver(each)
                 elif await self._user.may_leave(each.topic):
@@ -211,6 +235,9 @@ class Routing:
             await self._deliver_here(message)
 
     async def _deliver_here(self, message: Message) -> None:
+        if forbidden_character(message.topic):  # many subscribers would disconnect on it
+            self.count_loss(1, f"on {message.topic[:80]!r}, which has an invalid character")
+            return
         if self._node.is_exclusive(message.topic) and await self._user.may_leave(message.topic):
             return
         if message.retained:
@@ -226,10 +253,10 @@ class Routing:
 
     async def _queue(self, client: Client, message: Message) -> None:
         session, outbox = client.session, client.outbox
-        if not await may(self._plugins, session, Action.RECEIVE, message.topic):
+        if not await self._rights.may(session, Action.RECEIVE, message.topic):
             return
         if not outbox.is_connected:
-            if not message.qos or session.clean_session or session.is_anonymous:
+            if not message.qos or session.clean_session:
                 return
             await self._announce_retained(message, session.client_id)
         if message.qos and outbox.is_full:
@@ -240,9 +267,14 @@ class Routing:
 
     def shed(self, client: Client) -> None:
         """Drop the older half of a session's messages, and disconnect its client."""
-        self.count_loss(client.outbox.drop_older_half(), f"for {client.session.client_id}")
+        self.count_loss_of(client, client.outbox.drop_older_half(), "its queue was full")
         if client.connection is not None:
             client.connection.abort("it does not read what it is sent")
+
+    def count_loss_of(self, client: Client, messages: int, cause: str) -> None:
+        """Count and log the lost messages of one session."""
+        client.lost += messages
+        self.count_loss(messages, f"for {client.name}, as {cause}")
 
     def count_loss(self, messages: int, whose: str) -> None:
         """Count and log lost messages."""

@@ -28,6 +28,7 @@ _VALUES_MAX: Final = 500_000
 """The most values that fit into such a file. YAML's aliases could multiply them."""
 _DEPTH_MAX: Final = 64
 """Maximum nesting. amqtt's own options have five levels."""
+_TABLE: Final = "[amqtt]"
 _EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - the address is compared, not bound
 
 
@@ -51,8 +52,10 @@ def read_settings(table: AmqttConfig, config: Config) -> Settings:
     Raises:
         FlockmqError: amqtt's configuration or the password cannot be used.
     """
-    source = table.config_file or "[amqtt]"
-    options = _default() if table.config_file is None else _read(Path(table.config_file))
+    source = table.config_file or _TABLE
+    options = (
+        _default(table, config) if table.config_file is None else _read(Path(table.config_file))
+    )
     split = Broker._split_bindaddr_port  # noqa: SLF001 - the check must read an address exactly as amqtt does
     addresses = {}
     try:
@@ -79,9 +82,15 @@ def read_settings(table: AmqttConfig, config: Config) -> Settings:
     return settings
 
 
-def _default() -> dict[str, Any]:
+def _default(table: AmqttConfig, config: Config) -> dict[str, Any]:
+    """Return a configuration that admits anybody, and therefore listens only where flockmq's port does so too."""
+    own = config.broker
+    is_guarded = config.users is not None or own.plugins or own.proxies
+    host = "127.0.0.1" if table.port is None or is_guarded else own.host
+    host = "" if host == "::" else host  # on `::`, asyncio would refuse IPv4
+    port = PORT if table.port is None else table.port
     return {
-        "listeners": {"default": {"type": "tcp", "bind": f"127.0.0.1:{PORT}"}},
+        "listeners": {"default": {"type": "tcp", "bind": f"{host}:{port}"}},
         "plugins": {"amqtt.plugins.authentication.AnonymousAuthPlugin": {"allow_anonymous": True}},
     }
 
@@ -129,7 +138,11 @@ def _is_shallow(options: object) -> bool:
 def _check_listeners(settings: Settings, config: Config) -> None:
     taken = {port: key for key, (_, port) in config.listeners().items() if port}
     for name, (_, port) in settings.addresses.items():
-        where = f"{settings.source}: listener {name}"
+        where = (
+            "port in [amqtt]"
+            if settings.source == _TABLE
+            else f"{settings.source}: listener {name}"
+        )
         if port in taken:
             raise ConfigError(f"{where} and {taken[port]} are both {port}; change one")
         if name in settings.public and not settings.broker.listeners[name].ssl:

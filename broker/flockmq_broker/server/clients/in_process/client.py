@@ -143,16 +143,21 @@ class InProcessClient(MessageTap):
 
     # From the other broker.
 
-    async def publish(self, batch: list[Publish]) -> list[Message]:
-        """Publish one client's messages in order, waiting while the node is full. Return those that do not return."""
+    async def publish(self, batch: list[Publish]) -> list[bool]:
+        """Publish one client's messages in order, waiting while the node is full.
+
+        Returns whether each was accepted. The list ends early if the node stops; the rest must not be acknowledged.
+        """
         await self._has_begun.wait()
-        refused = []
+        outcomes = []
         for each in batch:
             if self._router.slices.is_over():
                 await asyncio.sleep(0)
-            if not await self._publish(each) and each.returns:
-                refused.append(each.message)
-        return refused
+            is_accepted = await self._publish(each)
+            if self._is_stopped:
+                break
+            outcomes.append(is_accepted)
+        return outcomes
 
     async def _publish(self, publish: Publish) -> bool:
         router, (topic, payload, _, retained, *_) = self._router, publish.message

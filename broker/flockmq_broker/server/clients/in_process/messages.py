@@ -54,6 +54,15 @@ class MessageBuffer:
     def __bool__(self) -> bool:
         return bool(self._qos0 or self._reliable or self._commands)
 
+    @property
+    def reliable_count(self) -> int:
+        """The number of messages at QoS 1 and 2."""
+        return len(self._reliable)
+
+    def reliable(self) -> list[Message]:
+        """Return the messages at QoS 1 and 2, without removing them."""
+        return [message for _, message in self._reliable]
+
     def add(self, message: Message) -> None:
         """Append a message."""
         self._serial += 1

@@ -89,12 +89,16 @@ class Client(RawClient):
 
 
 @contextlib.asynccontextmanager
-async def client_at(device, topic_filter=None, qos=2, *, reads=True, port=None, **options):
-    client = Client(*await asyncio.open_connection("127.0.0.1", port or port_of(device)))
+async def client_at(
+    device, topic_filter=None, qos=2, *, reads=True, port=None, tls=None, **options
+):
+    client = Client(*await asyncio.open_connection("127.0.0.1", port or port_of(device), ssl=tls))
     task = None
     try:
         client.send(connect_packet(**options))
-        assert (await client.expect(packets.CONNACK))[1] == 0
+        client.is_resumed, code = await client.expect(packets.CONNACK)
+        if code:
+            raise PermissionError(code)
         if topic_filter is not None:
             assert await client.subscribe(topic_filter, qos) == qos
         task = asyncio.create_task(client.reading()) if reads else None

@@ -9,7 +9,6 @@ from itertools import pairwise
 import pytest
 from amqtt.plugins.base import BasePlugin
 
-from flockmq_agent.fleet.network.embedded_amqtt.broker import _client
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.clients.in_process.messages import BUFFER_BYTES, Message, MessageBuffer
 from tests.agent.fleet.network.embedded_amqtt.devices import (
@@ -40,8 +39,7 @@ class Blocker(BasePlugin):
 
 
 def queued_bytes(device):
-    sessions = device._amqtt._broker.sessions.values()
-    return sum(_client(session).outbox.size_bytes for session, _ in sessions)
+    return sum(each.outbox.size_bytes for each in device._amqtt._broker.table.clients.values())
 
 
 @pytest.mark.virtual_time
@@ -121,7 +119,7 @@ def test_full_buffer_keeps_the_newest_command():
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize("sent", [b"\x30\xff\xff\xff\x7f\x00\x01t", publish("$a", b"")])
+@pytest.mark.parametrize("sent", [b"\x30\xff\xff\xff\x7f\x00\x01t", publish("a/#", b"")])
 async def test_oversized_or_invalid_publish_closes_its_client(tmp_path, sent):
     async with device_with(tmp_path) as device, client_at(device, reads=False) as client:
         client.send(sent)
@@ -132,7 +130,7 @@ async def test_oversized_or_invalid_publish_closes_its_client(tmp_path, sent):
 @pytest.mark.virtual_time
 async def test_log_is_bounded_and_has_no_tracebacks(tmp_path, caplog):
     async with device_with(tmp_path) as device, client_at(device) as client:
-        client.send(*(packets.encode_ack(packets.PUBACK, n) for n in range(1, 200)))
+        client.send(*(publish(f"${n}", b"") for n in range(1, 200)))
         await asyncio.sleep(1)
     warnings = [each for each in caplog.records if each.levelno >= logging.WARNING]
     assert 0 < len(warnings) <= 21

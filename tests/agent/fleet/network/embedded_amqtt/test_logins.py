@@ -1,0 +1,128 @@
+"""A login at amqtt's port is judged by its own connection, before it changes anything."""
+
+import asyncio
+import ssl
+from contextlib import suppress
+
+import pytest
+from amqtt.plugins.base import BaseAuthPlugin, BaseTopicPlugin
+
+from tests.agent.fleet.network.embedded_amqtt.devices import (
+    client_at,
+    configured,
+    device_with,
+    port_of,
+    problems_of,
+    publish,
+)
+from tests.broker.bridge.certificates import Authority
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.virtual_time
+
+PASSWORDS = configured({f"{__name__}.Password": {}, f"{__name__}.Roles": {}})
+ADMIN = {"client_id": "x", "clean": False, "username": "admin", "password": b"right"}
+
+
+class Certificate(BaseAuthPlugin):
+    async def authenticate(self, *, session):
+        return bool(session.ssl_object and session.ssl_object.getpeercert(binary_form=True))
+
+
+class Password(BaseAuthPlugin):
+    async def authenticate(self, *, session):
+        await asyncio.sleep(0.1)
+        if session.username == "admin":
+            session.attributes["is_admin"] = True
+        return {"right": True, "wrong": False}[session.password]
+
+
+class Roles(BaseTopicPlugin):
+    async def topic_filtering(self, *, session=None, topic=None, action=None):
+        if topic == "fails":
+            raise OSError("no database")
+        return topic != "secret" or "is_admin" in session.attributes
+
+
+async def refused(device, **login):
+    with pytest.raises(PermissionError):
+        async with client_at(device, **login):
+            pass
+
+
+async def test_stored_session_lends_no_certificate_and_a_refusal_locks_nobody_out(tmp_path):
+    authority = Authority(tmp_path)
+    certificate, key = map(str, authority.issue("amqtt", "127.0.0.1"))
+    listener = {"ssl": True, "cafile": str(authority.path), "certfile": certificate, "keyfile": key}
+    stranger, board = (ssl.create_default_context(cafile=authority.path) for _ in range(2))
+    board.load_cert_chain(*authority.issue("board"))
+    text = configured({f"{__name__}.Certificate": {}}, tls=listener)
+    async with device_with(tmp_path, text=text) as device:
+        session, port = {"client_id": "board", "clean": False}, port_of(device, "tls")
+        for is_stored in False, True:
+            await refused(device, port=port, tls=stranger, **session)
+            await refused(device, **session)
+            async with client_at(device, port=port, tls=board, **session) as client:
+                assert client.is_resumed == is_stored
+
+
+@pytest.mark.parametrize(
+    ("clean", "password"), [(True, b"wrong"), (False, b"wrong"), (True, b"raises")]
+)
+async def test_refused_login_leaves_connection_will_and_session_alone(tmp_path, clean, password):
+    other = ADMIN | {"clean": clean, "password": password, "will": ("will", b"forged", 0, False)}
+    async with (
+        device_with(tmp_path, text=PASSWORDS) as device,
+        client_at(device, "will", port=device.port) as watcher,
+    ):
+        async with client_at(
+            device, "t", reads=False, will=("will", b"own", 0, False), **ADMIN
+        ) as drive:
+            await refused(device, **other)
+            await drive.quiet()
+            assert watcher.got == []
+        await device.publish("t", b"1", qos=1)
+        await refused(device, **other)
+        async with client_at(device, **ADMIN) as drive:
+            await until(lambda: drive.got, "the waiting message")
+        assert watcher.payloads("will") == [b"own"]
+
+
+@pytest.mark.parametrize(
+    ("topic_filter", "topic", "inherits"),
+    [("secret", "t", False), ("+", "secret", False), ("+", "t", True)],
+)
+async def test_other_user_inherits_no_rights_and_only_a_session_that_it_may_read(
+    tmp_path, topic_filter, topic, inherits
+):
+    async with device_with(tmp_path, text=PASSWORDS) as device:
+        async with client_at(device, topic_filter, **ADMIN):
+            pass
+        await device.publish(topic, b"1", qos=1)
+        async with client_at(device, **ADMIN | {"username": "guest"}) as guest:
+            guest.send(publish("secret", b"forged", retain=True))
+            await asyncio.sleep(3)
+        assert guest.is_resumed == len(guest.got) == inherits
+        assert not device.node.retained_value("secret")
+        assert ("amqtt_lost" in problems_of(device)) is (topic == "secret")
+
+
+async def test_one_of_simultaneous_logins_keeps_the_session(tmp_path):
+    async def log_in():
+        with suppress(EOFError, ConnectionError):
+            async with client_at(device, **ADMIN) as client:
+                await asyncio.sleep(1)
+                client.send(publish("t", b"1", 1))
+                await asyncio.sleep(1)
+                got.extend(client.payloads("t"))
+
+    got = []
+    async with device_with(tmp_path, text=PASSWORDS) as device, client_at(device, "t", **ADMIN):
+        await asyncio.gather(*(log_in() for _ in range(5)))
+    assert got == [b"1"]
+
+
+async def test_failing_topic_plugin_is_a_problem(tmp_path):
+    async with device_with(tmp_path, text=PASSWORDS) as device, client_at(device, "+", **ADMIN):
+        await device.publish("fails", b"1", qos=1)
+        await until(lambda: "amqtt_plugin" in problems_of(device), "the problem")
