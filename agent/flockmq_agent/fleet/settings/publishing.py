@@ -14,10 +14,8 @@ import msgspec
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
 from flockmq_agent.core.interfaces.commissioning import (
-    OWN_SETTINGS,
     is_hall,
     is_saved_work,
-    is_unknown,
 )
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session
 from flockmq_agent.core.signed_documents.kinds import SETTING, key_of
@@ -164,10 +162,6 @@ def _checked(change: SettingChange) -> bytes:
     value = encode_value(change.value, change.name)
     if value == b"null":
         return value
-    if is_unknown(change.name):
-        raise SettingError(
-            f"flockmq has no setting {change.name}; it reads {OWN_SETTINGS}. Name your own without flockmq-"
-        )
     if is_hall(change.name):
         if change.device:
             raise SettingError("a hall is for all devices; leave out --device")

@@ -189,8 +189,8 @@ class SettingStore:
                 )  # fmt: skip
             elif is_unknown(setting.name) and setting.read() is not None:
                 yield ProblemFinding(
-                    "signed", f"the setting {name} has no effect", f"flockmq reads only {OWN_SETTINGS}",
-                    "set it to null", NOTE, about=about,
+                    "signed", f"the setting {name} has no effect on flockmq", f"flockmq reads only {OWN_SETTINGS}",
+                    "unless a program of yours reads it, set it to null", NOTE, about=about,
                 )  # fmt: skip
         for key, (payload, flaw) in self._refused.items():
             if self._node.retained_value(self._topic(key)) == payload:

@@ -146,7 +146,6 @@ async def test_old_hall_stays_when_a_wrong_one_arrives_also_after_a_restart():
             (crossed, {}, "crosses itself"),
             ({"walls": WALLS}, {"device": "a"}, "for all devices"),
             ({"walls": WALLS}, {"name": "flockmq-hall-yard"}, "is flockmq-hall-map"),
-            ({"curve": []}, {"name": "flockmq-command"}, "has no setting flockmq-command"),
         ):
             with pytest.raises(SettingError, match=cause):
                 await set_to(a, value, **options)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -14,7 +15,12 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.interfaces.commissioning import is_hall, is_override
+from flockmq_agent.core.interfaces.commissioning import (
+    OWN_SETTINGS,
+    is_hall,
+    is_override,
+    is_unknown,
+)
 from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.fleet.settings.report import KnownSetting
 
@@ -37,7 +43,13 @@ def set_for_all(
         from flockmq_agent.sensors.commissioning import as_override  # noqa: PLC0415 - it imports the signing code
 
         change = as_override(change)
-    return _publish(target, change, sites)
+    done = _publish(target, change, sites)
+    if is_unknown(change.name):
+        sys.stderr.write(
+            f"warning: only your own programs read {change.name}; flockmq reads {OWN_SETTINGS}. "
+            "A later release may use any name that begins with flockmq-\n"
+        )
+    return done
 
 
 def restore(target: Target, name: str, device: str, counter: int) -> list[SettingResult]:
