@@ -34,6 +34,8 @@ SENSOR_STATE_CHARACTERS_MAX: Final = 32
 name may be a path."""
 SENSORS_MAX: Final = 16
 """Maximum sensors on one device: about as many cameras as one machine can decode. An estimate."""
+CLASS_CHARACTERS_MAX: Final = 128
+"""Maximum length of the name of a classifier's class. The longest one of ImageNet has 121 characters."""
 LABEL_CHARACTERS_MAX: Final = 32
 """Maximum length of a taught label; equal to the limit for an obstacle's kind."""
 NOISE_MAX: Final = 1e6
