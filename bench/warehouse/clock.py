@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import random
 import time
@@ -20,6 +21,7 @@ from unittest.mock import patch
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
 from flockmq_agent.core.reports.process_usage import CpuMeter, LoopMeter
 from flockmq_agent.fleet.telemetry import part as telemetry
+from flockmq_agent.inference.engine.worker import process as worker
 from flockmq_agent.inference.loop import InferenceLoop
 
 if TYPE_CHECKING:
@@ -108,6 +110,8 @@ class HallLoop(VirtualLoop):
             virtual_clocks(self),
             patch.object(asyncio.Handle, "_run", run_callback),
             patch.object(InferenceLoop, "_decide", decide_in_no_time),
+            # Every inference is quick on virtual time. Earlier releases lack these constants.
+            patch.multiple(worker, create=True, QUICK_NS=math.inf, BLOCK_MS=60_000),
             patch.object(self._virtual, "select", select_or_wait),
             patch.multiple(
                 time, thread_time_ns=thread_time_ns, thread_time=lambda: thread_time_ns() / 1e9

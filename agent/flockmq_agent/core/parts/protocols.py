@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.commissioning import ApplyOverride
+    from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.floor.ground import Need
 
 __all__ = ["AnswersFloorQueries", "OverridesConfig", "ReadsClientTopics", "RunsModel"]
@@ -28,6 +29,10 @@ class RunsModel(Protocol):
     @abstractmethod
     def require_outputs(self, describe_misfit: Callable[[Sequence[TensorInfo]], str], /) -> None:
         """Let a version of the model fail its trial if `describe_misfit` objects to its outputs."""
+
+    @abstractmethod
+    def check_meanwhile(self, check: Callable[[FloorBasis], None], /) -> None:
+        """Call back with the floor behind the model's inputs while a worker of this device computes the result."""
 
 
 class ReadsClientTopics(Protocol):

@@ -17,7 +17,7 @@ from flockmq_agent.world.decision.deadlines import NEVER, Deadline, of_ground, o
 
 if TYPE_CHECKING:
     from flockmq_agent.world.decision.basis import FloorBasis
-    from flockmq_agent.world.decision.deadlines import NamedSources
+    from flockmq_agent.world.decision.deadlines import NamedSources, OfGround
     from flockmq_agent.world.decision.settings import Settings
 
 __all__ = ["Decision", "Memory", "Result", "decide"]
@@ -109,6 +109,7 @@ def decide(
     named: NamedSources,
     result: Result,
     now_ns: int,
+    ground: OfGround | None = None,
 ) -> Decision:
     """Decide a command. Call this for each result, and again with the same result at the deadline.
 
@@ -119,9 +120,13 @@ def decide(
         named: The observers and readings that the command requires by name.
         result: The newest result.
         now_ns: The time.
+        ground: What `of_ground` has returned for this basis earlier. It holds until one of its deadlines passes.
     """
+    if ground is None or min(ground.deadlines, default=NEVER).has_passed(now_ns):
+        ground = of_ground(settings, basis, named, now_ns)
+
     # Rule 2. Of several deadlines that have passed, the first gives the reason, since it may explain the others.
-    pose, ground = of_pose(settings, basis), of_ground(settings, basis, named, now_ns)
+    pose = of_pose(settings, basis)
     evidence = _earliest(now_ns, pose, *named.deadlines, *ground.deadlines)
     if evidence.has_passed(now_ns):
         memory = memory._replace(whole_ns=math.inf)
