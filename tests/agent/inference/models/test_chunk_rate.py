@@ -46,13 +46,14 @@ def test_pause_is_limited():
     assert REST_MAX_NS / 2 < rest_ns(60 * S) <= REST_MAX_NS
 
 
-def fetch(late_ns):
-    """Return the seconds of a fetch from an immediate neighbour if each timer is this late."""
+def fetch(late_ns, latency_ns=S // 50):
+    """Return the seconds of a fetch from a neighbour with this latency if each timer is this late."""
     pull, now_ns = ChunkScheduler(CONTENT, 0, "me", 0), 0
     pull.link_up("peer", 0)
     while not pull.whole:
         asks = pull.queries(now_ns)
         for ask in asks:
+            now_ns += latency_ns
             pull.on_have("peer", (1 << CONTENT.count) - 1)
             pull.on_reply("peer", ask.want, ask.want, now_ns)
             for index in ask.want:
@@ -68,3 +69,23 @@ def test_busy_device_fetches_more_slowly_and_completes():
     at_once, a_little, much = fetch(0), fetch(LATE_NS // 2), fetch(4 * LATE_NS)
     assert a_little < 1.2 * at_once
     assert 3 * at_once < much < 20 * at_once
+
+
+def test_fetch_is_faster_only_if_its_chunks_arrive_quickly():
+    cable, radio, slow_radio = (fetch(0, ms * S // 1000) for ms in (2, 20, 50))
+    assert cable < radio / 3
+    assert radio == pytest.approx(slow_radio, rel=0.1)
+    assert len(DATA) / radio < 1_300_000
+
+
+def test_busy_device_backs_off_on_a_fast_link_too():
+    assert fetch(4 * LATE_NS, S // 500) > 2 * fetch(0)
+
+
+def test_slow_chunk_during_a_wait_does_not_empty_the_next_burst():
+    pace = ChunkRateLimit(CONTENT, 0)
+    for _ in range(9):
+        pace.on_chunk(1)
+    pace.spend(pace.chunks(0), 0)
+    pace.on_chunk(S)
+    assert pace.chunks(pace.next_ns) == BURST_CHUNKS

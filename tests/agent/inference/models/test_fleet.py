@@ -86,7 +86,7 @@ def test_chain_of_devices_works_as_a_pipeline(bandwidth):
 
 def test_fetch_is_rate_limited_on_a_fast_link_and_uses_all_of_a_slow_one():
     fast = run(fleet([("d0", "d1")], NAMES[:2], bandwidth=1_000 * MB))["d1"]
-    assert 3.0 <= fast <= 3.6
+    assert 0.3 <= fast <= 1.0
     slow = run(fleet([("d0", "d1")], NAMES[:2], bandwidth=1 * MB, latency_ms=20))["d1"]
     assert slow <= 4 * 1.2
 

@@ -11,7 +11,6 @@ from flockmq_agent.inference.models.limits import (
     AVOID_NS,
     DECLINED_MAX,
     IN_TRANSIT_MAX,
-    NOTE_NS,
     PATIENCE_FIRST_NS,
     REASK_FIRST_NS,
     REASK_NS,
@@ -201,8 +200,8 @@ def test_neighbours_are_notified_only_of_chunks_that_are_new_to_them():
     assert pull.peers_to_notify(S) == ["x"]
     assert pull.peers_to_notify(S) == []
     assert pull.on_chunk("y", 2, piece(2), S)
-    assert pull.peers_to_notify(S + NOTE_NS - 1) == [], "too soon"
-    assert pull.peers_to_notify(S + NOTE_NS) == ["x"]
+    assert pull.peers_to_notify(S + S // 5) == [], "too soon"
+    assert pull.peers_to_notify(S + S // 4) == ["x"]
 
 
 def test_neighbour_that_does_not_know_the_file_is_queried_less_and_less_often():
