@@ -14,6 +14,7 @@ import os
 import sys
 
 from flockmq_agent.contract.errors import AgentError
+from flockmq_agent.contract.text.printable import for_terminal
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.inference.engine.worker.fork_server.bootstrap import start_early_fork_server
 from flockmq_broker.api.errors import FlockmqError
@@ -37,7 +38,7 @@ def main() -> None:
             case arguments:
                 _run_command(arguments)
     except (AgentError, FlockmqError) as error:
-        sys.stderr.write(f"flockmq: {error}\n")
+        sys.stderr.write(for_terminal(f"flockmq: {error}\n"))
         sys.exit(2)
     except KeyboardInterrupt:
         sys.exit(130)

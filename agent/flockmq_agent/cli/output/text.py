@@ -7,7 +7,7 @@ from contextlib import redirect_stdout
 
 import msgspec
 
-from flockmq_agent.contract.text.printable import printable
+from flockmq_agent.contract.text.printable import for_terminal, printable
 
 __all__ = [
     "count_of",
@@ -21,8 +21,8 @@ __all__ = [
 
 
 def print_line(text: str) -> None:
-    """Print a line and flush it, so that a pipe gets it at once."""
-    sys.stdout.write(text + "\n")
+    """Print a line without control characters, and flush it, so that a pipe gets it at once."""
+    sys.stdout.write(for_terminal(text) + "\n")
     sys.stdout.flush()
 
 

@@ -1,6 +1,11 @@
 """Makes untrusted text safe to display."""
 
-__all__ = ["one_line", "printable"]
+import re
+from typing import Final
+
+__all__ = ["for_terminal", "one_line", "printable"]
+
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]|\r(?!\n)")
 
 
 def printable(text: str) -> str:
@@ -8,6 +13,11 @@ def printable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def for_terminal(output: str) -> str:
+    """Escape the characters that control a terminal in a command's whole output. Lines, tabs and JSON stay intact."""
+    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", output)
 
 
 def one_line(text: object) -> str:

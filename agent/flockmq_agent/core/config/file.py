@@ -1,7 +1,8 @@
-"""Reads device.toml, or the file of a hall, into a table."""
+"""Reads the TOML files that users write, such as device.toml or the file of a hall."""
 
 from __future__ import annotations
 
+import re
 import tomllib
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,10 +14,17 @@ from flockmq_broker.api.runtime import read_text
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["read_table"]
+__all__ = ["parse_table", "read_table"]
 
 _BYTES_MAX: Final = 1024 * 1024
 """Maximum file size: ten times the largest useful configuration."""
+_DEPTH_MAX: Final = 128
+"""Maximum nesting of tables and lists. Useful files have less than ten levels, and Python's stack holds about 300."""
+_LONG_KEY: Final = re.compile(
+    rf"""(?:^|[\[{{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){{{_DEPTH_MAX}}}""",
+    re.MULTILINE,
+)
+"""A dotted key with too many parts. It is found before parsing, since tomllib's memory grows with their square."""
 
 
 def read_table(
@@ -41,8 +49,30 @@ def read_table(
     except TextFileError as error:
         raise ConfigError(str(error)) from None
     try:
-        return tomllib.loads(text)
+        return parse_table(text)
+    except ValueError as error:
+        raise ConfigError(f"{path} is not TOML: {error}") from None
+
+
+def parse_table(text: str) -> dict[str, Any]:
+    """Return the contents of a TOML text. Raises ValueError, with the cause and its remedy."""
+    try:
+        table = None if _LONG_KEY.search(text) else tomllib.loads(text)
+    except RecursionError:
+        table = None
     except tomllib.TOMLDecodeError as error:
         from flockmq_agent.core.config.error_messages import explain_syntax  # noqa: PLC0415 - few files have errors
 
-        raise ConfigError(f"{path} is not TOML: {explain_syntax(text, one_line(error))}") from None
+        raise ValueError(explain_syntax(text, one_line(error))) from None
+    if table is None or _is_deeper(table, _DEPTH_MAX):
+        raise ValueError(
+            f"its tables or lists are nested more than {_DEPTH_MAX} deep; remove the extra brackets or dots"
+        )
+    return table
+
+
+def _is_deeper(value: object, levels: int) -> bool:
+    if not isinstance(value, dict | list):
+        return False
+    inner = value.values() if isinstance(value, dict) else value
+    return not levels or any(_is_deeper(each, levels - 1) for each in inner)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-import tomllib
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
-from flockmq_agent.core.config.error_messages import explain_syntax
+from flockmq_agent.core.config.file import parse_table
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, match_keras_name
 from flockmq_agent.inference.models.cases import (
@@ -54,9 +53,11 @@ def read_cases(path: Path) -> tuple[Case, ...]:
     except TextFileError as error:
         raise ModelUnusable(str(error)) from None
     try:
-        return _cases_in(tomllib.loads(text))
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise ModelUnusable(f"{path} is not TOML: {explain_syntax(text, str(error))}") from None
+        document = parse_table(text)
+    except ValueError as error:
+        raise ModelUnusable(f"{path} is not TOML: {error}") from None
+    try:
+        return _cases_in(document)
     except ValueError as error:
         raise ModelUnusable(f"{path}: {error}") from None
 
