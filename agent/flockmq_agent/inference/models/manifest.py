@@ -211,7 +211,7 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     error_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 1.1
     """Maximum forecast error within the health window, as a multiple of the previous version's; 0 allows any."""
     is_urgent: bool = False
-    """Whether devices start their trials without the random delay that spreads the load, as in a rollback."""
+    """Whether devices of 0.7.0 or earlier skip the random delay before their trial, as in a rollback."""
 
     @property
     def is_watched(self) -> bool:

@@ -17,7 +17,6 @@ from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import Variant
 from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import trial_runner, version_fetcher
-from flockmq_agent.inference.models.rollout.follower_context import FleetStatus
 from tests.agent.inference.models.follow import (
     DENSE,
     OTHER,
@@ -36,7 +35,7 @@ from tests.support.waiting import DEADLINE_S, until
 @pytest.mark.slow
 async def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
     first = good(models)
-    drafts = [good(models, str(n), (OTHER, DENSE)[n % 2]) for n in range(2, 8)]
+    drafts = [good(models, str(n), (OTHER, DENSE)[n % 2] + bytes(n)) for n in range(2, 8)]
 
     async with running_follower(tmp_path, models) as it:
         await begin(it, first)
@@ -47,35 +46,9 @@ async def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
             await until(lambda d=decided: len(it.decided) > d + 1, "a decision by it")
             assert it.follower.version_of(it.decided[-1].model.sha256) == draft.version
         assert it.lost() == (0, 0)
-        await until(lambda: len(workers(it)) == 1, "the workers of earlier versions end")
+        await until(lambda: len(workers(it)) == 2, "only the previous version stays loaded")
         assert it.client.statistics().workers_lost == 0
         assert it.client.statistics().models_loaded == 7
-
-
-async def test_trial_starts_after_a_random_delay_if_other_devices_are_alive(
-    tmp_path, models, monkeypatch
-):
-    first, second, third = good(models), good(models, "2", OTHER), good(models, "3")
-    drawn = []
-
-    class AtOnce:
-        def uniform(self, low, high):
-            drawn.append((low, high))
-            return 0.0
-
-    monkeypatch.setattr(trial_runner, "SystemRandom", AtOnce)
-
-    async with running_follower(tmp_path, models) as it:
-        it.fleet = FleetStatus({"other"}, {})
-        await begin(it, first)
-        assert drawn == []
-        it.follower.on_manifest(payload(second, 2))
-        await it.wait_for_status("2", "active", "2")
-        assert drawn == [(0.0, trial_runner.TRIAL_DELAY_MAX_S)]
-        it.fleet = FleetStatus(frozenset(), {})
-        it.follower.on_manifest(payload(third, 3))
-        await it.wait_for_status("3", "active", "3")
-        assert len(drawn) == 1
 
 
 @pytest.mark.slow

@@ -171,7 +171,7 @@ async def test_version_is_proven_only_after_its_health_window(tmp_path, models):
         it.follower.on_manifest(payload(third, 4))
         await it.wait_for_status("3", "active", "3")
         assert it.lost() == (0, 0)
-        await until(lambda: len(workers(it)) == 1, "the version before it ends")
+        assert len(workers(it)) == 2, "the version before it is on standby"
     async with running_follower(tmp_path, models) as it:
         await it.wait_for_status("3", "active", "3")
 

@@ -67,10 +67,15 @@ def loaded(random, threads, compute_ms):
 
     class Client:
         inferences = 0
+        fastest_ns = 10**12
+
+        def statistics(self):
+            return self
 
         async def infer(self, _):
             self.inferences += 1
             taken_ns = round(beside(threads, random, compute_ms) * 1e6)
+            self.fastest_ns = min(self.fastest_ns, taken_ns)
             return SimpleNamespace(output=trial.np.zeros((1, 3)), invoke_ns=taken_ns)
 
     info = SimpleNamespace(
@@ -148,4 +153,20 @@ async def test_failure_of_the_running_version_does_not_reject_the_new_one(virtua
 
     runs.client.infer = fails
     assert await run_trial(new, MANIFEST, runs, lambda _: "") is None
-    assert new.client.inferences == 1 + trial.INFERENCES
+    assert new.client.inferences == 2, "the sample, and one before the failure"
+
+
+@pytest.mark.parametrize(("factor", "compute_ms"), [(3.0, 10), (0.0, 500)])
+async def test_speed_is_not_measured_if_the_verdict_is_known(virtual, factor, compute_ms):
+    new, runs = loaded(Random(1), 0, compute_ms), loaded(Random(1), 0, 10)
+    await inference_ns(runs.client, runs.info, 5)
+    policy = RolloutPolicy(latency_factor_max=factor)
+    await run_trial(new, manifest(sample=MANIFEST.sample, rollout=policy), runs, lambda _: "")
+    assert (new.client.inferences, runs.client.inferences) == (1, 5)
+
+
+async def test_slow_version_is_refused_beside_one_that_has_run(virtual):
+    new, runs = loaded(Random(1), 0, 90), loaded(Random(1), 0, 10)
+    await inference_ns(runs.client, runs.info, 5)
+    with pytest.raises(VersionRejectedError, match="slow"):
+        await run_trial(new, MANIFEST, runs, lambda _: "")

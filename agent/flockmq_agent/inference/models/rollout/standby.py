@@ -1,0 +1,79 @@
+"""Keeps the previous version of a model loaded for a while, so that a rollback needs no new worker.
+
+The standby version makes no inferences. It ends before any other version is loaded, so it does not raise the device's
+peak memory. A rollback checks its manifest, its files on disk and its cases as for any version.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.reports.process_usage import memory_free_mb
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.inference.engine.versions import LoadedVersion
+    from flockmq_agent.inference.models.manifest import Manifest
+
+__all__ = ["StandbyVersion", "loads_alike"]
+
+STANDBY_S: Final = 3_600.0
+"""How long the previous version stays loaded after its successor is proven. An operator who watches a rollout decides
+within this time; a later rollback loads the version from disk. The value is an estimate, not measured."""
+FREE_MB_MIN: Final = 200
+"""The previous version ends if less memory than this is free: enough for another worker with the largest model. The
+value is an estimate, not measured."""
+CHECK_S: Final = 5.0
+"""Interval for checking the free memory."""
+
+
+def loads_alike(loaded: Manifest, wanted: Manifest) -> bool:
+    """Return whether a worker that has passed the sample of one manifest can serve another."""
+    return (
+        loaded.variants == wanted.variants
+        and loaded.tensors == wanted.tensors
+        and loaded.sample == wanted.sample
+    )
+
+
+class StandbyVersion:
+    """Holds at most one loaded version that is not in use.
+
+    Args:
+        retire: Ends a version's worker.
+    """
+
+    def __init__(self, retire: Callable[[LoadedVersion], None]) -> None:
+        self._retire = retire
+        self._kept: tuple[Manifest, LoadedVersion] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def keep(self, manifest: Manifest, version: LoadedVersion) -> None:
+        """Keep a version until STANDBY_S have passed or memory is short."""
+        self.end()
+        self._kept = manifest, version
+        self._check(STANDBY_S)
+
+    def find(self, wanted: Manifest) -> LoadedVersion | None:
+        """Return the kept version if it can serve a manifest."""
+        if self._kept is None:
+            return None
+        manifest, version = self._kept
+        return version if loads_alike(manifest, wanted) else None
+
+    def end(self, unless: LoadedVersion | None = None) -> None:
+        """Give up the kept version, and end its worker unless it is the given version."""
+        kept, self._kept = self._kept, None
+        if self._timer is not None:
+            self._timer.cancel()
+        if kept is not None and kept[1] is not unless:
+            self._retire(kept[1])
+
+    def _check(self, left_s: float) -> None:
+        if left_s <= 0 or memory_free_mb() < FREE_MB_MIN:
+            self.end()
+        else:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(CHECK_S, self._check, left_s - CHECK_S)
