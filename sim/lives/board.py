@@ -156,8 +156,7 @@ class Board:
                     "host": each.machine.address,
                     "port": TLS_PORT if tags else PORT,
                 }
-                for each in self._fleet.boards
-                if each is not self
+                for each in self._fleet.neighbours_of(self)
             ],
         }
         if tags:

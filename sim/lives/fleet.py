@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count, permutations
+from math import isqrt
 from typing import TYPE_CHECKING, Final, cast
 
 from sim.devices.disk import simulated_disks
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 __all__ = ["DAY_S", "Fleet"]
 
 DAY_S: Final = 86_400
+ALL_LINKED_MAX: Final = 8
 STEP_DAYS: Final = 7
 """The most days that pass in one step. After a longer one, a device that runs could take itself for long absent."""
 AWAKE_S: Final = 1.5
@@ -91,6 +93,14 @@ class Fleet:
         self.office.issue(name, board.identity)
         self._cut()
         return board
+
+    def neighbours_of(self, board: Board) -> list[Board]:
+        """Return the boards that a board dials: all others, or in a large fleet four, as on a torus."""
+        boards, at = self.boards, self.boards.index(board)
+        if len(boards) <= ALL_LINKED_MAX:
+            return [each for each in boards if each is not board]
+        row = isqrt(len(boards))
+        return [boards[(at + step) % len(boards)] for step in (-row, -1, 1, row)]
 
     def split(self, *boards: Board) -> None:
         """Cut these boards off from all others."""

@@ -56,7 +56,7 @@ def simulated_system(network: Network, releases: Collection[Release], seed: int)
 
 
 def _kernel(releases: Collection[Release]) -> Iterator[_Replacement]:
-    read_text = Path.read_text
+    read_text, seed = Path.read_text, random.Random.seed
 
     def read_unless_measured(path: Path, *arguments: Any, **options: Any) -> str:
         if path.name == "boot_id":
@@ -65,10 +65,15 @@ def _kernel(releases: Collection[Release]) -> Iterator[_Replacement]:
             raise FileNotFoundError(path)
         return read_text(path, *arguments, **options)
 
+    def seed_from_clock(generator: random.Random, given: Any = None) -> None:
+        # Drawing a seed would make a run depend on whether a library has made its generator in an earlier run.
+        seed(generator, time.monotonic_ns() if given is None else given)
+
     def refuse(*_: object) -> None:
         raise OSError(errno.EPERM, "the simulator has no real sockets")
 
     yield Path, "read_text", read_unless_measured
+    yield random.Random, "seed", seed_from_clock
     yield time, "process_time", float
     yield socket.socket, "__init__", refuse
     synchronised = SimpleNamespace(adjtimex=lambda _: 0)
