@@ -78,6 +78,7 @@ def _has_inference(context: PartContext) -> bool:
 
 PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
+    _PartSpec("readings", "fleet.readings:ReadingsPart"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
     _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
@@ -96,6 +97,7 @@ PARTS: Final = (
     ),
     _PartSpec("stops", "fleet.history.stops:StopsPart", lambda context: context.config.command),
     _PartSpec("settings", "fleet.settings:SettingsPart"),
+    _PartSpec("agreement", "fleet.agreement:AgreementPart"),
     _PartSpec("inference", "inference:InferencePart", _has_inference),
     _PartSpec(
         "lost objects",

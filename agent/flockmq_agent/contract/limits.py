@@ -47,9 +47,9 @@ REASON_CHARACTERS_MAX: Final = 200
 # The world
 KEPT_TOPICS_MAX: Final = 90_000
 """Maximum retained topics, including deleted ones. The mesh's retained map has the same limit."""
-FRESH_TOPICS_MAX: Final = 10_000
-"""Maximum best-effort ("fresh") topics, which are readings, inferences, resources and links. Enough for 1,000 devices
-with ten each, about 10 MB."""
+FRESH_TOPICS_MAX: Final = 30_000
+"""Maximum best-effort ("fresh") topics, which are readings, inferences, resources and links. Enough for 100 devices
+with the most readings, or 1,000 with thirty topics each. A topic takes about 1.5 KB."""
 READINGS_PER_DEVICE_MAX: Final = 256
 """Enough for 16 sensors with 16 readings each. Stops a device that keeps inventing names from evicting the readings of
 other devices."""

@@ -3,6 +3,9 @@
 The digest covers the state that changes seldom: the statuses of devices, published models, alerts, zones, remembered
 objects, and which observers are heard. Devices that hear the same observers derive the same objects. Positions, counts
 and tasks are left out, since they change too often for two devices to hold the same ones at one moment.
+
+Retained values, which include counts and tasks, readings and settings are compared elsewhere (`fleet/agreement/`). A
+device that finds a lasting difference in them reports a problem, and does not count as agreeing.
 """
 
 from __future__ import annotations
@@ -12,10 +15,12 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from flockmq_agent.contract.payloads.problem import DISAGREEMENT
+
 if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["Agreement", "AgreementCheck", "shared_digest"]
+__all__ = ["Agreement", "AgreementCheck", "shared_digest", "shared_values"]
 
 Agreement: TypeAlias = Literal["agrees", "comparing", "differs", "untold"]
 """`comparing`: the digests differ, which messages in flight may explain. `untold`: the device's release has none."""
@@ -39,6 +44,19 @@ def shared_digest(world: Snapshot) -> str:
         sorted(each.name for floor in world.floors.values() for each in floor.observers),
     )
     return blake2b(msgspec.json.encode(contents), digest_size=DIGEST_BYTES).hexdigest()
+
+
+def shared_values(world: Snapshot) -> dict[str, object]:
+    """Return what `shared_digest` covers, by topic."""
+    values: dict[tuple[str, ...], object] = {}
+    values |= {("status", device): each.state for device, each in world.status.items()}
+    values |= {("model", name): each.version for name, each in world.models.items()}
+    values |= {("alert", *key): each.message.state for key, each in world.alerts.items()}
+    values |= {("floor", *key): sorted(each.zones.items()) for key, each in world.layouts.items()}
+    for floor in world.floors.values():
+        values |= {("landmark", name): None for name in floor.landmarks}
+        values |= {("tracks", each.device, each.sensor): None for each in floor.observers}
+    return {"/".join(("flock/v1", world.site, *levels)): value for levels, value in values.items()}
 
 
 class _Compared(NamedTuple):
@@ -78,7 +96,15 @@ class AgreementCheck:
                     misses += 1
                 self._compared[device] = _Compared(heard.heard_ns, misses)
                 found[device] = _agreement(misses)
-        return found
+        reporting = [each for each in found if _reports_difference(world, each)]
+        if not reporting and _reports_difference(world, world.device):
+            reporting = list(found)
+        return found | dict.fromkeys(reporting, "differs")
+
+
+def _reports_difference(world: Snapshot, device: str) -> bool:
+    heard = world.resources.get(device)
+    return heard is not None and any(each.kind == DISAGREEMENT for each in heard.message.problems)
 
 
 def _agreement(misses: int) -> Agreement:

@@ -44,6 +44,8 @@ class Outcome(StrEnum):
     """The result of applying a message to the world."""
 
     APPLIED = "applied"
+    DELETED = "deleted"
+    """An empty message has deleted a reading, so there is no value to act on."""
     STALE = "stale"
     """The world already had this message or a newer one."""
     EXPIRED = "expired"

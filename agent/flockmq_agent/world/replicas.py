@@ -9,11 +9,13 @@ from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.messages import Count, TaskSet
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.crdt.shares import Share, add_up
 
 __all__ = [
     "counter_of",
     "prune_context",
     "replica_name",
+    "share_of",
     "task_set_of",
     "to_count",
 ]
@@ -31,22 +33,23 @@ def counter_of(device: str, message: Count) -> PnCounter:
     )
 
 
-def to_count(device: str, counter: PnCounter) -> Count:
-    """Return the message for a counter, which contains only this device's own replicas.
+def share_of(message: Count, clock: int) -> Share:
+    """Return the share in a message. Without starts that fit its sums, it covers all starts up to its `clock`."""
+    ups, downs = add_up(message.replicas.values())
+    listed_ups, listed_downs = add_up(message.starts.values())
+    folded = ups - listed_ups, downs - listed_downs
+    if min(folded) < 0 or not (message.starts or message.folded_until):
+        return Share(clock, (ups, downs))
+    return Share(message.folded_until, folded, message.starts)
 
-    The replicas of earlier incarnations are summed into one, since every device joins all replicas with each message. A
-    device's newest message replaces its earlier ones, so the total stays right.
-    """
-    own = sorted(
-        (int(replica.removeprefix(device + ":")), pair)
-        for replica, pair in counter.replicas()
-        if replica.startswith(device + ":")
-    )
-    earlier, newest = own[:-1], own[-1:]
-    if earlier:
-        ups, downs = zip(*(pair for _, pair in earlier), strict=True)
-        newest.insert(0, (earlier[-1][0], (sum(ups), sum(downs))))
-    return Count(replicas={str(incarnation): pair for incarnation, pair in newest})
+
+def to_count(share: Share, start: int, incarnation: int) -> Count:
+    """Return the message for a device's own share, in the start with this id and incarnation."""
+    others = (sums for each, sums in share.starts.items() if each != start)
+    earlier = add_up((share.folded, *others))
+    replicas = {str(incarnation - 1): earlier} if any(earlier) else {}
+    replicas[str(incarnation)] = share.starts.get(start, (0, 0))
+    return Count(replicas=replicas, starts=dict(share.starts), folded_until=share.folded_until)
 
 
 def task_set_of(message: TaskSet) -> OrSet:

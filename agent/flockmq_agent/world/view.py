@@ -12,6 +12,7 @@ import msgspec
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.messages import Obstacle
+from flockmq_agent.world.crdt.registers import Register
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
 __all__ = ["Heard", "ReadingView", "Seen", "View", "heard_since"]
@@ -114,17 +115,30 @@ class ReadingView:
         self.newest: View[Key, Heard[Mapping[str, Any]]] = View()
         self._names: dict[str, EvictionPolicy] = {}
         """By device: the names of its readings."""
+        self._registers: dict[str, dict[str, Register[Any]]] = {}
+        self._verified_ns: dict[str, int] = {}
 
-    def put(self, key: Key, reading: Heard[Mapping[str, Any]]) -> str | None:
-        """Store a reading, and return the name of the reading that was evicted for it; None if none was."""
+    def put(
+        self,
+        key: Key,
+        reading: Heard[Mapping[str, Any]] | None,
+        now_ns: int,
+        register: Register[Any] | None = None,
+    ) -> str | None:
+        """Store a reading or its deletion, and return the name of the reading that was evicted for it, if any."""
         device, name = key
         names = self._names.get(device)
         if names is None:
             names = self._names[device] = EvictionPolicy(READINGS_PER_DEVICE_MAX)
-        evicted = names.use(name, reading.heard_ns)
+            self._registers[device] = {}
+        evicted = names.use(name, now_ns)
         if evicted is not None:
-            self.newest.set((device, evicted), None)
+            self.remove((device, evicted))
         self.newest.set(key, reading)
+        if register is not None and register.stamp[2] == device:
+            self._registers[device][name] = register
+        else:
+            self._registers[device].pop(name, None)
         return evicted
 
     def remove(self, key: Key) -> None:
@@ -133,14 +147,28 @@ class ReadingView:
         names = self._names.get(device)
         if names is not None:
             names.remove(name)
+            self._registers[device].pop(name, None)
             if not names:
-                del self._names[device]
+                del self._names[device], self._registers[device]
+                self._verified_ns.pop(device, None)
         self.newest.set(key, None)
 
-    def remove_device(self, device: str) -> None:
-        """Remove all readings of a device."""
-        for name in self._names.pop(device, ()):
-            self.newest.set((device, name), None)
+    def names(self, device: str) -> list[str]:
+        """Return the names of a device's readings."""
+        return list(self._names.get(device, ()))
+
+    def registers(self, device: str) -> Mapping[str, Register[Any]]:
+        """Return stamp and payload of the readings and deletions that a device has published itself, by name."""
+        return self._registers.get(device, {})
+
+    def verify(self, device: str, at_ns: int) -> None:
+        """Record that no quiet reading of a device was missing at this time."""
+        if device in self._names:
+            self._verified_ns[device] = at_ns
+
+    def verified_ns(self, device: str) -> int | None:
+        """Return the time of the last `verify`, if there was one."""
+        return self._verified_ns.get(device)
 
     def crowd(self, device: str) -> str:
         """Describe the common prefix of a device's reading names if they fill its quota; empty otherwise."""

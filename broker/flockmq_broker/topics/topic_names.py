@@ -220,6 +220,21 @@ def outdone_topic(*, site: str, kind: str, name: str) -> str:
     return _join(f"flock/v1/{_id(site)}/outdone", kind, name)
 
 
+def outdone_count_topic(*, site: str, device: str, name: str, share: str) -> str:
+    """Topic of a share of a count that its device's newest message lacks."""
+    return _join(f"flock/v1/{_id(site)}/outdone-count", device, name, share)
+
+
+def unconfirmed_topic(*, site: str, digest: str, name: str) -> str:
+    """Topic of a revoked operator's saved work, or of the setting that replaces it."""
+    return _join(f"flock/v1/{_id(site)}/unconfirmed", digest, name)
+
+
+def retired_topic(*, site: str, device: str) -> str:
+    """Topic of a revoked device's certificate."""
+    return _join(f"flock/v1/{_id(site)}/retired", device)
+
+
 def resources_topic(*, site: str, device: str) -> str:
     """Topic of a device's resource usage."""
     return _join(f"flock/v1/{_id(site)}/resources", device)

@@ -86,6 +86,7 @@ VALID = {
         at_ms=AT_MS,
     ),
     "link": messages.Link(state="up", rtt_ms=None, at_ms=AT_MS),
+    "outdone-count": messages.OutdoneCount(replicas={"0": (5, 1)}),
     "hourly": messages.Hourly(from_ms=AT_MS, count=1391, noise=10.0),
     "alert": messages.Alert(
         rule="gas",
@@ -104,7 +105,8 @@ VALID = {
 
 UNTYPED = {
     "call", "reply", "chunk", "bridge", "certificate", "revocation", "fleet-key", "local", "frame",
-    "announcement", "other", "picture", "wanted", "commands", "setting", "device-setting", "outdone"}  # fmt: skip
+    "announcement", "other", "picture", "wanted", "commands", "setting", "device-setting", "outdone",
+    "unconfirmed", "retired"}  # fmt: skip
 """Topic classes whose payloads have their own decoders."""
 
 

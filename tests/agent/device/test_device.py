@@ -70,7 +70,6 @@ def counts(device):
 
 @pytest.mark.slow
 async def test_count_never_decreases_after_a_lost_disk(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.COUNT_FROM_S", 0.5)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.1)
 
     b = Device(config(tmp_path, "b", speed=0))

@@ -3,7 +3,6 @@
 import ssl
 import time
 
-from flockmq_agent.fleet.network.part import remove_revoked
 from flockmq_agent.world.reducer import World
 from flockmq_broker.security.identity.pem import first_block
 from flockmq_broker.security.signing.strength import TagStrength
@@ -21,7 +20,7 @@ def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
         seals.add_certificate(ssl.PEM_cert_to_DER_cert(pem.decode()))
 
     def states():
-        remove_revoked(world, seals)
+        world.hide_revoked(seals.revoked_devices())
         return world.snapshot().states(time.monotonic_ns())
 
     for name in ("b", "c"):
@@ -41,3 +40,4 @@ def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
     join("b")  # with a new certificate
     world.apply(status("b", "lost", incarnation=2, at=2, by="a"), 3)
     assert states() == {"a": "up", "b": "lost", "c": "lost"}
+    assert {device for device, _ in world.snapshot().hourly} == {"b", "c"}, "as on a new device"

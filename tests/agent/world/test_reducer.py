@@ -9,10 +9,8 @@ from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.reducer import Outcome, World
 from flockmq_agent.world.replicas import (
-    counter_of,
     replica_name,
     task_set_of,
-    to_count,
 )
 from flockmq_broker.mesh import limits
 from flockmq_broker.topics import contract, topic_names
@@ -177,26 +175,6 @@ def test_counts_are_joined_over_devices_and_incarnations(subject):
     subject.apply(deletion(count("j-2", {}), at=2), 1)
     assert subject.snapshot().counts == {}
     assert subject.counter("passed") == PnCounter()
-
-
-def test_writer_continues_from_the_joined_counter(subject):
-    subject.apply(count("j-1", {"1": (5, 1)}), 1)
-    subject.apply(count("j-2", {"7": (2, 0)}), 1)
-    counter = subject.counter("passed").add(replica_name("j-1", 2), 3)
-    mine = to_count("j-1", counter)
-    assert mine == messages.Count(replicas={"1": (5, 1), "2": (3, 0)})
-    assert subject.counter("passed").join(counter_of("j-1", mine)).value == 9
-
-
-def test_counter_stays_small_whatever_the_number_of_restarts(subject):
-    subject.apply(count("j-1", {str(number): (3, 1) for number in range(REPLICAS_MAX)}), 1)
-    for incarnation in (REPLICAS_MAX, REPLICAS_MAX + 1):
-        counter = subject.counter("passed").add(replica_name("j-1", incarnation), 1)
-        message = to_count("j-1", counter)
-        assert len(message.replicas) == 2
-        subject.apply(count("j-1", message.replicas, at=incarnation), 1)
-    assert subject.snapshot().counts == {"passed": 2 * REPLICAS_MAX + 2}
-    assert to_count("j-2", counter) == messages.Count(replicas={})
 
 
 def test_task_sets_are_joined_over_devices(subject):

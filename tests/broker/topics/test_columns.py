@@ -16,12 +16,14 @@ tracks          own     -       named  exported input expires
 landmark        alerts  alerts  any    exported tracker renewed
 floor           own     -       named  exported renewed
 count           own     -       named  exported tracker renewed
+outdone-count   alerts  alerts  any
 hourly          own     -       named  exported
 task            own     -       named  exported renewed
 model           signed  signed  any    signed
 model-status    own     -       named  exported renewed
 setting         signed  signed  any    signed
 device-setting  signed  signed  any    signed
+unconfirmed     signed  signed  any
 outdone         alerts  alerts  any
 resources       own     -       named  exported expires
 sensor          own     -       named  exported input
@@ -34,6 +36,7 @@ picture         own     -       named
 commands        other   other   named  records
 wanted          other   other   named  records
 certificate     signed  signed  any
+retired         signed  signed  any
 revocation      signed  signed  any
 fleet-key       signed  signed  any
 call            calls   -       named

@@ -122,6 +122,7 @@ class RuleEngine:
         now_ns: The start time.
         is_deleted: Returns whether an alert that is missing from the world was deleted, rather than dropped for lack of
             capacity.
+        verified_ns: Returns when the world last had all quiet readings of a device; None if that is unknown.
     """
 
     def __init__(
@@ -130,9 +131,11 @@ class RuleEngine:
         rules: Sequence[Rule],
         now_ns: int,
         is_deleted: Callable[[AlertKey], bool] = lambda _: True,
+        verified_ns: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         self._device = device
         self._is_deleted = is_deleted
+        self._verified_ns = verified_ns
         self._rules = {rule.name: rule for rule in rules}
         self._by_kind: dict[str, list[Rule]] = {}
         for rule in rules:
@@ -377,7 +380,15 @@ class RuleEngine:
         return rule is not None and (not rule.is_relative or key[1] == self._device)
 
     def _needs_newer_value(self, rule: Rule, key: AlertKey, watched: _WatchedValue) -> bool:
-        return rule.needs_new_value and watched.heard_ns <= self._alert_received_ns.get(key, -1)
+        """Return whether the newest alert may rest on a value that this device has missed."""
+        alert_ns = self._alert_received_ns.get(key)
+        if not rule.needs_new_value or alert_ns is None or watched.heard_ns > alert_ns:
+            return False
+        if rule.path.kind != "sensor" or key in self._restored or key in self._evicted:
+            return True
+        # An older reading counts once its origin has confirmed it, after the time that a repair takes.
+        verified_ns = self._verified_ns(key[1])
+        return verified_ns is None or verified_ns <= alert_ns + WAIT_NS
 
     def _elect(self, world: Snapshot, now_ns: int) -> None:
         """Find the rules for which this device is the first live device by name."""
@@ -560,6 +571,8 @@ class RuleEngine:
             self.has_changed = True
         elif rule.silent_ns is not None and is_placeholder(value):
             return
+        elif key in self._restored and heard_ns < watched.heard_ns - PAUSE_NS:
+            return  # a stored or repaired reading that is older than the saved value
         watched.value, watched.heard_ns, watched.deaf_ns = value, heard_ns, 0
         self._evicted.pop(key, None)
         self._restored.pop(key, None)

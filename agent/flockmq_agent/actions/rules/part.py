@@ -78,6 +78,7 @@ class RulesPart(Part):
             tuple(self._rules.values()),
             time.monotonic_ns(),
             lambda key: context.world.is_deleted(self._topic(*key)),
+            context.world.readings.verified_ns,
         )
         self._state_file = RuleStateFile(Path(context.config.state))
         self._is_restored = False

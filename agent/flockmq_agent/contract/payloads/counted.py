@@ -1,16 +1,18 @@
-"""The payloads of counters: `Count` and `Hourly`."""
+"""The payloads of counters: `Count`, `OutdoneCount` and `Hourly`."""
 
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import Meta, field
 
 from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.payloads.base import AtMs, Payload, Tally
 
-__all__ = ["Count", "Hourly"]
+__all__ = ["Count", "Hourly", "OutdoneCount"]
+
+StartId = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
-class Count(Payload, frozen=True):
+class Count(Payload, frozen=True, omit_defaults=True):
     """One device's replica of a counter. Each message replaces the previous one."""
 
     replicas: Annotated[
@@ -18,6 +20,16 @@ class Count(Payload, frozen=True):
         Meta(max_length=REPLICAS_MAX),
     ]
     """Maps an incarnation to (sum of increments, sum of decrements). Earlier incarnations may be summed into one."""
+    starts: Annotated[dict[StartId, tuple[Tally, Tally]], Meta(max_length=REPLICAS_MAX)] = field(
+        default_factory=dict
+    )
+    """How much of `replicas` each of the device's last starts has counted (`world/crdt/shares.py`)."""
+    folded_until: StartId = 0
+    """The id of the last start that `starts` no longer lists."""
+
+
+class OutdoneCount(Count, frozen=True):
+    """A device's share as another device knows it, if the device's newest `Count` lacks some of it."""
 
 
 class Hourly(Payload, frozen=True):

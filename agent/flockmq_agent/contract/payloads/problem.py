@@ -7,6 +7,7 @@ from msgspec import Meta
 
 __all__ = [
     "BAD",
+    "DISAGREEMENT",
     "FAILING",
     "FOR_S_MAX",
     "LEVELS",
@@ -24,6 +25,8 @@ NOTE: Final = "note"
 """Severity: everything works, but something should be done."""
 LEVELS: Final = (FAILING, BAD, NOTE)
 """All severities, the worst first."""
+DISAGREEMENT: Final = "agreement"
+"""The kind of problem by which a device says that its state differs from that of others."""
 FOR_S_MAX: Final = 10**10
 PROBLEMS_SENT_MAX: Final = 8
 """Maximum problems that a device publishes in its `Resources`. An estimate."""

@@ -53,6 +53,7 @@ older key on all of them."""
 
 class _SettingReport(msgspec.Struct):
     history: list[PastVersion]
+    unconfirmed: PastVersion | None = None
 
 
 def trust_of(identity: Path | None, retained: Mapping[str, bytes]) -> ModelTrust | None:
@@ -127,6 +128,9 @@ class Signer:
         plausible = [
             each.counter for each in history if each.counter < (wall_ms() + DAY_MS) * 1_000
         ]
+        if isinstance(past, _SettingReport) and past.unconfirmed is not None:
+            # A new device has no history, so it must exceed whatever that work may have replaced.
+            plausible.append(min(past.unconfirmed.counter, wall_ms() * 1_000))
         return max([self.counter(topic, self._retained.get(topic, b"")), *plausible])
 
     def check_after(self, topic: str, after: int | None, counter_within: int = 0) -> None:

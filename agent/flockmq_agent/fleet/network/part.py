@@ -12,16 +12,16 @@ from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
 from flockmq_agent.core.parts.protocols import ReadsClientTopics
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
+from flockmq_agent.fleet.network.retired import RetiredDevices
 from flockmq_broker.api.node import DEVICE_TOPIC, Neighbourhood, introduction, serve_traces
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.security import BundleAuthenticator, CredentialUpdater
+    from flockmq_broker.api.security import CredentialUpdater
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["NetworkPart", "remove_revoked"]
+__all__ = ["NetworkPart"]
 
 _WITHOUT_SKIPS: Final = frozenset({"", "0.2.", "0.3.", "0.4.", "0.5.", "0.6."})
 """How the releases begin that take no skips in the mesh's log. Release 0.1.0 names none."""
@@ -39,6 +39,7 @@ class NetworkPart(Part):
             from flockmq_broker.api.security import CredentialUpdater  # noqa: PLC0415 - only devices with an identity need it
 
             self.credentials = CredentialUpdater(context.node, tls.trust, config.site, tls.seals)
+        self._retired = RetiredDevices(context.here, tls.seals) if tls and tls.seals else None
         host = config.broker.host if config.tls is None else config.tls.host
         self.neighbourhood = Neighbourhood(
             context.node, neighbourhood_settings(config), host, trust=self.trust
@@ -47,7 +48,11 @@ class NetworkPart(Part):
         serve_traces(context.node, context.calls, self._is_read)
 
     def listens(self) -> Listeners:
-        return {ReportEvent: self._on_reported, "model": self._on_model}
+        return {
+            ReportEvent: self._on_reported,
+            "model": self._on_model,
+            "retired": self._on_retired,
+        }
 
     async def start(self) -> None:
         config = self._context.config
@@ -77,29 +82,18 @@ class NetworkPart(Part):
         if self.trust is not None and not message.payload:
             self._context.world.forget_deleted(message.topic)
 
+    def _on_retired(self, message: Delivered, _: object) -> None:
+        if self._retired is not None:
+            self._retired.take(message.topic)
+
     def _on_reported(self, _: ReportEvent) -> None:
-        tls, world = self._context.tls, self._context.world
-        if tls is not None and tls.seals is not None:
-            remove_revoked(world, tls.seals)
+        world = self._context.world
+        if self._retired is not None and self.credentials is not None:
+            self._retired.publish_missing()
+            world.hide_revoked(self.credentials.revoked_devices)
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
         others = (world.resources(each) for each in states if each != world.device)
         self._context.node.expect_earlier_release(
             is_expected=any(not each or each.release[:4] in _WITHOUT_SKIPS for each in others)
         )
-
-
-def remove_revoked(world: World, seals: BundleAuthenticator) -> None:
-    """Remove the data of revoked devices from the world: their lessons, model reports and other statements.
-
-    Revoked devices never return, and in a fleet with identities nobody else may delete their status. The status is kept
-    until the device is reported as lost, for the sake of MQTT clients.
-    """
-    revoked = seals.revoked_devices()
-    if not revoked:
-        return
-    world.remove_influence(revoked)
-    status = world.snapshot().status
-    for name in revoked & status.keys():
-        if status[name].state != "up":
-            world.remove_device(name)

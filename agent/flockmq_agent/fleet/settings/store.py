@@ -5,7 +5,7 @@ that loses a conflict is recorded in the history as superseded. A revoked operat
 the last value from another operator applies again. Without identities, a device accepts settings from any program.
 
 Saved work is the exception, since an earlier zone or calibration could start a machine. It stays, marked as
-unconfirmed, until another operator signs a successor. The mesh drops it, so only the devices that had it keep it.
+unconfirmed, until another operator signs a successor. `unconfirmed.py` brings it to the devices that never had it.
 
 Values appear in `Snapshot.settings`, and are retained on `local/flockmq/setting/{name}`. An invalid setting is logged
 and ignored. A value that cannot be stored still takes effect, and the write is retried until it succeeds.
@@ -44,10 +44,11 @@ from flockmq_agent.core.signed_documents.selection import (
 from flockmq_agent.fleet.settings.hall_checks import checked_hall
 from flockmq_agent.fleet.settings.report import KnownSetting
 from flockmq_agent.fleet.settings.setting import SETTINGS_MAX, WHEN_FULL, Setting, read_setting
+from flockmq_agent.fleet.settings.unconfirmed import UnconfirmedWork
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import describe_common_prefix, get_logger, start_task
 from flockmq_broker.api.security import ManifestSignatureError
-from flockmq_broker.api.topics import classify, setting_topic
+from flockmq_broker.api.topics import TopicError, classify, setting_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -123,17 +124,30 @@ class SettingStore:
         self._refused: dict[str, tuple[bytes, str]] = {}
         """The payload and the flaw of each invalid hall that the mesh retains."""
         self._late_writes = WriteRetrier()
+        self._unconfirmed = None if trust is None else UnconfirmedWork(here.site, trust)
         self._load_stored()
         if trust is not None:
             trust.on_revocation.append(self._on_revocation)
 
     def take(self, topic: str, payload: bytes) -> None:
-        """Queue a message on a topic of class `setting`, `device-setting` or `outdone`."""
+        """Queue a message on a topic of class `setting`, `device-setting` or `outdone`, or apply an `unconfirmed`."""
+        if (
+            classify(topic).name == "unconfirmed"
+        ):  # at once, before an earlier hall can count as confirmed
+            self._take_unconfirmed(topic, payload)
+            return
         if len(self._waiting) == WAITING_MAX and self._node.retained_value(self._waiting[0][0]):
             self._skipped[self._waiting[0][0]] = None
         self._waiting.append((topic, payload))
         if self._task is None or self._task.done():
             self._task = start_task(self._process_queue(), f"{self._node.device} settings")
+
+    def in_force(self) -> dict[str, str]:
+        """Return by topic what identifies each current setting, for comparison with other devices."""
+        current = self._current.items()
+        return {
+            self._topic(key): f"{each.version.sha256} {each.is_confirmed}" for key, each in current
+        }
 
     def report(self) -> bytes:
         """Return all settings with their history, as JSON."""
@@ -221,6 +235,57 @@ class SettingStore:
             self._expose(key)
             if self._trust is not None:
                 self._restore(key, b"")
+        for key in sorted(
+            {*self._current, *(self._unconfirmed.documents if self._unconfirmed else ())}
+        ):
+            self._review_unconfirmed(key)
+
+    def _take_unconfirmed(self, topic: str, payload: bytes) -> None:
+        if self._unconfirmed is None or not payload:
+            return
+        try:
+            key, document = self._unconfirmed.read(payload)
+            if document.version.sha256 in self._unconfirmed.documents.get(key, ()):
+                return
+            self._decode(key, document)
+            if key not in self._current or self._current[key].payload != payload:
+                _check_hall(key, document)
+        except (SettingError, ManifestSignatureError, TopicError) as error:
+            logger.warning("%s: %s is ignored: %s", self._node.device, topic, error)
+            return
+        self._unconfirmed.add(key, document)
+        self._review_unconfirmed(key)
+
+    def _review_unconfirmed(self, key: str) -> None:
+        """Share a setting if it is a revoked operator's work or replaces such work, and apply what others share."""
+        work, current = self._unconfirmed, self._current.get(key)
+        if work is None:
+            return
+        if current and (
+            not current.is_confirmed or current.version.replaces in work.of_revoked(key)
+        ):
+            with suppress(
+                ManifestSignatureError
+            ):  # it was stored before the device joined this fleet
+                work.add(*work.read(current.payload))
+                self._documents.restore(work.topic(key, current.version), current.payload, b"")
+        awaiting = self._awaiting(
+            key, current.version if current and current.is_confirmed else None
+        )
+        if awaiting is not None and (current is None or current.payload != awaiting.payload):
+            self._current[key] = self._decode(key, awaiting)._replace(is_confirmed=False)
+            self._expose(key)
+        elif (
+            current
+            and not current.is_confirmed
+            and (retained := self._node.retained_value(self._topic(key)))
+        ):
+            self.take(self._topic(key), retained)  # it may have turned out to be a successor
+
+    def _awaiting(self, key: str, confirmed: PastVersion | None) -> Document | None:
+        """Return the revoked operator's work that a confirmed setting does not succeed, if there is any."""
+        past = self._history.past().get(key, [])
+        return self._unconfirmed.awaiting(key, confirmed, past) if self._unconfirmed else None
 
     def _on_revocation(self) -> None:
         """Withdraw the settings of revoked operators, and mark their saved work as unconfirmed."""
@@ -297,7 +362,7 @@ class SettingStore:
         new, current = self._decode(key, document), self._current.get(key)
         if current is not None and current.payload == new.payload:
             return
-        if current is not None and not (current.is_confirmed or _succeeds(new, current)):
+        if current is not None and not current.is_confirmed and self._awaiting(key, new.version):
             return  # an earlier value, from a device that never had the revoked operator's
         try:
             self._rules.was_accepted(key, document)
@@ -308,6 +373,7 @@ class SettingStore:
         if current is None and len(self._current) >= SETTINGS_MAX:
             raise SettingError(f"there are {SETTINGS_MAX} others already")
         self._current[key] = new
+        self._review_unconfirmed(key)
         self._changed.add(_name_of(key))
         self._expose_changes()
         who = document.version.operator or "a program"
@@ -363,8 +429,3 @@ def _check_hall(key: str, document: Document) -> None:
     """Raise `SettingError` if a setting should be a hall, and is none."""
     if is_hall(_name_of(key)) and (value := read_setting(document.data).read()) is not None:
         checked_hall(_name_of(key), value)
-
-
-def _succeeds(new: _CurrentSetting, old: _CurrentSetting) -> bool:
-    """Return whether a setting was signed after another. A stolen key may have used a counter that none exceeds."""
-    return new.version.counter > old.version.counter or new.version.replaces == old.version.sha256

@@ -47,11 +47,6 @@ FORMER_RULES_S: Final = 60.0
 restarting too."""
 LOST_FROM_S: Final = 7.0
 """Uptime before which no device is declared lost, so that two of its heartbeats have time to arrive."""
-COUNT_FROM_S: Final = 5.0
-"""Uptime before which no counts are published. They also wait while the node is joining the mesh: a device that lost
-its disk must first receive its old counts, because its next publish replaces them."""
-COUNT_ALONE_FROM_S: Final = 15.0
-"""Uptime after which counts are published even if no other device was found. An estimate, not measured."""
 
 
 class TelemetryPart(Part):
@@ -91,6 +86,7 @@ class TelemetryPart(Part):
     def listens(self) -> Listeners:
         return {
             "local": self._on_local,
+            "count": lambda message, _: self._counts.on_share(message),
             LinkChangedEvent: self._on_link,
             CountEvent: lambda counted: self._counts.add(counted.counts),
             ResourcesChangedEvent: lambda _: self._publish_resources(),
@@ -104,7 +100,7 @@ class TelemetryPart(Part):
 
     async def stop(self) -> None:
         self._publish_status("down")
-        self._publish_count()
+        self._counts.publish()
 
     def _publish_status(self, state: Literal["up", "down"]) -> None:
         topic = topic_names.status_topic(site=self._site, device=self._device)
@@ -158,7 +154,10 @@ class TelemetryPart(Part):
             self._seconds_silent = 0
             self._publish_heartbeat(now_ms)
         self._publish_presence(now_ms)
-        self._publish_count()
+        # A new disk is about to get its old share. Subscribers of the topic would otherwise see less for a moment.
+        is_syncing = self._node.joining and self._links_up
+        if not is_syncing or any(map(self._node.has_values_of, self._links_up)):
+            self._counts.publish()
         self._counts.publish_totals()
         if self._must_announce_rules:
             self._publish_resources()
@@ -201,17 +200,6 @@ class TelemetryPart(Part):
         lost = self._presence.lost(self._links_lost, snapshot, time.monotonic_ns(), now_ms)
         for name, status in lost:
             self._here.publish(topic_names.status_topic(site=self._site, device=name), status)
-
-    def _publish_count(self) -> None:
-        """Publish the counts added since the last call, unless it is too early after the start."""
-        if self._may_count():
-            self._counts.publish()
-
-    def _may_count(self) -> bool:
-        uptime_s = self.uptime_s
-        if self._node.joining:
-            return uptime_s >= COUNT_ALONE_FROM_S
-        return uptime_s >= COUNT_FROM_S
 
     def _publish_slow(self) -> None:
         self._publish_resources()

@@ -58,10 +58,19 @@ KNOWN_TOPICS_MAX: Final = 20_000
 """Size of the cache of permitted topics, over all origins, at about 100 bytes each. The cache is cleared when full: a
 check costs 3 us."""
 OWN_SERVICES: Final = frozenset(
-    {"elsewhere", "elsewhere-readings", "kept-readings", "live-view", RELEASE_SERVICE}
+    {
+        "elsewhere",
+        "elsewhere-readings",
+        "flockmq-agreement",
+        "flockmq-readings",
+        "kept-readings",
+        "live-view",
+        RELEASE_SERVICE,
+    }
 )
 """Services that only devices may call, not their programs. Gateways use them to forward messages from remote sites
-(`elsewhere`) and to fetch readings, the page to fetch the frames of cameras, and any device to release a robot."""
+(`elsewhere`) and to fetch readings, the page to fetch the frames of cameras, and any device to release a robot, to
+repair readings and to compare worlds."""
 _NONE: Final[frozenset[str]] = frozenset()
 _RIGHTS: Final = {
     Writer.DEVICE: Right.OWN,

@@ -70,13 +70,22 @@ class ModelTrust:
         Raises:
             ManifestSignatureError: No operator of the fleet signed it, or the operator is revoked.
         """
+        result = self.signature_of(topic, payload)
+        if self.is_revoked(result.serial):
+            raise ManifestSignatureError("operator revoked", result.operator)
+        self._remember_key(result)
+        return result
+
+    def signature_of(self, topic: str, payload: bytes) -> ManifestSignature:
+        """Verify a signature like `verify`, but also accept that of a revoked operator.
+
+        Raises:
+            ManifestSignatureError: No operator of the fleet signed it.
+        """
         result = self._check(topic, payload)
         if isinstance(result, ManifestSignatureError):
             # Raise a copy, since the cached error would collect a traceback each time.
             raise ManifestSignatureError(result.reason, result.detail)
-        if self.is_revoked(result.serial):
-            raise ManifestSignatureError("operator revoked", result.operator)
-        self._remember_key(result)
         return result
 
     def learn_key(self, topic: str, payload: bytes) -> None:

@@ -165,6 +165,80 @@ async def test_saved_hall_stays_unconfirmed_until_a_successor_is_signed(fleet):
         await until(lambda: state(a) == (4, True), "the confirmation")
 
 
+@pytest.mark.slow
+async def test_new_and_returning_boards_treat_a_revoked_operators_hall_as_the_old_ones_do(fleet):
+    topic = SPEED.replace("speed", "flockmq-hall-map")
+
+    def hall(side):
+        return {"zones": {"press": [[0, 0], [side, 0], [0, side]]}}
+
+    async def shows(side, *devices, is_confirmed):
+        def states():
+            halls = (each.world.floor("map").hall for each in devices)
+            return {
+                ((each.zones and each.zones["press"][1][0]) or 0, each.is_confirmed)
+                for each in halls
+            }
+
+        await until(lambda: states() == {(side, is_confirmed)}, f"the hall of {side} m")
+
+    async with running(fleet, "a") as a:
+        await a.node.publish(topic, signed(fleet, "anna", topic, 1, hall(1)))
+        await a.node.publish(topic, stolen := signed(fleet, "bert", topic, COUNTER_MAX, hall(4)))
+        await shows(4, a, is_confirmed=True)
+        await a.node.publish(REVOKED, pem_payload(revocations := fleet.revoke("bert")))
+        await until(lambda: a.node.retained_value(topic) != stolen, "a free topic")
+        for name in ("away", "new", "last"):
+            fleet.join(name)
+            fleet.trust(name).adopt_revocations(revocations)
+        async with running(fleet, "away", a) as away:
+            await shows(4, a, away, is_confirmed=False)
+        async with running(fleet, "away") as away:
+            await shows(4, away, is_confirmed=False)
+        async with running(fleet, "new", a) as new:
+            await shows(4, new, is_confirmed=False)
+            access = NodeAccess(
+                new.node, fleet.directory / "anna", new._parts.require(SettingsPart).current
+            )
+            for side in (4, 5):
+                await publish_setting(
+                    access, SettingChange("flockmq-hall-map", json.dumps(hall(side)))
+                )
+                await shows(side, a, new, is_confirmed=True)
+    async with (
+        running(fleet, "a") as a,
+        running(fleet, "away", a) as away,
+        running(fleet, "last", a) as last,
+    ):
+        await until(
+            lambda: len({each.node.progress().retained for each in (a, away, last)}) == 1,
+            "equal maps",
+        )
+        await shows(5, a, away, last, is_confirmed=True)
+
+
+@pytest.mark.slow
+async def test_revoked_device_is_gone_for_a_late_joiner_until_its_name_is_issued_again(fleet):
+    def retired(device):
+        return device._context.tls.seals.revoked_devices()
+
+    record = "flock/v1/town/retired/old"
+    async with running(fleet, "a") as a:
+        async with running(fleet, "old", a):
+            await until(lambda: "old" in a.world.snapshot().status, "its status")
+        await a.node.publish(REVOKED, pem_payload(fleet.revoke("old")))
+        await until(lambda: a.node.retained_value(record), "the certificate")
+        first = a.node.retained_value(record)
+        async with running(fleet, "new", a) as new:
+            await until(lambda: retired(new) == {"old"}, "the retired name")
+            await until(lambda: {*new.world.snapshot().status} == {"a", "new"}, "the fleet")
+        fleet.join("old")
+        async with running(fleet, "old", a):
+            await until(lambda: a.node.retained_value(record) != first, "the new certificate")
+        async with running(fleet, "new", a) as new:
+            await until(lambda: not retired(new), "the name in use")
+
+
 def test_large_past_values_do_not_displace_small_ones():
     halls = {str(number): "x" * 200_000 for number in range(20)}
     kept = within_limit({"camera": {"first": "y" * 500}, "hall": halls})

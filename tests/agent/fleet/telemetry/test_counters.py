@@ -4,38 +4,52 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.contract.messages import decode
+from flockmq_agent.contract.messages import encode
 from flockmq_agent.fleet.telemetry.counters import COUNTERS_MAX, FleetCounters
-from flockmq_agent.world.replicas import counter_of
-
-OTHER = counter_of("back", decode("count", b'{"replicas": {"1": [10, 3]}}'))
+from flockmq_agent.world.reducer import World
+from tests.agent.world.world_inputs import SITE, clock, delivered
 
 
 class CounterView:
     """A device's view of the counters, which another device has counted on, too."""
 
     def __init__(self):
-        self.counters = {"entry": OTHER}
         self.retained = {}
-        self.device = "shop"
-        self.site = "town"
-        self.node = SimpleNamespace(incarnation=7, publish_nowait=self._retain)
-        self.counts = FleetCounters(self, self)
+        self.device, self.site, self.at = "shop", SITE, 0
+        self.node = SimpleNamespace(
+            device="shop",
+            incarnation=7,
+            publish_nowait=self._retain,
+            clock=lambda: clock(self.at),
+            has_neighbours=lambda: True,
+        )
+        self.world = World(SITE, "shop")
+        self.counter = self.world.counter
+        self.counts = FleetCounters(self, self.world)
+        self.receive("back", 0, b'{"replicas": {"1": [10, 3]}}')
 
     def _retain(self, topic, payload, *, retained):
         assert retained
         self.retained[topic] = payload
 
-    def counter(self, name):
-        return self.counters.get(name) or type(OTHER)()
-
-    def snapshot(self):
-        return SimpleNamespace(counts={name: each.value for name, each in self.counters.items()})
+    def receive(self, device, at, payload, name="entry"):
+        message = delivered(device, clock(at), f"flock/v1/{SITE}/count/{device}/{name}", payload)
+        self.at = max(self.at, at)
+        self.world.apply(message, 1)
+        self.counts.on_share(message)
 
     def publish(self, topic, message):
-        name = topic.rpartition("/")[2]
-        self.counters[name] = self.counter(name).join(counter_of(self.device, message))
+        self.receive("shop", self.at + 1, encode(message), topic.rpartition("/")[2])
         return True
+
+
+def test_start_whose_clock_is_behind_the_share_of_a_lost_disk_still_counts():
+    fleet = CounterView()
+    fleet.counts.add([("entry", 1)])
+    fleet.counts.publish()
+    fleet.receive("shop", 10**6, b'{"replicas": {"3": [500, 0]}}')
+    fleet.counts.publish()
+    assert fleet.counter("entry").value == 7 + 501
 
 
 def test_crossings_of_several_doors_add_up():
@@ -81,12 +95,14 @@ def test_correction_that_makes_no_sense_is_explained(caplog, name, payload, reas
     fleet = CounterView()
     fleet.counts.correct(f"local/flockmq/count/{name}/set", payload)
     fleet.counts.publish()
-    assert fleet.counters == {"entry": OTHER}
+    assert fleet.world.snapshot().counts == {"entry": 7}
     assert reason in caplog.text
 
 
 def test_counters_that_wait_are_limited():
     fleet = CounterView()
     fleet.counts.add((f"line-{number}", 1) for number in range(COUNTERS_MAX + 5))
+    published = []
+    fleet.publish = lambda topic, _: published.append(topic)
     fleet.counts.publish()
-    assert len(fleet.counters) == COUNTERS_MAX + 1
+    assert len(published) == COUNTERS_MAX

@@ -1,0 +1,31 @@
+"""The problem that a device reports when its state has differed from that of others for too long."""
+
+from collections.abc import Collection
+from typing import Final
+
+from flockmq_agent.contract.payloads.problem import DISAGREEMENT
+from flockmq_agent.core.problems.finding import ProblemFinding
+
+__all__ = ["disagreement"]
+
+NAMED_MAX: Final = 4
+"""Topics or devices that a problem names. More would not fit into its text."""
+
+
+def disagreement(
+    subject: str, devices: Collection[str], topics: Collection[str], *, after_s: float = 0.0
+) -> ProblemFinding:
+    """Return the problem that `subject`, such as "readings", differs from other devices on these topics."""
+    return ProblemFinding(
+        DISAGREEMENT,
+        f"it disagrees with {_some(devices)} about {subject}",
+        f"they differ on {_some(topics)}" if topics else "they have not said on which topics",
+        "check the links, releases and full tables of these devices, and publish the right value again",
+        about=subject,
+        after_s=after_s,
+    )
+
+
+def _some(names: Collection[str]) -> str:
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return ", ".join(sorted(names)[:NAMED_MAX]) + more

@@ -1,0 +1,1 @@
+"""Reports lasting differences between the states of devices."""

@@ -1,0 +1,75 @@
+"""Tells devices that join later which devices are retired.
+
+A revocation list has only serial numbers, and a new device has never seen the certificates that they belong to. So
+`retired/{device}` retains the certificate of each revoked device. If the name has a valid certificate again, that one
+takes its place. Receivers believe only the authority's signature and the revocation list.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_broker.api.security import BundleAuthenticator
+
+__all__ = ["RetiredDevices"]
+
+logger = get_logger(__name__)
+
+
+class _Payload(msgspec.Struct):
+    certificate: bytes
+    """DER, which JSON has as Base64."""
+
+
+class RetiredDevices:
+    """Reads and publishes the certificates on `retired/`.
+
+    Args:
+        here: This device.
+        seals: Holds the certificates that the device knows.
+    """
+
+    def __init__(self, here: LocalDevice, seals: BundleAuthenticator) -> None:
+        self._here = here
+        self._seals = seals
+        self._retained: dict[str, int] = {}
+        """By device: the signer whose certificate its topic retains."""
+
+    def take(self, topic: str) -> None:
+        """Learn the certificate that a topic retains."""
+        name = topic.rpartition("/")[2]
+        if topic != self._topic(name):
+            return
+        self._retained.pop(name, None)
+        if payload := self._here.node.retained_value(topic):
+            try:
+                certificate = msgspec.json.decode(payload, type=_Payload).certificate
+                self._retained[name] = self._seals.add_certificate(certificate)
+            except (ValueError, RecursionError) as error:  # includes an untrusted certificate
+                logger.warning("%s: %s is ignored: %s", self._here.device, topic, error)
+
+    def publish_missing(self) -> None:
+        """Publish a certificate wherever the retained one would mislead a new device."""
+        signers, is_revoked = self._seals.signers, self._seals.models.is_revoked
+        known = {number: each for number in signers if (each := signers.get(number))}
+        for name in sorted({each.name for each in known.values() if is_revoked(each.serial)}):
+            numbers = [number for number, each in known.items() if each.name == name]
+            fitting = [each for each in numbers if not is_revoked(known[each].serial)] or numbers
+            if self._retained.get(name) not in fitting:
+                self.take(self._topic(name))  # its message may not have been delivered yet
+            if self._retained.get(name) not in fitting:
+                payload = msgspec.json.encode(_Payload(known[fitting[-1]].der))
+                with suppress(Refused):  # the next call tries again
+                    self._here.node.publish_nowait(self._topic(name), payload)
+
+    def _topic(self, name: str) -> str:
+        return topic_names.retired_topic(site=self._here.site, device=name)

@@ -1,0 +1,127 @@
+"""The call by which two devices exchange the quiet readings in which they differ.
+
+The caller lists its versions, and gets what is newer. An origin that is asked also names what it lacks itself, as after
+the loss of its disk, and the caller returns those readings. What the origin still does not have then, it has evicted
+or refused, so the caller discards it too.
+
+With `tags = "signed"` no device may speak for another, so readings are taken only from their origin.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.contract.payloads.base import Id  # noqa: TC001 - msgspec reads the annotations
+from flockmq_agent.fleet.readings.replica import ALL_QUIET, Reading, Version, Versions, quiet_before
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.fleet.readings.replica import ReadingsReplica
+    from flockmq_broker.api.node import Calls, Request
+
+__all__ = ["SERVICE", "ReadingsExchange"]
+
+SERVICE: Final = "flockmq-readings"
+PAGE_BYTES: Final = 56 * 1024
+"""A call or answer ends with the reading that exceeds this size, which takes under five seconds at 100 kbit/s."""
+ROW_BYTES: Final = 48
+"""The typical size of a `Reading` without its payload."""
+PAGES_MAX: Final = 64
+"""Maximum calls in one exchange: enough for 30,000 small readings. A later exchange fetches the rest."""
+
+
+class _Query(msgspec.Struct):
+    held: dict[Id, Versions]
+    """By origin in question: the versions that the caller has."""
+    returned: list[Reading] = []
+    """Readings of the called device that it has asked for."""
+
+
+class _Answer(msgspec.Struct):
+    newer: list[Reading]
+    has_more: bool
+    lacks: list[Id]
+    """The names of the called device's own readings of which the caller has a newer version."""
+
+
+class ReadingsExchange:
+    """Both sides of the call.
+
+    Args:
+        here: This device.
+        calls: The device's calls, where the service is registered.
+        replica: The device's readings.
+        trusts_copies: Whether readings may come from another device than their origin.
+    """
+
+    def __init__(
+        self, here: LocalDevice, calls: Calls, replica: ReadingsReplica, *, trusts_copies: bool
+    ) -> None:
+        self._here = here
+        self._calls = calls
+        self._replica = replica
+        self._trusts_copies = trusts_copies
+        calls.serve(SERVICE, self._answer, binary=True)
+
+    async def fetch(self, device: str, origins: list[str], before: Version) -> list[str]:
+        """Fetch the readings of some origins from a device, and return the topics of those that found no room.
+
+        Raises:
+            FlockmqError: The call has failed.
+            msgspec.DecodeError: The answer is malformed.
+        """
+        replica, returned = self._replica, list[Reading]()
+        for _ in range(PAGES_MAX):
+            query = _Query({each: replica.versions(each) for each in origins}, returned)
+            asked_ns = time.monotonic_ns()  # ages count from here, so they are never too low
+            body = await self._calls.call(
+                device, SERVICE, msgspec.msgpack.encode(query), binary=True, repeatable=True
+            )
+            answer = msgspec.msgpack.decode(body, type=_Answer)
+            declined = {each.name: each.version for each in returned if each.name in answer.lacks}
+            replica.discard(device, declined)
+            newer = [each for each in answer.newer if each.device in query.held]
+            refused = [each for each in newer if not replica.merge(each, asked_ns)]
+            quiet = replica.versions(device, before)
+            returned, _ = self._page((device, name) for name in answer.lacks if name in quiet)
+            if not (returned or declined or (answer.has_more and len(refused) < len(newer))):
+                return [replica.topic(each.device, each.name) for each in refused]
+        return []
+
+    def _answer(self, request: Request) -> bytes:
+        query = msgspec.msgpack.decode(request.payload, type=_Query)
+        replica, own = self._replica, self._here.device
+        before = quiet_before(self._here.node.incarnation, self._here.now_ms())
+        for each in query.returned if self._trusts_copies else ():
+            if each.device == own and each.version < before:
+                replica.merge_own(each, time.monotonic_ns())
+        newer, has_more = self._page(
+            (origin, name)
+            for origin, held in query.held.items()
+            for name in _newer(
+                replica.versions(origin, before if origin == own else ALL_QUIET), held
+            )
+        )
+        lacks = _newer(query.held.get(own, {}), replica.versions(own))
+        return msgspec.msgpack.encode(_Answer(newer, has_more, lacks))
+
+    def _page(self, keys: Iterable[tuple[str, str]]) -> tuple[list[Reading], bool]:
+        """Return copies of the first readings that fit into one message, and whether there are more."""
+        page: list[Reading] = []
+        size_bytes, now_ns = 0, time.monotonic_ns()
+        for device, name in keys:
+            if size_bytes > PAGE_BYTES:
+                return page, True
+            page.append(self._replica.copy(device, name, now_ns))
+            size_bytes += ROW_BYTES + len(page[-1].payload)
+        return page, False
+
+
+def _newer(these: Versions, those: Versions) -> list[str]:
+    """Return the names that `those` lacks, or has in an older version."""
+    return [name for name, version in these.items() if version > those.get(name, (-1, 0))]

@@ -1,0 +1,201 @@
+"""The part that makes the newest readings state: it notices which ones this device has missed, and fetches them.
+
+Readings travel once, at QoS 0. Each device's `Resources` therefore has two checksums (`replica.py`): `quiet` for its
+own readings, and `absent` for those of devices that it does not hear. A device whose own checksum differs calls the
+sender (`exchange.py`). So an origin answers for its readings while it runs, and any device does while it is away.
+A removed or revoked device has no status in the world, and nobody asks for its readings.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.problems.disagreement import disagreement
+from flockmq_agent.fleet.readings.exchange import ReadingsExchange
+from flockmq_agent.fleet.readings.replica import (
+    ALL_QUIET,
+    CHECKSUM_MODULUS,
+    ReadingsReplica,
+    Version,
+    quiet_before,
+)
+from flockmq_agent.fleet.readings.state_file import ReadingsFile
+from flockmq_agent.world.outcomes import Outcome
+from flockmq_broker.api.errors import CallError, Refused
+from flockmq_broker.api.node import seconds_to_tick
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_broker.api.topics import Delivered
+
+__all__ = ["ReadingsPart"]
+
+SAVE_S: Final = 1.0
+"""Interval at which changed readings are stored."""
+RETRY_S: Final = 30.0
+"""Interval between exchanges about a difference that does not settle, or does not go away. An estimate."""
+FETCHES_MAX: Final = 4
+"""Concurrent exchanges, so that a device that does not answer holds up no others. An estimate."""
+_EARLIER_RELEASE: Final = re.compile(r"0\.[1-7]\.|\Z")
+"""Matches the releases that send no checksums. Release 0.1.0 names none."""
+
+
+@dataclass(slots=True)
+class _Mismatch:
+    """A checksum of another device that differs from this device's."""
+
+    device: str
+    is_of_absent: bool
+    retry_s: float
+    """When an exchange is due, whatever the difference is."""
+    difference: int = 0
+    """Its checksum minus this device's. Readings that both have do not change it."""
+    fetched: int = 0
+    """The difference at the last exchange that was completed."""
+    before: Version = ALL_QUIET
+    is_queued: bool = False
+    topics: list[str] = field(default_factory=list)
+    """What the last exchange could not repair."""
+
+
+class ReadingsPart(Part):
+    """Announces, stores and repairs quiet readings."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._here, self._world, config = context.here, context.world, context.config
+        self._replica = ReadingsReplica(context.world, time.monotonic_ns())
+        self._file = ReadingsFile(Path(config.state), context.here, self._replica)
+        self._trusts_copies = config.tls is None or config.tls.tags != "signed"
+        self._exchange = ReadingsExchange(
+            context.here, context.calls, self._replica, trusts_copies=self._trusts_copies
+        )
+        self._absent: list[str] = []
+        self._absent_checksum = 0
+        self._mismatches: dict[tuple[str, bool], _Mismatch] = {}
+        """By live device and `is_of_absent`."""
+        self._due: asyncio.Queue[_Mismatch] = asyncio.Queue()
+        """Has each mismatch at most once."""
+
+    def listens(self) -> Listeners:
+        return {"resources": self._on_resources}
+
+    async def start(self) -> None:
+        self._file.restore()
+
+    def runs(self) -> PartTasks:
+        fetches = {f"repair of readings {n}": self._keep_fetching for n in range(FETCHES_MAX)}
+        return {"state file of the readings": self._keep_saving, **fetches}
+
+    async def stop(self) -> None:
+        await self._file.save_all()
+
+    def resources(self, resources: Resources) -> Resources:
+        self._review_devices()
+        before = quiet_before(self._here.node.incarnation, resources.at_ms)
+        quiet = self._replica.checksum(self._here.device, before)
+        return msgspec.structs.replace(resources, quiet=quiet, absent=self._absent_checksum)
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        failed = [each for each in self._mismatches.values() if each.topics]
+        if failed:
+            topics = {topic for each in failed for topic in each.topics}
+            yield disagreement(
+                "readings", {each.device for each in failed}, topics, after_s=RETRY_S
+            )
+
+    def _review_devices(self) -> None:
+        """Find the absent devices, and forget what was compared with them."""
+        world = self._world.snapshot()
+        present = {world.device, *world.alive(time.monotonic_ns())}
+        self._absent = sorted(world.status.keys() - present) if self._trusts_copies else []
+        self._absent_checksum = self._replica.checksum_of_absent(self._absent)
+        self._mismatches = {
+            key: each for key, each in self._mismatches.items() if key[0] in present
+        }
+
+    def _on_resources(self, message: Delivered, outcome: Outcome) -> None:
+        device, resources = message.origin, self._world.resources(message.origin)
+        if outcome is not Outcome.APPLIED or resources is None:
+            return
+        if device == self._here.device:
+            self._world.readings.verify(device, time.monotonic_ns())
+        elif not _EARLIER_RELEASE.match(resources.release):
+            before = quiet_before(message.incarnation, resources.at_ms)
+            difference = resources.quiet - self._replica.checksum(device, before)
+            if not difference:
+                self._world.readings.verify(device, message.made_ns)
+            self._compare(device, difference, before)
+            has_absent = resources.absent and self._absent
+            self._compare(
+                device, resources.absent - self._absent_checksum if has_absent else 0, ALL_QUIET
+            )
+
+    def _compare(self, device: str, difference: int, before: Version) -> None:
+        """Queue an exchange if a difference is not explained by messages in flight."""
+        is_of_absent, now_s = before == ALL_QUIET, time.monotonic()
+        key, difference = (device, is_of_absent), difference % CHECKSUM_MODULUS
+        if not difference:
+            self._mismatches.pop(key, None)
+            return
+        mismatch = self._mismatches.setdefault(key, _Mismatch(*key, now_s + RETRY_S))
+        # A recent reading may have overtaken the checksum, and devices notice an absence at different times.
+        may_pass = is_of_absent or any(
+            each >= before for each in self._replica.versions(device).values()
+        )
+        is_settled = difference == mismatch.difference or not may_pass
+        mismatch.difference, mismatch.before = difference, before
+        is_due = now_s >= mismatch.retry_s or (is_settled and difference != mismatch.fetched)
+        if is_due and not any(each.is_queued for each in self._alike(mismatch)):
+            mismatch.is_queued = True
+            self._due.put_nowait(mismatch)
+
+    def _alike(self, mismatch: _Mismatch) -> list[_Mismatch]:
+        """Return the mismatches that one exchange settles: many devices have the same readings of absent ones."""
+        if not mismatch.is_of_absent:
+            return [mismatch]
+        others = self._mismatches.values()
+        return [
+            each for each in others if each.is_of_absent and each.difference == mismatch.difference
+        ]
+
+    async def _keep_fetching(self) -> None:
+        while True:
+            mismatch = await self._due.get()
+            try:
+                await self._fetch(mismatch)
+            finally:
+                mismatch.is_queued = False
+
+    async def _fetch(self, mismatch: _Mismatch) -> None:
+        origins = self._absent if mismatch.is_of_absent else [mismatch.device]
+        alike, difference = self._alike(mismatch), mismatch.difference
+        try:
+            mismatch.topics = await self._exchange.fetch(mismatch.device, origins, mismatch.before)
+        except (CallError, Refused, msgspec.DecodeError):  # the next checksum repeats the attempt
+            mismatch.topics = [f"flock/v1/{self._here.site}/sensor/{each}/+" for each in origins]
+            return
+        for each in alike:
+            each.fetched, each.retry_s = difference, time.monotonic() + RETRY_S
+        if mismatch.is_of_absent:
+            self._review_devices()
+
+    async def _keep_saving(self) -> None:
+        while True:
+            await asyncio.sleep(seconds_to_tick(SAVE_S, time.monotonic_ns()))
+            self._file.restore()
+            await self._file.save_changes()

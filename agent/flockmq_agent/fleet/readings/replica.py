@@ -1,0 +1,145 @@
+"""One device's replica of the fleet's quiet readings: checksums, differences, and the rules for merging. No I/O.
+
+A reading is *quiet* once it has outlived its message without being replaced. Only quiet readings are compared and
+copied, so streams such as poses never are. The greater (incarnation, clock) wins, as for live readings.
+
+A copy enters only the world, dated back to its true age. No listener, model or subscriber gets it as a message.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
+from zlib import crc32
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import AT_MS_MAX, READINGS_PER_DEVICE_MAX
+from flockmq_agent.contract.payloads.base import Id, Incarnation
+from flockmq_broker.api.node import LOGICAL_BITS
+from flockmq_broker.api.topics import READING_MS, Delivered, sensor_topic
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from flockmq_agent.world.reducer import World
+
+__all__ = [
+    "ALL_QUIET",
+    "CHECKSUM_MODULUS",
+    "Reading",
+    "ReadingsReplica",
+    "Version",
+    "Versions",
+    "quiet_before",
+]
+
+Version: TypeAlias = tuple[Incarnation, Annotated[int, Meta(ge=0, le=2**63 - 1)]]
+"""The incarnation and the hybrid clock under which a reading was published."""
+Versions: TypeAlias = dict[Id, Version]
+"""The versions of one device's readings, by name."""
+
+ALL_QUIET: Final = (2**63, 0)
+"""A bound above all versions, for an origin that is absent."""
+CHECKSUM_MODULUS: Final = 2**24 - 3
+"""A prime. One difference in 17 million goes unnoticed, and a checksum takes eight digits in every `Resources`."""
+_MS: Final = 1_000_000
+
+
+class Reading(msgspec.Struct, frozen=True, array_like=True):
+    """A copy of a reading, as it is sent and stored."""
+
+    device: Id
+    name: Id
+    version: Version
+    payload: bytes
+    """Empty if the reading was deleted."""
+    age_ms: Annotated[int, Meta(ge=0, le=AT_MS_MAX)]
+
+
+def quiet_before(incarnation: int, at_ms: int) -> Version:
+    """Return the version below which a device's readings are quiet at a time on its own clock."""
+    return incarnation, max(0, at_ms - READING_MS) << LOGICAL_BITS
+
+
+class ReadingsReplica:
+    """Compares and merges the readings of a world.
+
+    Args:
+        world: The device's world.
+        started_ns: When the device started.
+    """
+
+    def __init__(self, world: World, started_ns: int) -> None:
+        self._world = world
+        self._started_ns = started_ns
+
+    def topic(self, device: str, name: str) -> str:
+        """Return the topic of a reading."""
+        return sensor_topic(site=self._world.site, device=device, name=name)
+
+    def versions(self, device: str, before: Version = ALL_QUIET) -> Versions:
+        """Return the versions of a device's readings that are below `before`."""
+        registers = self._world.readings.registers(device)
+        return {name: each.stamp[:2] for name, each in registers.items() if each.stamp < before}
+
+    def is_full(self, device: str) -> bool:
+        """Return whether a further reading of a device would evict one."""
+        return len(self._world.readings.registers(device)) >= READINGS_PER_DEVICE_MAX
+
+    def checksum(self, device: str, before: Version = ALL_QUIET) -> int:
+        """Return the checksum of `versions`; 0 if there are none."""
+        return sum(map(sum, self.versions(device, before).values())) % CHECKSUM_MODULUS
+
+    def checksum_of_absent(self, devices: Iterable[str]) -> int:
+        """Return one checksum for several origins. Full tables count as equal, since each device evicts by itself."""
+        terms = (
+            crc32(each.encode()) * (1 if self.is_full(each) else self.checksum(each))
+            for each in devices
+        )
+        return sum(terms) % CHECKSUM_MODULUS
+
+    def copy(self, device: str, name: str, now_ns: int) -> Reading:
+        """Return a copy of a reading that the world has."""
+        register = self._world.readings.registers(device)[name]
+        heard = self._world.reading(device, name)
+        age_ms = READING_MS if heard is None else (now_ns - heard.made_ns) // _MS
+        return Reading(device, name, register.stamp[:2], register.payload, min(age_ms, AT_MS_MAX))
+
+    def merge(self, reading: Reading, at_ns: int) -> bool:
+        """Merge a copy whose age was taken at `at_ns`, and return whether the world now has it or a newer one.
+
+        A copy never evicts a reading.
+        """
+        device, name = reading.device, reading.name
+        if name not in self._world.readings.registers(device) and self.is_full(device):
+            return False
+        incarnation, clock = reading.version
+        topic, payload = self.topic(device, name), reading.payload
+        message = Delivered(
+            device, incarnation, clock, 0, topic, payload, retained=False, rebuild=True
+        )
+        self._world.apply(message, at_ns - reading.age_ms * _MS)
+        register = self._world.readings.registers(device).get(name)
+        return register is not None and register.stamp[:2] >= reading.version
+
+    def merge_own(self, reading: Reading, now_ns: int) -> None:
+        """Merge a copy of one of this device's readings from an earlier start.
+
+        After a disk was replaced or restored, a later reading may have a lower incarnation. It then gets a version just
+        above that of the copy, so that it wins on every device.
+        """
+        if reading.name in self._world.readings.registers(reading.device):
+            own = self.copy(reading.device, reading.name, now_ns)
+            incarnation, clock = reading.version
+            is_later = own.version[1] > clock or now_ns - own.age_ms * _MS >= self._started_ns
+            if is_later and own.version < reading.version:
+                version = incarnation, max(own.version[1], clock + 1)
+                reading = msgspec.structs.replace(own, version=version)
+        self.merge(reading, now_ns)
+
+    def discard(self, device: str, versions: Mapping[str, Version]) -> None:
+        """Remove readings, unless they have been replaced."""
+        held = self.versions(device)
+        names = [name for name, version in versions.items() if held.get(name) == version]
+        self._world.remove_readings(device, names)

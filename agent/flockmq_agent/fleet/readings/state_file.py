@@ -1,0 +1,122 @@
+"""Persists a device's own newest readings, in `readings.bin` in the state folder.
+
+Without this file, a door that opened while its device had no link would be closed for all after that device's restart.
+A reading that follows its predecessor within its lifetime is part of a stream. It is left out until it is quiet, so
+poses cause no writes. If a write fails, the next start restores the last successful one.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.fleet.readings.replica import Reading, Versions, quiet_before
+from flockmq_broker.api.runtime import StoredValue, TokenBucket
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.fleet.readings.replica import ReadingsReplica
+
+__all__ = ["FILE", "ReadingsFile"]
+
+FILE: Final = "readings.bin"
+STORED_BYTES_MAX: Final = 4_096
+"""Larger readings, such as windows of samples, are not stored: they would use up the write rate of all others."""
+BYTES_PER_S: Final = 1_000
+"""Write rate limit, which spares SD cards: at most 86 MB a day."""
+BURST_BYTES: Final = 256 * 1024
+"""What may be written without delay after a calm time: 64 changes of a small file. An estimate."""
+BLOCK_BYTES: Final = 4_096
+"""The least that a write costs."""
+
+
+class _File(msgspec.Struct):
+    at_ms: int
+    """When the ages were taken, by the hybrid clock."""
+    readings: list[Reading]
+
+
+class ReadingsFile:
+    """Restores and saves the readings of one device.
+
+    Args:
+        folder: The device's state folder.
+        here: This device.
+        replica: The device's readings.
+    """
+
+    def __init__(self, folder: Path, here: LocalDevice, replica: ReadingsReplica) -> None:
+        consequence = "the device has only those of its readings that others return"
+        self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence, is_binary=True)
+        self._here = here
+        self._replica = replica
+        self._unrestored = self._file.stored
+        self._budget = TokenBucket(BURST_BYTES, BYTES_PER_S)
+        self._recent: Versions = {}
+        """The readings that were not quiet at the last check."""
+        self._streams: set[str] = set()
+        self._saved: Versions = {}
+
+    def restore(self) -> None:
+        """Put the stored readings into the world, as soon as their age can be known.
+
+        A clock without a battery omits the time of a power cut, so the readings wait until it is set or has a
+        neighbour to follow.
+        """
+        node = self._here.node
+        if self._unrestored.readings:
+            for each in self._aged():
+                if each.device == node.device and each.version[0] < node.incarnation:
+                    self._replica.merge_own(each, time.monotonic_ns())
+            self._unrestored = _File(0, [])
+
+    async def save_changes(self) -> None:
+        """Save the readings outside streams if they have changed and the write rate allows it. Call every second."""
+        versions = self._replica.versions(self._here.device)
+        before = quiet_before(self._here.node.incarnation, self._here.now_ms())
+        recent = {name: version for name, version in versions.items() if version >= before}
+        self._streams = {
+            name
+            for name, version in recent.items()
+            if name in self._streams or self._recent.get(name, version) != version
+        }
+        self._recent = recent
+        self._budget.refill(time.monotonic())
+        if self._budget.tokens >= 0:
+            await self._save(
+                {name: versions[name] for name in versions if name not in self._streams}
+            )
+
+    async def save_all(self) -> None:
+        """Save all readings, since the device stops."""
+        await self._save(self._replica.versions(self._here.device))
+
+    async def _save(self, versions: Versions) -> None:
+        if versions == self._saved:
+            return
+        device, now_ns = self._here.device, time.monotonic_ns()
+        copies = (self._replica.copy(device, name, now_ns) for name in versions)
+        readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
+        if not self._replica.is_full(device):
+            held = self._replica.versions(device)
+            readings += [each for each in self._aged() if each.name not in held]
+        if _versions(readings) != _versions(self._file.stored.readings):
+            state = _File(self._here.now_ms(), readings)
+            self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
+            if not await self._file.save(state):
+                return
+        self._saved = versions
+
+    def _aged(self) -> list[Reading]:
+        """Return the unrestored readings with their present age. A clock that was set back makes none younger."""
+        passed_ms = abs(self._here.now_ms() - self._unrestored.at_ms)
+        readings = self._unrestored.readings
+        return [msgspec.structs.replace(each, age_ms=each.age_ms + passed_ms) for each in readings]
+
+
+def _versions(readings: list[Reading]) -> Versions:
+    return {each.name: each.version for each in readings}

@@ -1,0 +1,115 @@
+"""Replicates the saved work of revoked operators, so that every device treats it alike.
+
+The mesh drops a revoked operator's setting, since a stolen key's counter would otherwise hold its topic for ever. Saved
+work is therefore retained on `unconfirmed/{id}/{name}`, with its signature, and so is the setting that replaces it.
+These documents form a grow-only set, from which each device derives the same work that awaits confirmation. Such work
+can only make ground count as unwatched.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.core.interfaces.commissioning import is_saved_work
+from flockmq_agent.core.signed_documents.selection import read_document
+from flockmq_agent.fleet.settings.setting import read_setting
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.core.signed_documents.history import PastVersion
+    from flockmq_agent.core.signed_documents.selection import Document
+    from flockmq_broker.api.security import ModelTrust
+
+__all__ = ["UnconfirmedWork"]
+
+ID_CHARACTERS: Final = 16
+"""How much of a document's digest its topic has."""
+DOCUMENTS_MAX: Final = 128
+"""Maximum documents of one setting: two for each of the operators that a history remembers."""
+
+
+class UnconfirmedWork:
+    """The documents on `unconfirmed/` that one device knows.
+
+    Args:
+        site: The device's site.
+        trust: Verifies signatures.
+    """
+
+    def __init__(self, site: str, trust: ModelTrust) -> None:
+        self._site = site
+        self._trust = trust
+        self.documents: dict[str, dict[str, Document]] = {}
+        """By `Setting.key`, and then by digest."""
+
+    def read(self, payload: bytes) -> tuple[str, Document]:
+        """Return the key and the document of saved work, whether or not its operator is revoked.
+
+        Raises:
+            ManifestSignatureError: No operator has signed it for this site.
+            SettingError: It is no saved work.
+        """
+        document = read_document(None, "", payload)
+        setting = read_setting(document.data)
+        if not is_saved_work(setting.name):
+            raise SettingError(f"{setting.name} ends with the revocation of its operator")
+        topic = topic_names.setting_topic(
+            site=self._site, name=setting.name, device=document.device
+        )
+        signature = self._trust.signature_of(topic, payload)
+        version = msgspec.structs.replace(document.version, operator=signature.operator)
+        return setting.key, document._replace(version=version, signature=signature)
+
+    def add(self, key: str, document: Document) -> None:
+        """Add a document from `read`."""
+        known = self.documents.setdefault(key, {})
+        known[document.version.sha256] = document
+        if len(known) > DOCUMENTS_MAX:
+            del known[min(known, key=lambda digest: known[digest].version.made_ms)]
+
+    def topic(self, key: str, version: PastVersion) -> str:
+        """Return the topic that retains a document."""
+        digest, name = version.sha256[:ID_CHARACTERS], key.rpartition("/")[2]
+        return topic_names.unconfirmed_topic(site=self._site, digest=digest, name=name)
+
+    def of_revoked(self, key: str) -> dict[str, Document]:
+        """Return a setting's documents whose operators are revoked, by digest."""
+        return {
+            digest: each
+            for digest, each in self.documents.get(key, {}).items()
+            if each.signature is not None and self._trust.is_revoked(each.signature.serial)
+        }
+
+    def awaiting(
+        self, key: str, confirmed: PastVersion | None, past: Iterable[PastVersion]
+    ) -> Document | None:
+        """Return the work that awaits confirmation; None if all has been succeeded.
+
+        A stolen key may have used a counter that none exceeds, so a setting also succeeds the one that it names as
+        replaced, and with it all earlier ones under the same certificate.
+
+        Args:
+            key: The setting's key.
+            confirmed: The setting of an operator who is not revoked, if there is one.
+            past: The setting's history on this device.
+        """
+        ordered = sorted(self.of_revoked(key).values(), key=lambda each: each.version.order)
+        last = {each.signature.serial: each for each in ordered if each.signature is not None}
+        versions = (
+            confirmed,
+            *past,
+            *(each.version for each in self.documents.get(key, {}).values()),
+        )
+        replaced = {each.replaces for each in versions if each is not None}
+        counter = 0 if confirmed is None else confirmed.counter
+        waiting = (
+            each
+            for each in last.values()
+            if each.version.sha256 not in replaced and each.version.counter >= counter
+        )
+        return max(waiting, key=lambda each: each.version.order, default=None)

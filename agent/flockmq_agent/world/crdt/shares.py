@@ -1,0 +1,57 @@
+"""One device's share of a counter, as a CRDT that survives the loss or restoration of the device's disk.
+
+Each start of the device counts under an id of its own, so two shares join without loss even if neither was written in
+knowledge of the other. To keep a share small, the earliest starts are folded into one sum. Ids are hybrid clock values,
+and a fold covers all ids up to its own. A start that turns up only after a later one has been folded is therefore
+taken for counted.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import TypeAlias
+
+import msgspec
+
+__all__ = ["Share", "Sums", "add_up"]
+
+Sums: TypeAlias = tuple[int, int]
+"""The sum of increments and the sum of decrements."""
+
+
+def add_up(pairs: Iterable[Sums]) -> Sums:
+    """Return the sums of several writers together."""
+    ups = downs = 0
+    for up, down in pairs:
+        ups, downs = ups + up, downs + down
+    return ups, downs
+
+
+class Share(msgspec.Struct, frozen=True):
+    """What one device has added to a counter in all its starts. Immutable."""
+
+    folded_until: int = 0
+    folded: Sums = (0, 0)
+    """The sums of all starts with an id up to `folded_until`."""
+    starts: Mapping[int, Sums] = {}
+    """The sums of each later start, by id."""
+
+    @property
+    def sums(self) -> Sums:
+        """The sums of all starts."""
+        return add_up((self.folded, *self.starts.values()))
+
+    def join(self, other: "Share") -> "Share":
+        """Return the later fold, and the greater sums of each start after it."""
+        until, folded = max((self.folded_until, self.folded), (other.folded_until, other.folded))
+        starts: dict[int, Sums] = {}
+        for start, sums in (*self.starts.items(), *other.starts.items()):
+            if start > until:
+                starts[start] = max(sums, starts.get(start, sums))
+        return Share(until, folded, starts)
+
+    def fold(self, keep: int) -> "Share":
+        """Return the share with all but the last `keep` starts folded. `keep` is at least 1."""
+        if len(self.starts) <= keep:
+            return self
+        ordered = sorted(self.starts.items())
+        earlier = dict(ordered[:-keep])
+        return Share(max(earlier), add_up((self.folded, *earlier.values())), dict(ordered[-keep:]))

@@ -1,0 +1,173 @@
+"""The newest reading is state: every device ends up with it, at its true age."""
+
+import asyncio
+import time
+
+import pytest
+
+from flockmq.testing import LocalFleet
+from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
+from flockmq_agent.fleet.readings.exchange import SERVICE, ReadingsExchange
+from flockmq_agent.fleet.readings.state_file import FILE
+from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
+
+pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
+
+SENSOR = "flock/v1/home/sensor/cellar/"
+RULE = {
+    "name": "open",
+    "when": "sensor/cellar/door/open",
+    "equals": True,
+    "for_s": 5,
+    "publish": [{"topic": "siren", "on": "on", "off": "off"}],
+}
+
+
+@pytest.fixture
+async def fleet():
+    async with LocalFleet() as made:
+        await made.add_device({"device": "cellar"})
+        await made.add_device({"device": "office", "rule": [RULE]})
+        await sense(made, {"open": False})
+        await quiet()
+        yield made
+
+
+async def sense(fleet, reading, name="door", wait_s=2):
+    await fleet.device("cellar").publish(SENSOR + name, reading)
+    await asyncio.sleep(wait_s)
+
+
+async def heal(fleet):
+    await asyncio.sleep(10)
+    await fleet.heal()
+    await quiet()
+
+
+def doors(fleet, *names):
+    return {fleet.device(each).readings.get(("cellar", "door"), {}).get("open") for each in names}
+
+
+def heard(device, topic):
+    got = []
+    device.node.subscribe(lambda batch: got.extend(m.payload for m in batch), prefixes=(topic,))
+    return got
+
+
+async def test_missed_reading_is_no_message_and_a_rule_acts_on_it_once(fleet):
+    siren, live = heard(fleet.device("cellar"), "siren"), heard(fleet.device("office"), SENSOR)
+    fleet.cut("office")
+    await asyncio.sleep(10)
+    await sense(fleet, {"open": True})
+    await heal(fleet)
+    assert (doors(fleet, "office"), siren, live) == ({True}, [b"on"], [])
+    await fleet.restart("office")
+    await quiet()
+    assert (doors(fleet, "office"), siren) == ({True}, [b"on"])
+
+
+async def test_alert_ends_by_a_missed_reading_that_is_older_than_the_alert(fleet):
+    siren = heard(fleet.device("office"), "siren")
+    await sense(fleet, {"open": True})
+    fleet.cut("office")
+    await sense(fleet, {"open": False})
+    await heal(fleet)
+    assert siren == [b"on", b"off"]
+
+
+async def test_reading_keeps_its_age_across_the_restart_and_absence_of_its_origin(fleet):
+    fleet.cut("cellar")
+    made_ns = time.monotonic_ns()
+    await sense(fleet, {"open": True})
+    await fleet.kill("cellar")
+    await quiet()
+    await fleet.restart("cellar")
+    await heal(fleet)
+    await fleet.kill("cellar")
+    new = await fleet.add_device({"device": "new"})
+    await quiet()
+    assert doors(fleet, "office", "new") == {True}
+    assert new.world.reading("cellar", "door").heard_ns == pytest.approx(made_ns, abs=2e8)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_origin_gets_back_what_its_disk_lacks_and_keeps_what_is_later(
+    fleet, tmp_path, is_restored
+):
+    await copy_disk(fleet, "cellar", tmp_path / "image")
+    for _ in range(3):
+        await fleet.restart("cellar")
+    await sense(fleet, {"open": True})
+    await sense(fleet, {"ppm": 1}, "gas")
+    await replace_disk(fleet, "cellar", tmp_path / "image" if is_restored else None)
+    await sense(fleet, {"ppm": 2}, "gas")
+    await fleet.restart("cellar")
+    await heal(fleet)
+    expected = {("cellar", "door"): {"open": True}, ("cellar", "gas"): {"ppm": 2}}
+    assert (
+        dict(fleet.device("cellar").readings) == dict(fleet.device("office").readings) == expected
+    )
+
+
+async def test_readings_that_keep_coming_cause_no_repair_and_no_writes(fleet, monkeypatch):
+    fetches, files = [], set()
+    monkeypatch.setattr(ReadingsExchange, "fetch", lambda *call: fetches.append(call))
+    for step in range(200):
+        await sense(fleet, {"x_m": step}, "pose", 0.2)
+        if step > 20:
+            files.add((fleet._state("cellar") / FILE).read_bytes())
+    for step in range(10):
+        await sense(fleet, {"ppm": step}, "gas", 4.3)
+    assert (fetches, len(files)) == ([], 1)
+
+
+async def test_deleted_reading_does_not_return(fleet):
+    fleet.cut("office")
+    await sense(fleet, b"")
+    await fleet.restart("cellar")
+    await heal(fleet)
+    assert doors(fleet, "cellar", "office") == {None}
+
+
+async def test_readings_of_a_removed_device_do_not_return(fleet):
+    await fleet.add_device({"device": "away"})
+    await quiet()
+    fleet.cut("away")
+    await fleet.kill("cellar")
+    await quiet()
+    await fleet.device("office").publish("local/flockmq/remove", "cellar")
+    await heal(fleet)
+    await fleet.add_device({"device": "new"})
+    await quiet()
+    assert doors(fleet, "office", "away", "new") == {None}
+
+
+async def test_devices_agree_on_what_a_full_origin_has_evicted(fleet):
+    for batch in "ab":
+        for number in range(READINGS_PER_DEVICE_MAX):
+            await sense(fleet, {"text": "x" * 500}, f"{batch}-{number}", 0.01)
+        fleet.cut("office")
+    await heal(fleet)
+    assert dict(fleet.device("cellar").readings) == dict(fleet.device("office").readings)
+
+
+async def test_damaged_file_is_replaced_by_what_others_return(fleet):
+    await fleet.kill("cellar")
+    (fleet._state("cellar") / FILE).write_bytes(b"\xc1")
+    await fleet.restart("cellar")
+    await quiet()
+    assert doors(fleet, "cellar") == {False}
+
+
+async def test_reading_that_cannot_be_repaired_is_a_problem(fleet):
+    def reasons():
+        problems = fleet.device("office").report()["problems"]
+        return [each["why"] for each in problems if each["kind"] == "agreement"]
+
+    fleet.device("cellar")._context.calls.serve(SERVICE, lambda _: b"\xc1", binary=True)
+    await fleet.restart("office")
+    await asyncio.sleep(60)
+    assert reasons() == [f"they differ on {SENSOR}+"]
+    await fleet.restart("cellar")
+    await quiet()
+    assert reasons() == []

@@ -1,0 +1,26 @@
+"""Shares join in any order, and folding keeps their sums."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flockmq_agent.world.crdt.shares import Share
+from flockmq_agent.world.replicas import share_of, to_count
+
+SUMS = st.tuples(st.integers(0, 3), st.integers(0, 3))
+SHARES = st.builds(
+    lambda starts, keep: Share(starts=starts).fold(keep),
+    st.dictionaries(st.integers(1, 6), SUMS, min_size=1),
+    st.integers(1, 4),
+)
+
+
+@given(SHARES, SHARES, SHARES)
+def test_join_is_commutative_associative_and_idempotent(a, b, c):
+    assert a.join(b) == b.join(a) == a.join(b).join(a)
+    assert a.join(b).join(c) == a.join(b.join(c))
+
+
+@given(SHARES)
+def test_share_survives_its_fold_and_its_message(share):
+    assert share.fold(1).join(share).sums == share.sums
+    assert share_of(to_count(share, max(share.starts), 9), 99) == share
