@@ -105,6 +105,17 @@ def test_claim_counts_only_for_what_its_gateway_logs_in_that_backlog(pair, their
     assert standby.unsent() == unsent
 
 
+@pytest.mark.parametrize("active_keeps", [False, True])
+def test_nothing_is_repeated_if_only_one_gateway_has_keep(pair, active_keeps):
+    active, standby = pair
+    for gateway in pair:
+        gateway.get(1, 2)
+    active.progress.on_sent(active.entries, is_kept=active_keeps)
+    standby.hear(active)
+    standby.progress.on_filters("a", [Filter("t", 1, keep_s=60 * active_keeps)], differ=True)
+    assert standby.progress.skip_reported(iter(standby.entries), is_kept=not active_keeps) == 2
+
+
 def test_claim_counts_only_once_the_filters_of_its_gateway_are_known(pair):
     """A gateway that has just started may hear the active one before that hears it, and so names its filters."""
     active, standby = pair

@@ -8,7 +8,8 @@ In doubt, a message is repeated. A range never extends beyond a run (`delivery_l
 message that its gateway has missed. A gateway reports only what it has sent itself. A report applies only to messages
 that were logged here before it arrived, so a false report cannot suppress future messages, and each skipped message is
 counted against the reporting device. A report applies only once its gateway has stated its filters, and only to
-messages that match them. This module does no I/O.
+messages that match them. Those filters also say in which backlog it reports a topic, since only one of two gateways may
+have `keep`. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -142,24 +143,22 @@ class GatewayProgress:
         """Return how many leading entries one range of another gateway covers, and count them in `left_to`."""
         entry = next(entries)
         key = _key_of(entry)
-        stream = _name_of(key, is_kept=is_kept)
         for device, other in self._others.items():
+            theirs = other.filters
+            is_kept_there = theirs.keep_s(entry.topic) > 0 if theirs else is_kept
+            stream = _name_of(key, is_kept=is_kept_there)
             sent_range = (
                 other.sent.range_of(stream, entry.clock) if other.has_named_filters else None
             )
             if sent_range is None:
                 continue
-            (first, last), reported_at, theirs = (
-                sent_range,
-                other.reported_at.get(stream, 0),
-                other.filters,
-            )
+            (first, last), reported_at = sent_range, other.reported_at.get(stream, 0)
             count = 0
             for each in chain([entry], entries):
                 is_in_range = first <= each.clock <= last and _key_of(each) == key
                 if not is_in_range or each.position >= reported_at:
                     break
-                if theirs and not theirs.is_logged_in(each.topic, each.qos, is_kept=is_kept):
+                if theirs and not theirs.is_logged_in(each.topic, each.qos, is_kept=is_kept_there):
                     break
                 count += 1
             if count:
