@@ -1,7 +1,7 @@
 """A model of the store's durability: which writes survive a killed process, and which survive a power cut.
 
 A commit survives the process. A checkpoint makes everything committed before it survive a power cut. A boot is a
-checkpoint too, because an incarnation must never be used twice.
+checkpoint too, because an incarnation must never be used twice, and so is its first link.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import INCARNATION_STEP
+from flockmq_broker.mesh.retained.graves import bucket_of, with_grave
 from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 if TYPE_CHECKING:
@@ -27,7 +28,9 @@ __all__ = ["Disk"]
 class _Content:
     incarnation: int
     bound: int = 0
-    known_since: int | None = None
+    linked: int | None = 0
+    """The last incarnation that has had a link; None if that is the stored one."""
+    graves: dict[int, bytes] = field(default_factory=dict)
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
@@ -47,6 +50,7 @@ class _Content:
     def copy(self) -> _Content:
         return replace(
             self,
+            graves=dict(self.graves),
             heard=dict(self.heard),
             own=dict(self.own),
             passed=dict(self.passed),
@@ -66,8 +70,11 @@ class _Content:
             self.incarnation = changes.incarnation
         if changes.clock_bound is not None:
             self.bound = changes.clock_bound
-        if changes.known_since is not None:
-            self.known_since = changes.known_since
+        if changes.is_linked:
+            self.linked = None
+        for grave in changes.graves:
+            number = bucket_of(grave[1])
+            self.graves[number] = with_grave(self.graves.get(number, b""), grave)
         self.clock_run = changes.clock_run or self.clock_run
         if changes.forgotten is not None:
             self.forgotten, gone = changes.forgotten, set(changes.departed)
@@ -135,6 +142,8 @@ class Disk:
         changes, self._unstored = self._unstored, MeshChanges()
         self._content.apply(changes)
         self._unsynced.append(changes)
+        if changes.is_linked:
+            self.checkpoint()
 
     def checkpoint(self) -> None:
         """Sync, so that everything committed survives a power cut."""
@@ -147,10 +156,6 @@ class Disk:
         self._content = self._synced.copy()
         self._unsynced.clear()
 
-    def settle(self) -> None:
-        """Make the disk look like that of a device that has been in the fleet for longer than tombstones are kept."""
-        self._content.known_since = self._synced.known_since = 0
-
     def boot(self) -> RestoredState:
         """Start a new incarnation, and return the stored state.
 
@@ -159,6 +164,8 @@ class Disk:
         self._unstored = MeshChanges()
         first, self._first_boot = self._first_boot, self._first_boot and self.full
         content = self._content
+        if content.linked is None:
+            content.linked = content.incarnation
         content.incarnation += 0 if self.full else INCARNATION_STEP
         self._synced = content.copy()
         self._unsynced.clear()
@@ -166,7 +173,8 @@ class Disk:
         return RestoredState(
             content.incarnation + self.full,
             content.bound,
-            content.known_since,
+            linked=None if self.full else content.linked,
+            graves=dict(content.graves),
             clock_run=content.clock_run,
             heard=dict(content.heard),
             own=own,

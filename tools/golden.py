@@ -39,6 +39,8 @@ from flockmq_broker.mesh.wire.control import (
     Entries,
     EntryRequest,
     GraftPrune,
+    GraveRequest,
+    Graves,
     Hello,
     IHave,
     Mutes,
@@ -190,10 +192,13 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
     rows = [("j-1-1", 5, 7, 41, 6, 3), ("j-2-2", 3, 1, 1, 0, 0)]
     sums = pack_sums(list(range(16)))
     examples: dict[str, tuple[str, Control]] = {
-        "hello": ("the first record on a link", Hello(1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789, True, 2)),
+        "hello": ("the first record on a link", Hello(
+            1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789, True, 2, [(5, 3, 41)])),
         "attachment": ("a leaf names its uplink, and waits for lane 3", Attachment(3, "j-1-1", 16, 1, 8)),
         "ping": ("", Ping(123_456_789, 4_000, 1_048_576)),
-        "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows)),
+        "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows, 77)),
+        "grave-request": ("the sender has graves of one day", GraveRequest([(300, 77)])),
+        "graves": ("a deletion of rank 9", Graves([(CLOCK, 0xF << 60, 9)])),
         "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
         "tally-request": ("requests the total of a stream", TallyRequest([("j-1-1", 5)])),
         "mutes": ("two topics are muted, and one no longer", Mutes(is_whole=False, muted=[5, 2**62], unmuted=[7])),

@@ -50,8 +50,12 @@ class _Tags:
         del lane
         return False
 
-    def is_control_topic(self, topic: str) -> bool:
-        del topic
+    def has_earlier_key(self, header: Header) -> bool:
+        del header
+        return False
+
+    def is_revoked(self, header: Header) -> bool:
+        del header
         return False
 
     def needs_proof(self, topic: str) -> bool:

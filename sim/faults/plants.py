@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from flockmq_broker.mesh import incarnations
 from flockmq_broker.mesh.peer import outbox
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.repair.gap_search import GapSearch
@@ -158,7 +159,7 @@ PLANTS: Final = {
     ),
     "incarnation-reused": PlantedBug(
         "a device that lost its disk uses an incarnation that neighbours know",
-        "restart", ControlHandler, "_raise_incarnation", _always_returns(_nothing), seed=11,
+        "restart", incarnations, "_move", _always_returns(_nothing), seed=11,
     ),
     "corrected-as-news": PlantedBug(
         "a value whose stamp was corrected is delivered again",

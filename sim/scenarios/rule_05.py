@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.peer.control_handler import ControlHandler
+from flockmq_broker.mesh import incarnations
 from sim.disk import Disk
 from sim.faults.plants import PlantedBug
 from sim.watcher import CrashKind
@@ -19,9 +19,7 @@ def _nothing(_: Any) -> Any:
     return lambda *_arguments: None
 
 
-BUG = PlantedBug(
-    "the incarnation is not raised", "", ControlHandler, "_raise_incarnation", _nothing
-)
+BUG = PlantedBug("the incarnation is not raised", "", incarnations, "_move", _nothing)
 
 
 def run(scene: Scene) -> None:

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.retained import horizon
-from flockmq_broker.mesh.retained.horizon import TombstoneHorizon
+from flockmq_broker.mesh.retained.graves import Graveyard
 from sim.faults.plants import PlantedBug, planted
 
 if TYPE_CHECKING:
     from sim.scene import Scene
 
-RULE = "digests contain the tombstone floor; entries below it that the other side lacks are dropped"
+RULE = "an old tombstone becomes a grave, which still deletes; a value without one stays"
 
 FORGET_MS = 20_000
 """Tombstone lifetime in this scenario, instead of ten days."""
@@ -25,15 +25,11 @@ STEP = 1_000 << LOGICAL_BITS
 """Step of the tombstone floor in this scenario, instead of an hour."""
 
 
-def _floorless(original: Any) -> Any:
-    def bug(self: TombstoneHorizon, clock: int, now_ns: int) -> int:
-        original(self, clock, now_ns)
-        return 0
-
-    return bug
+def _forgetful(_: Any) -> Any:
+    return lambda _self, _grave: None
 
 
-BUG = PlantedBug("the floor is ignored", "", TombstoneHorizon, "floor", _floorless)
+BUG = PlantedBug("no graves are kept", "", Graveyard, "add", _forgetful)
 
 
 def run(scene: Scene) -> None:
@@ -52,7 +48,7 @@ def _run(scene: Scene) -> None:
     network.publish("c", "own", b"of c", qos=1, retained=True)
     network.run(1_000)
     network.kill("c")
-    network.publish("a", "deleted", b"", qos=1, retained=True)
+    network.publish("a", "deleted", b"", qos=0, retained=True)
     network.publish("a", "meanwhile", b"new", qos=1, retained=True)
     network.run(3 * FORGET_MS)
     remembered = [t for t, e in network.devices["a"].running.retained.items() if not e.payload]

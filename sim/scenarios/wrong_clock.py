@@ -62,9 +62,8 @@ def run(scene: Scene) -> None:
     if random.random() < 0.5:
         edges.append(("a", "e"))
     network = scene.network(names, edges, clocks=clocks)
-    for name in names:  # simulate long-running devices, which drop old tombstones
+    for name in names:  # so that all have stored state
         network.kill(name)
-        network.devices[name].disk.settle()
         network.restart(name)
         network.run(2_000)
     for number, skew_ms in enumerate((skews_ms[0], skews_ms[1], 0, skews_ms[2], 0)):

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from flockmq_broker.mesh.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
-from flockmq_broker.mesh.limits import LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.limits import GRAVES_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.retained.graves import Grave  # noqa: TC001 - msgspec reads it, too
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry  # noqa: TC001 - msgspec reads them, too
 from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
     START,
@@ -218,8 +219,6 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
 
     incarnation: int | None = None
     clock_bound: int | None = None
-    known_since: int | None = None
-    """Since when this device has taken part in the mesh; see `retained/horizon.py`."""
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = {}
     """By device: its incarnation and the newest stamp received from it; see `origin_clocks.py`."""
@@ -258,6 +257,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     skips: list[Skip] | None = None
     """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
     0.6.0 ignore this field."""
+    graves: list[Grave] = []
+    """New graves; see `retained/graves.py`. Releases up to 0.7.0 ignore this and the next field."""
+    is_linked: bool = False
+    """Whether this start has got its first link; see `incarnations.py`. The store syncs such a commit at once."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -293,8 +296,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         """Merge later changes into these uncommitted changes."""
         self.incarnation = newer.incarnation if newer.incarnation is not None else self.incarnation
         self.clock_bound = newer.clock_bound if newer.clock_bound is not None else self.clock_bound
-        if newer.known_since is not None:
-            self.known_since = newer.known_since
+        self.is_linked = self.is_linked or newer.is_linked
+        if newer.graves:
+            self.graves += newer.graves
+            del self.graves[:-GRAVES_MAX]
         self.clock_run = newer.clock_run or self.clock_run
         if newer.postponed:
             self.postpone_expiries(newer.postponed)
@@ -354,7 +359,6 @@ class RestoredState:
     incarnation: int = 1
     """The incarnation of this boot, higher than all earlier ones."""
     clock_bound: int = 0
-    known_since: int | None = None
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: list[OwnBundle] = field(default_factory=list)
@@ -383,6 +387,12 @@ class RestoredState:
     slept_ms: int = 0
     """How long the machine was suspended since the clock's offset was stored."""
     skips: list[Skip] = field(default_factory=list)
+    graves: dict[int, bytes] = field(default_factory=dict)
+    """The buckets of graves, by number. The mesh takes the dictionary over."""
+    previous: int = 0
+    """The last stored incarnation before this boot."""
+    linked: int | None = None
+    """The last incarnation that has had a link, or 0. None if all earlier ones may have had one."""
 
 
 class MeshFullError(Exception):

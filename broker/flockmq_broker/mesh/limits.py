@@ -148,7 +148,15 @@ the bundle of a forgotten value is not delivered. An estimate, not measured."""
 WILLS_KNOWN_MAX: Final = 4_096
 """Non-retained wills remembered for deduplication: eight times the clients of a device. An estimate, not measured."""
 TOMBSTONE_MS: Final = 10 * 24 * 3600 * 1000
-"""How long deletions are remembered. Edge devices may be off for days; Pekko also uses 10 days for durable data."""
+"""How long a deletion stays in the retained map before it becomes a grave. All releases must agree on it."""
+GRAVE_BUCKETS: Final = 1_024
+"""Buckets of graves. A search reads one, and a change writes one: 10 kB at most. Part of the stored format."""
+GRAVES_PER_BUCKET: Final = 432
+"""Graves in a bucket. A year of 1,000 deletions a day leaves 347 in each, with a standard deviation of 19."""
+GRAVES_MAX: Final = GRAVE_BUCKETS * GRAVES_PER_BUCKET
+"""Deleted topics that are remembered: fourteen months at 1,000 a day, in 10.6 MB."""
+GRAVE_DAYS: Final = 512
+"""Days whose graves are compared separately. Earlier days share their sums."""
 
 # Retained values. The first six limits are checked where a message is published, and hold for the whole fleet.
 RETAINED_TOPICS_MAX: Final = 20_000
@@ -305,6 +313,10 @@ WORK_RESEND: Final = 4
 WORK_CERTIFICATE: Final = 1_000
 """Steps charged for a certificate, which takes two signature checks, 0.3 ms in all (measured). Allows 4,000 in a
 window."""
+WORK_GRAVE_BUCKET: Final = 16
+"""Steps for searching a bucket of graves. A neighbour can request all graves three times as often as it should."""
+WORK_GRAVES_PER_STEP: Final = 8
+"""Received graves that count as one step, so that all graves and the largest map fit into one time window."""
 WORK_PROOF: Final = 3
 """Charged to RECONCILE_WORK_MAX for a retained value with its proof: allows the largest map in one window. Checking a
 signature takes 70 us; a neighbour can cause as many checks with bundles."""
@@ -416,6 +428,14 @@ RECONCILE_PAUSE_MS: Final = 500
 """Shortest time between two reconciliations with a neighbour. Doubles while they achieve no lasting change."""
 RECONCILE_PAUSE_MAX_MS: Final = 16_000
 """Longest time between two reconciliations. Two maps that cannot agree cost about 1 KB in this time."""
+GRAVES_PAUSE_MS: Final = 2_000
+"""Time without arriving graves before more are requested, so that a new board fetches them from one neighbour only."""
+GRAVES_PAUSE_MAX_MS: Final = 3_600_000
+"""Longest time between two requests for a neighbour's graves. Tombstones become graves once an hour."""
+DIFFERENCE_LASTING_MS: Final = 30_000
+"""How long a neighbour must lack a retained value before that is reported: about six reconciliations."""
+DIFFERENCES_MAX: Final = 1_024
+"""Values that are tracked as lacking at one neighbour. A status names only a few of them."""
 RECONCILE_WORK_MS: Final = 10_000
 """The time window of RECONCILE_WORK_MAX."""
 WORK_MS: Final = 10_000
@@ -517,8 +537,8 @@ CLOCK_ADOPTED_MAX: Final = 1 << 59
 INCARNATION_KNOWN_MAX: Final = 1 << 31
 """The highest incarnation that a neighbour may claim to know. Half of the range remains for boots."""
 INCARNATION_STEP: Final = 64
-"""Increase of the incarnation at a boot that can store it. The numbers in between are for boots that cannot, so each
-stored incarnation is higher than all earlier ones. Allows 30 million boots."""
+"""Least increase of the incarnation at a boot that can store it. The numbers in between are for boots that cannot, so
+each stored incarnation is higher than all earlier ones. Allows 30 million boots."""
 CLOCK_BOUND_MS: Final = 10_000
 """Minimum interval between commits that contain only the clock bound, since each costs an SD card a 4 KB block."""
 

@@ -26,6 +26,8 @@ from flockmq_broker.mesh.wire.control import (
     Entries,
     EntryRequest,
     GraftPrune,
+    GraveRequest,
+    Graves,
     Hello,
     IHave,
     Mutes,
@@ -118,6 +120,8 @@ class HostileNeighbour:
             BundleRequest: lambda: BundleRequest(self.rows(4)),
             TallyRequest: lambda: TallyRequest([row[:2] for row in self.rows(4)]),
             Mutes: lambda: Mutes(flag, *([abs(number()) % 2**63 for _ in range(3)] for _ in "ab")),
+            GraveRequest: lambda: GraveRequest([(number(), number())]),
+            Graves: lambda: Graves([(number(), number(), abs(number()) % 2**63)]),
             Totals: lambda: Totals(
                 [
                     (*row[:2], *(abs(each) % 2**62 for each in (*row[2:], number())))

@@ -35,10 +35,11 @@ FIELDS = {
         "stamp",
         "skips",
         "medium",
+        "positions",
     ),
     32: ("number", "root", "hops", "use", "awaited"),
     2: ("stamp", "spent_bytes", "granted_bytes"),
-    6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries"),
+    6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries", "graves"),
     7: ("ranges", "hops"),
     8: ("floor", "sums", "lists"),
     9: ("entries", "properties", "left_ms"),
@@ -53,6 +54,8 @@ FIELDS = {
     27: ("streams",),
     28: ("entries",),
     30: ("is_whole", "muted", "unmuted"),
+    33: ("sums",),
+    34: ("graves",),
 }
 """By kind of record: its fields in order, with the names in docs/developers/protocol.md."""
 

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from flockmq_broker.mesh import incarnations
 from flockmq_broker.mesh.clock import LARGE_MARK
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import (
@@ -107,13 +108,12 @@ def test_large_message_survives_a_new_incarnation_in_its_middle():
     network = row()
     a, b = (network.devices[name].running for name in "ab")
     network.publish("a", "t", LARGE, qos=1)
-    handler = a._control_handler
     stream = ("a", 5)
-    while handler._held_by_neighbours(stream)[1] < 5:
+    while incarnations._held_by_neighbours(a._state, stream)[1] < 5:
         b._state.peers["a"].digest_due = True
         network.run(0.1)
-    assert handler._held_by_neighbours(stream)[1] < PIECES_MAX
-    handler._raise_incarnation(a.incarnation)
+    assert incarnations._held_by_neighbours(a._state, stream)[1] < PIECES_MAX
+    incarnations.raise_incarnation(a._state, a.incarnation)
     network.publish("a", "t", b"after", qos=1)
     network.run(5_000)
     for name in "abc":

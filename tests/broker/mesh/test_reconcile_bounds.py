@@ -36,7 +36,7 @@ CLOCK = WALL_MS << 16
 def mesh_with_neighbour(count=0):
     """Return a mesh with `count` retained values that has received hello and digest of its neighbour h."""
     retained = {f"r/{n}": RetainedEntry(0, CLOCK + n, "o", b"v", 1) for n in range(count)}
-    restored = RestoredState(2, CLOCK, 0, retained=retained, first_boot=False)
+    restored = RestoredState(2, CLOCK, retained=retained, first_boot=False)
     mesh = Mesh("a", Random(1), now_ns=NOW_NS, wall_ms=WALL_MS, restored=restored)
     mesh.link_up("h", NOW_NS)
     mesh.disable_window("h")  # h answers no ping
@@ -199,7 +199,7 @@ def test_older_value_from_neighbour_does_not_cancel_sending_the_newer_one():
     assert [row[0] for row in entries.entries] == ["r/1"]
 
 
-def test_list_is_judged_by_the_floor_that_it_contains():
+def test_floor_of_an_earlier_release_deletes_nothing():
     mesh = mesh_with_neighbour(0)
     old = RetainedEntry(0, CLOCK - (20 * 24 * 3600 * 1000 << 16), "o", b"v", 1)
     mesh.retained.merge("old", old)
@@ -207,4 +207,4 @@ def test_list_is_judged_by_the_floor_that_it_contains():
     receive(mesh, Ranges(0, [], [(0, 0, [])]))
     assert mesh.retained.get("old") == old
     receive(mesh, Ranges(CLOCK, [], [(0, 0, [])]))
-    assert mesh.retained.get("old") is None
+    assert mesh.retained.get("old") == old

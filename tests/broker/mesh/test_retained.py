@@ -85,7 +85,7 @@ def test_tombstones_below_the_floor_are_removed_and_not_accepted_again():
     assert not held.merge("gone", old)
     assert held.get("here") == value
     assert held.purge(6) == []
-    assert held.floor == 8
+    assert held.floor == 6, "it follows a clock that is set back"
 
 
 @pytest.mark.interpreted

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.events import OwnBundle
+from flockmq_broker.mesh.incarnations import check_incarnation, held_positions, raise_incarnation
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     INCARNATION_KNOWN_MAX,
@@ -24,7 +24,6 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.retained.restamp import restamp
-from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import (
@@ -36,6 +35,8 @@ from flockmq_broker.mesh.wire.control import (
     Entries,
     EntryRequest,
     GraftPrune,
+    GraveRequest,
+    Graves,
     Hello,
     IHave,
     Mutes,
@@ -77,6 +78,8 @@ _CONTROLS: Final = (
     frame.TOTALS,
     frame.MUTES,
     frame.ATTACHMENT,
+    frame.GRAVE_REQUEST,
+    frame.GRAVES,
 )
 
 
@@ -150,6 +153,10 @@ class ControlHandler:
                 self._muting.on_mutes(peer, control, now_ns)
             case Ranges() | Entries() | Proofs() | EntryRequest():
                 self._reconciler.on_record(peer, control, now_ns)
+            case GraveRequest():
+                self._reconciler.on_grave_request(peer, control, now_ns)
+            case Graves():
+                self._reconciler.on_graves(peer, control, now_ns)
             case CertificateRequest():
                 self._state.certificate_requests.on_request(peer, control, now_ns)
 
@@ -183,6 +190,7 @@ class ControlHandler:
                 unpacks=True,
                 stamp=now_ns,
                 skips=True,
+                positions=held_positions(state, peer.name),
                 medium=self._attachments.medium,
             )
         )
@@ -233,9 +241,7 @@ class ControlHandler:
             raise InvalidFrameError("hello with clock or incarnation out of range")
         self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
         self._guard.on_hello(hello, now_ns)
-        mine = state.origin.incarnation
-        if hello.known > mine or (hello.known == mine and not state.incarnation_sent):
-            self._raise_incarnation(hello.known)
+        check_incarnation(state, hello)
         state.on_peer_established(now_ns)
         state.routes.add_neighbour(peer.name)
         peer.hello = hello
@@ -251,53 +257,6 @@ class ControlHandler:
         if not hello.heard:
             self.send_hello(peer, now_ns)
         state.hole_search.on_new_neighbour(peer)
-
-    def _raise_incarnation(self, known: int) -> None:
-        """Start an incarnation above one known to a neighbour, after this device lost its stored state.
-
-        Bundles of earlier incarnations keep their positions, since neighbours recognise them.
-        """
-        state = self._state
-        state.counters["incarnation_raised"] += 1
-        present = state.origin.incarnation
-        lanes = [stream for stream in state.kept if stream[0] == state.device]
-        not_held = {
-            stream: bundles_after(
-                state.log, stream, max(self._held_by_neighbours(stream), (present, 0))
-            )
-            for stream in lanes
-        }
-        renumbered = state.origin.restart_above(
-            known + 1, [s for rows in not_held.values() for s in rows]
-        )
-        for stream in lanes:
-            bundles = [s for s in renumbered if s.header.stream == stream]
-            state.log.replace(stream, not_held[stream], bundles)
-            state.tallies.forget(stream)
-            if bundles:
-                state.kept[stream].position = bundles[-1].header.position
-                state.mark_advanced(stream)
-        for peer in state.peers.values():
-            peer.outbox.clear()
-        state.note_incarnation(state.device, known + 1)
-        state.changes.incarnation = known + 1
-        state.changes.own_replaced = True
-        state.store_skips()
-        state.changes.own = [
-            OwnBundle(s.header.lane, s.header.position, s.head, s.body)
-            for stream in lanes
-            for s in state.log.between(stream, START, (known + 2, 0))
-        ]
-
-    def _held_by_neighbours(self, stream: Stream) -> Position:
-        """Return the highest position that a neighbour has in an own stream, ignoring forgotten incarnations."""
-        mine = self._state.kept[stream].position
-        positions = (
-            peer.progress.entries[stream][0]
-            for peer in self._state.peers.values()
-            if stream in peer.progress.entries
-        )
-        return max((position for position in positions if position <= mine), default=START)
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state
@@ -382,7 +341,7 @@ class ControlHandler:
         if position[0] >= state.origin.incarnation and (mine is None or position > mine.position):
             if not peer.raised_incarnation and position[0] <= INCARNATION_KNOWN_MAX:
                 peer.raised_incarnation = True
-                self._raise_incarnation(position[0])
+                raise_incarnation(state, position[0])
         elif mine is not None:
             tail_start = state.log.tail_start(stream, OWN_STORED_BYTES, OWN_STORED_BUNDLES)
             if (upto := min(position, mine.position, tail_start)) > START:

@@ -29,6 +29,7 @@ class OpenGap:
         "failed_requests",
         "graft",
         "position",
+        "refused",
         "requested_from",
         "requested_ns",
         "requested_upto",
@@ -56,6 +57,8 @@ class OpenGap:
         """Everything up to here was requested together with an earlier gap that has been given up."""
         self.failed_requests: Counter[str] = Counter()
         """By neighbour asked at this position: its unanswered requests (possibly 0) for bundles it claimed to hold."""
+        self.refused: dict[str, Position] = {}
+        """By neighbour: the stream's position when the next bundle from there was refused for its tag."""
         self.unfillable_since_ns: int | None = None
         """Since when no neighbour has claimed to hold the missing bundles."""
 
@@ -85,7 +88,8 @@ class GapSearch:
     def holders(self) -> list[str]:
         """Return the neighbours that claim to hold the missing bundles, without those that failed too often.
 
-        The origin is never excluded: no other device knows better, and a false claim only harms its own messages.
+        The origin may fail any number of times: no other device knows better, and a false claim only harms its own
+        messages. But a bundle whose tag is refused must not hold back valid ones, whoever has it.
         """
         gap, origin = self.gap, self.stream[0]
         candidates = [
@@ -104,6 +108,8 @@ class GapSearch:
             and gap.failed_requests[source] < REQUESTS_UNANSWERED_MAX
         ):
             candidates.append(source)
+        if self.mine is not None and self.mine.waiting:
+            return [name for name in candidates if gap.refused.get(name) != self.position]
         return candidates
 
     def fallbacks(self) -> list[str]:

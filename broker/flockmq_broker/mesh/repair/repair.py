@@ -99,6 +99,12 @@ class GapRepair:
             gap.resent_upto = position
             gap.due_ns = min(gap.due_ns, now_ns + REPAIR_DELAY_MS * MS)
 
+    def on_refused(self, stream: Stream, previous: Position, name: str) -> None:
+        """Record that a neighbour has sent the bundle after `previous` with a tag that this device does not accept."""
+        gap, mine = self._gaps.get(stream), self._streams.get(stream)
+        if gap is not None and mine is not None and previous <= mine.position:
+            gap.refused[name] = mine.position
+
     def on_digest_rows(
         self, peer: Peer, streams: Iterable[Stream], now_ns: int, *, at_once: bool
     ) -> None:
@@ -145,6 +151,7 @@ class GapRepair:
             if gap.requested_from == name:
                 gap.requested_from, gap.due_ns = "", 0
             del gap.failed_requests[name]
+            gap.refused.pop(name, None)
 
     def forget(self, stream: Stream) -> None:
         """Drop the gap of a stream that is forgotten, or does not fit into the table of streams."""

@@ -49,6 +49,7 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
         state.start_stream(stream, position)
     # An incarnation that could not be stored at boot is added to the next commit.
     state.changes = MeshChanges(incarnation=None if restored.is_stored else restored.incarnation)
+    state.purge_tombstones(now_ns)
     for topic, entry in restored.retained.items():
         if state.authenticator is not None and not state.authenticator.may_publish(
             entry.origin, topic, entry.payload, entry.rank
@@ -57,14 +58,19 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
             state.counters["stored_values_dropped"] += 1
             state.changes.retain(topic, None)
             continue
-        if state.retained.merge(topic, entry) and entry.payload:
+        proof = restored.proofs.get(topic)
+        # An earlier release may have stored a value that is deleted or void.
+        is_gone = guard.is_deleted(topic, entry) or guard.is_void(topic, entry, proof)
+        if is_gone or not state.retained.merge(topic, entry):
+            state.changes.retain(topic, None)
+        elif entry.payload:
             message = retained_message(topic, entry)
             expires = restored.retained_expiries.get(topic)
             left_ms = None if expires is None else state.clock.ahead_ms(expires, now_ns) + step_ms
             made_ns = state.made_ns(message, now_ns, left_ms)
             state.retained.schedule_expiry(topic, made_ns)
             state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
-        if (proof := restored.proofs.get(topic)) is not None:
+        if proof is not None:
             state.retained.prove(topic, entry.version, proof)
     # A bundle whose stamp was corrected is stored twice, and the later copy is the valid one.
     stored = list({(own.lane, own.position): own for own in restored.own}.values())

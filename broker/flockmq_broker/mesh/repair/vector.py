@@ -107,8 +107,9 @@ class VersionVector:
                 number + 1 < len(pages),
                 vector_hash,
                 retained.hash,
-                retained.floor,
+                0,
                 page,
+                retained.graves.fingerprint,
             )
             for number, page in enumerate(pages)
         ]

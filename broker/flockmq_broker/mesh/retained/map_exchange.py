@@ -27,6 +27,8 @@ from flockmq_broker.mesh.limits import (
     RECONCILE_WORK_MAX,
     RECONCILE_WORK_MS,
 )
+from flockmq_broker.mesh.retained.differences import Differences
+from flockmq_broker.mesh.retained.grave_exchange import GraveExchange
 from flockmq_broker.mesh.retained.ranges import WIDTH
 from flockmq_broker.mesh.trust.work_budget import WorkBudget
 from flockmq_broker.mesh.wire.control import (
@@ -60,6 +62,7 @@ class MapExchange:
 
     __slots__ = (
         "_differs_since_ns",
+        "_offered",
         "_pause_ms",
         "_quiet_until_ns",
         "_recheck_after_ms",
@@ -67,8 +70,10 @@ class MapExchange:
         "_started_difference",
         "_steady_since_ns",
         "difference",
+        "differences",
         "entries_due",
         "floor",
+        "graves",
         "newer",
         "queues",
         "ranges_due",
@@ -79,7 +84,11 @@ class MapExchange:
 
     def __init__(self, now_ns: int) -> None:
         self.floor: int | None = None
-        """The neighbour's tombstone floor (`horizon.py`), from its digest; None before the first one."""
+        """The floor in the neighbour's digest; None before the first one. It is 0 after release 0.7.0."""
+        self._offered: dict[str, int] = {}
+        """By topic: the stamp of the value below that floor which the neighbour has got."""
+        self.graves = GraveExchange(now_ns)
+        self.differences = Differences()
         self.difference = 0
         """The hash of the neighbour's map minus the hash of this device's map, at the last comparison."""
         self._differs_since_ns = self._steady_since_ns = now_ns
@@ -97,6 +106,7 @@ class MapExchange:
         self.newer: dict[int, None] = {}
         """Topic hashes to request because this device has an older version."""
         self.queues: list[Sized] = [self.ranges_due, self.entries_due, self.unknown, self.newer]
+        self.queues += self.graves.queues
         self.work = WorkBudget(RECONCILE_WORK_MAX, RECONCILE_WORK_MS, now_ns)
 
     # Timers.
@@ -112,6 +122,7 @@ class MapExchange:
             if self.difference == 0:
                 self._differs_since_ns = now_ns
         self.difference = difference
+        self.differences.on_compared(now_ns, are_equal=difference == 0)
 
     def schedule_recheck(self, now_ns: int) -> None:
         """Schedule another comparison. The delay doubles each time."""
@@ -125,7 +136,7 @@ class MapExchange:
         late = now_ns - self._differs_since_ns >= RECONCILE_LATE_MS * MS
         new = steady and self.difference != self._started_difference
         after_ns = self._quiet_until_ns if new else self._start_after_ns
-        if not (steady or late) or now_ns < after_ns or any(self.queues):
+        if not (steady or late) or now_ns < after_ns or self._is_sending():
             return False
         self._pause_ms = RECONCILE_PAUSE_MS if new else self._pause_ms
         self._start_after_ns = now_ns + self._pause_ms * MS
@@ -135,6 +146,9 @@ class MapExchange:
         self.postpone(now_ns)
         return True
 
+    def _is_sending(self) -> bool:
+        return bool(self.ranges_due or self.entries_due or self.unknown or self.newer)
+
     def postpone(self, now_ns: int) -> None:
         """Delay the next start, because a reconciliation is in progress."""
         self._quiet_until_ns = now_ns + RECONCILE_PAUSE_MS * MS
@@ -142,13 +156,26 @@ class MapExchange:
 
     # Queues.
 
+    def offer(self, topic: str, clock: int) -> None:
+        """Queue an entry that the neighbour lacks.
+
+        An earlier release drops a value below its floor again if another such device lacks it. So it gets that value
+        only once, or its subscribers would see the value come and go for ever.
+        """
+        if clock < (self.floor or 0):
+            if self._offered.get(topic) == clock or len(self._offered) >= RECONCILE_DUE_MAX:
+                return
+            self._offered[topic] = clock
+        enqueue(self.entries_due, [topic])
+
     def next_record(self, retained: RetainedMap, now_ns: int) -> bytes | None:
         """Return the next record to send, or None."""
         if self.ranges_due:
             return encode_control(self._ranges(retained))
         if self.unknown or self.newer:
-            request = EntryRequest(retained.floor, _take(self.unknown), _take(self.newer))
-            return encode_control(request)
+            return encode_control(EntryRequest(0, _take(self.unknown), _take(self.newer)))
+        if not self.entries_due and any(self.graves.queues):
+            return encode_control(self.graves.next_record(retained.graves, retained.floor))
         rows: list[EntryRow] = []
         properties: list[tuple[str, bytes]] = []
         left_ms: list[tuple[str, int]] = []
@@ -178,7 +205,7 @@ class MapExchange:
         return encode_control(Entries(rows, properties, left_ms)) if rows else None
 
     def _ranges(self, retained: RetainedMap) -> Ranges:
-        record = Ranges(retained.floor, [], [])
+        record = Ranges(0, [], [])
         size = 0
         while self.ranges_due and size < RECONCILE_RECORD_BYTES and len(record) < RANGES_MAX:
             within = next(iter(self.ranges_due))

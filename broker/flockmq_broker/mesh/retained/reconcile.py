@@ -12,13 +12,13 @@ device repeats its digest until the maps agree.
 No answer depends on an earlier one. Entries may change meanwhile, both sides may start, and links may fail at any time;
 the next digest shows any remaining difference. New values are forwarded to the other neighbours at once.
 
-If a neighbour lacks an entry older than its tombstone floor, the entry may have been deleted there, and is not simply
-sent: `horizon.py` explains what happens. Each record contains its sender's floor, so records may overtake each other.
+A value that a neighbour lacks is sent, however old it is. If it was deleted, the neighbour answers with its grave
+(`grave_exchange.py`).
 
 A dishonest neighbour can cause at most RECONCILE_WORK_MAX steps of work in each time window. Where values need a proof
 (`Authenticator.needs_proof`), it can only send values that their origins have published. It can forge other values, in
-the name of devices that may publish them. By claiming to lack values, it can delete values that are older than the
-horizon and whose origin is gone.
+the name of devices that may publish them. Graves have no proofs; `BundleGuard.is_deleted` limits what a forged one can
+delete.
 """
 
 from __future__ import annotations
@@ -27,14 +27,17 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
+    GRAVES_PAUSE_MS,
     MESSAGE_BYTES_MAX,
+    MS,
     TOPIC_CHARACTERS_MAX,
+    WORK_GRAVE_BUCKET,
+    WORK_GRAVES_PER_STEP,
     WORK_PROOF,
 )
-from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry, retained_message
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, entry_of, retained_message
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.will_deduplication import is_copy
 from flockmq_broker.mesh.wire import frame
@@ -44,22 +47,21 @@ from flockmq_broker.mesh.wire.bundle import (
     InvalidBundleError,
     decode_body,
     decode_header,
-    estimate_body_bytes,
     is_device_id,
     is_private,
-    lane_of,
 )
 from flockmq_broker.mesh.wire.control import (
     Entries,
     EntryRequest,
+    GraveRequest,
+    Graves,
     Proofs,
     Ranges,
     encode_control_body,
     unpack_sums,
 )
 from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
-from flockmq_broker.mesh.wire.hashes import HASH_MASK
-from flockmq_broker.mesh.wire.pieces import is_large
+from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
@@ -74,21 +76,30 @@ if TYPE_CHECKING:
 __all__ = ["Reconciler"]
 
 _WORK: Final = "ranges and retained values"
-_CONTROL: Final = 0
-_NORMAL: Final = 2
-"""Priority of republished values. The core only knows which topics have priority control."""
 
 
 class Reconciler:
     """Reconciles this device's retained map with those of its neighbours."""
 
-    __slots__ = ("_guard", "_intake", "_policy", "_state")
+    __slots__ = ("_graves_quiet_ns", "_guard", "_intake", "_policy", "_state", "fetches_graves")
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._guard = guard
         self._state = state
         self._intake = intake
         self._policy = state.authenticator.policy if state.authenticator is not None else None
+        self.fetches_graves = True
+        self._graves_quiet_ns = 0
+        """Until when no graves are requested, because a neighbour is sending some."""
+
+    def differing(self) -> dict[str, tuple[str, ...]]:
+        """Return the topics whose values each neighbour keeps lacking."""
+        state = self._state
+        return {
+            name: tuple(topics)
+            for name in sorted(state.peers)
+            if (topics := state.peers[name].exchange.differences.lasting(state.retained))
+        }
 
     # Start.
 
@@ -100,9 +111,8 @@ class Reconciler:
         exchange.floor = digest.floor
         before = exchange.difference
         exchange.update_difference((digest.retained_hash - state.retained.hash) & HASH_MASK, now_ns)
+        self._compare_graves(peer, digest.graves, now_ns)
         if exchange.difference == 0:
-            if digest.settled:
-                state.horizon.agree(digest.floor, state.clock.read(now_ns))
             if before:
                 peer.digest_due = True
         elif state.joining or state.device < peer.name:
@@ -144,7 +154,10 @@ class Reconciler:
     def _drop_untrusted(self) -> None:
         """Drop the values that their origins may no longer publish, for instance because a signer was revoked."""
         for topic, entry in list(self._state.retained.items()):
-            if not self._guard.may_publish(entry.origin, topic, entry.payload, entry.rank):
+            is_void = self._guard.is_void(topic, entry, self._state.retained.proof(topic))
+            if is_void or not self._guard.may_publish(
+                entry.origin, topic, entry.payload, entry.rank
+            ):
                 self._drop(topic, entry)
 
     # Records.
@@ -166,15 +179,13 @@ class Reconciler:
                 for digits, prefix, packed in sums:
                     self._compare_sums(peer, (digits, prefix), packed, now_ns)
                 for digits, prefix, rows in lists:
-                    self._compare_list(peer, floor, (digits, prefix), rows, now_ns)
+                    self._compare_list(peer, (digits, prefix), rows, now_ns)
             case EntryRequest(floor=floor, unknown=unknown, newer=newer):
                 _check_floor(floor)
                 exchange.work.charge(len(unknown) + len(newer), _WORK, now_ns)
                 find = self._state.retained.find
-                self._send_missing(
-                    peer, floor, [t for t in map(find, unknown) if t is not None], now_ns
-                )
-                enqueue(exchange.entries_due, [t for t in map(find, newer) if t is not None])
+                lacking = [t for t in map(find, unknown) if t is not None]
+                self._send(peer, lacking, [t for t in map(find, newer) if t is not None], now_ns)
             case Entries(entries=rows, properties=properties, left_ms=left_ms):
                 exchange.work.charge(len(rows), _WORK, now_ns)
                 self._receive_entries(peer, rows, dict(properties), dict(left_ms), now_ns)
@@ -196,9 +207,7 @@ class Reconciler:
         peer.exchange.work.charge(len(different), _WORK, now_ns)
         enqueue(peer.exchange.ranges_due, different)
 
-    def _compare_list(
-        self, peer: Peer, floor: int, within: Range, rows: list[Row], now_ns: int
-    ) -> None:
+    def _compare_list(self, peer: Peer, within: Range, rows: list[Row], now_ns: int) -> None:
         digits, prefix = within
         if not 0 <= digits <= DIGITS or not 0 <= prefix < 1 << (4 * digits):
             raise InvalidFrameError("list of an invalid range")
@@ -207,8 +216,7 @@ class Reconciler:
         exchange = peer.exchange
         comparison = self._state.retained.compare(within, rows)
         exchange.work.charge(len(comparison.newer_here) + len(comparison.only_here), _WORK, now_ns)
-        enqueue(exchange.entries_due, comparison.newer_here)
-        self._send_missing(peer, floor, comparison.only_here, now_ns)
+        self._send(peer, comparison.only_here, comparison.newer_here, now_ns)
         enqueue(exchange.newer, comparison.newer_there)
         enqueue(exchange.unknown, comparison.only_there)
 
@@ -308,6 +316,8 @@ class Reconciler:
             elif not state.has_expired(message, made_ns, now_ns):
                 state.deliver(origin, 0, [message], made_ns=made_ns)
             self._forward(peer, topic, clock)
+        elif self._guard.is_deleted(topic, entry_of(origin, message)):
+            peer.exchange.graves.answer(text_hash(topic))
         self._dequeue(peer, topic, (message.rank, clock, origin))
 
     def _dequeue(self, peer: Peer, topic: str, version: Version) -> None:
@@ -317,60 +327,69 @@ class Reconciler:
             peer.exchange.entries_due.pop(topic, None)
 
     def _forward(self, peer: Peer, topic: str, clock: int) -> None:
-        """Forward a new value to the other neighbours, except to neighbours that may have deleted it."""
+        """Forward a new value to the other neighbours."""
         for other in self._state.peers.values():
-            floor = other.exchange.floor
-            if other is peer or floor is None:
-                continue
-            if clock >= floor:
-                enqueue(other.exchange.entries_due, [topic])
-            else:
-                other.digest_due = True
+            if other is not peer and other.exchange.floor is not None:
+                other.exchange.offer(topic, clock)
 
-    # Values that a neighbour lacks.
+    def _send(self, peer: Peer, lacking: list[str], outdated: list[str], now_ns: int) -> None:
+        """Queue the entries of which a neighbour has nothing, and those of which it has an older version."""
+        retained, exchange = self._state.retained, peer.exchange
+        enqueue(exchange.entries_due, outdated)
+        for topic in outdated:
+            if (entry := retained.get(topic)) is not None:
+                exchange.differences.note(topic, entry.clock, now_ns)
+        for topic in lacking:
+            if (entry := retained.get(topic)) is not None:
+                exchange.offer(topic, entry.clock)
+                if entry.payload:  # no subscriber can tell a tombstone from nothing
+                    exchange.differences.note(topic, entry.clock, now_ns)
 
-    def _send_missing(self, peer: Peer, floor: int, topics: list[str], now_ns: int) -> None:
-        """Send the values that a neighbour lacks, except values below `floor`, which it may have deleted."""
+    # Graves.
+
+    def _compare_graves(self, peer: Peer, fingerprint: int | None, now_ns: int) -> None:
+        graves, exchange = self._state.retained.graves, peer.exchange.graves
+        exchange.on_digest(fingerprint)
+        may_fetch = self.fetches_graves and now_ns >= self._graves_quiet_ns
+        if may_fetch and exchange.start_fetch_if_due(graves, now_ns):
+            self._graves_quiet_ns = now_ns + GRAVES_PAUSE_MS * MS
+            peer.send(GraveRequest(sorted(graves.sums.items())))
+
+    def on_grave_request(self, peer: Peer, request: GraveRequest, now_ns: int) -> None:
+        """Queue the graves that a neighbour may lack.
+
+        Raises:
+            InvalidFrameError: The neighbour asks too often.
+        """
+        graves = self._state.retained.graves
+        steps = 1 + len(request.sums) + WORK_GRAVE_BUCKET * len(graves.numbers())
+        peer.exchange.work.charge(steps, _WORK, now_ns)
+        peer.exchange.graves.on_request(graves, dict(request.sums))
+
+    def on_graves(self, peer: Peer, record: Graves, now_ns: int) -> None:
+        """Keep a neighbour's graves, and drop the values that they cover.
+
+        Raises:
+            InvalidFrameError: A grave is invalid, or the neighbour sends too many.
+        """
         state = self._state
-        state.purge_tombstones(now_ns)
-        # A neighbour whose clock is ahead has too high a floor, so the floor is capped by this device's clock.
-        floor = min(floor, horizon_of(state.clock.read(now_ns)))
-        before = state.retained.hash
-        for topic in topics:
+        if not all(
+            0 < clock < CLOCK_MAX and 0 <= key <= HASH_MASK for clock, key, _ in record.graves
+        ):
+            raise InvalidFrameError("grave outside its limits")
+        peer.exchange.work.charge(1 + len(record.graves) // WORK_GRAVES_PER_STEP, _WORK, now_ns)
+        self._graves_quiet_ns = now_ns + GRAVES_PAUSE_MS * MS
+        for grave in record.graves:
+            state.retained.graves.add(grave)
+            topic = state.retained.find(grave[1]) or ""
             entry = state.retained.get(topic)
-            if entry is None:
-                continue
-            if entry.clock >= floor:
-                enqueue(peer.exchange.entries_due, [topic])
-            elif (
-                entry.payload
-                and not state.horizon.stale
-                and (entry.origin == state.device or is_large(entry.payload))
-            ):
-                self._republish(topic, entry, now_ns)
-            else:
+            if entry is not None and self._guard.is_deleted(topic, entry):
                 self._drop(topic, entry)
-        if state.retained.hash != before:
-            for other in state.peers.values():
-                other.digest_due = True
-
-    def _republish(self, topic: str, entry: RetainedEntry, now_ns: int) -> None:
-        """Publish a value again with a new clock, because it is still valid."""
-        state = self._state
-        clock = self._intake.next_clock(topic, entry.payload, entry.rank, now_ns)
-        properties = state.retained.current_properties(topic, now_ns)
-        message = retained_message(topic, entry._replace(clock=clock, properties=properties))
-        if self._intake.retain(state.device, message, now_ns):
-            state.counters["retained_asserted"] += 1
-            size = estimate_body_bytes(topic, entry.payload, properties)
-            is_control = state.authenticator is not None and state.authenticator.is_control_topic(
-                topic
-            )
-            priority = _CONTROL if is_control else _NORMAL
-            state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)
+                for other in state.peers.values():
+                    other.digest_due = True
 
     def _drop(self, topic: str, entry: RetainedEntry) -> None:
-        """Drop an entry that was deleted elsewhere and whose tombstone is gone, and deliver the deletion."""
+        """Drop an entry without leaving a tombstone, and deliver the deletion."""
         state = self._state
         state.retained.drop(topic)
         state.log.supersede(topic)

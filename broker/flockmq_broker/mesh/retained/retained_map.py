@@ -2,8 +2,8 @@
 
 The greatest (rank, clock, origin) wins. An empty payload is a deletion, and stays as a tombstone, so that an older
 value which arrives late does not return. Rank comes first because some topics have an order of their own, such as a
-model manifest's counter, and the map must agree with that order. Tombstones older than the floor are removed
-(`horizon.py`).
+model manifest's counter, and the map must agree with that order. Tombstones older than the floor become graves
+(`horizon.py`, `graves.py`), and so do those that are evicted.
 
 The map has three shares, each with its own quota: user programs, flockmq's own topics, and control. So no program can
 crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges two
@@ -30,6 +30,7 @@ from flockmq_broker.mesh.limits import (
     RETAINED_MERGED_TOPICS_MAX,
     TOMBSTONES_MIN,
 )
+from flockmq_broker.mesh.retained.graves import Graveyard
 from flockmq_broker.mesh.retained.quotas import (
     CONTROL,
     OWN,
@@ -128,6 +129,11 @@ def _mark(topic: str, entry: RetainedEntry) -> int:
     return text_hash(f"{topic}\0{entry.rank}\0{entry.clock}\0{entry.origin}")
 
 
+def _is_deletion(entry: RetainedEntry) -> bool:
+    """Return whether an entry is a tombstone that cannot be the placeholder of a large value."""
+    return not entry.payload and entry.clock & LARGE_MARK != LARGE_MARK
+
+
 def _eviction_row(topic: str, entry: RetainedEntry) -> tuple[int, Version, str]:
     """Return an entry's sort key for eviction: tombstones come first, then values by share and version."""
     return (1 + share_of(topic) if entry.payload else 0, entry.version, topic)
@@ -158,13 +164,18 @@ class _Proofs:
 
 
 class RetainedMap:
-    """Maps topics to entries, and keeps fingerprints of topic ranges."""
+    """Maps topics to entries, and keeps fingerprints of topic ranges.
+
+    Args:
+        graves: The stored buckets of graves; None for a map that is not replicated, and so needs none.
+    """
 
     __slots__ = (
         "_bytes",
         "_entries",
         "_evicted",
         "_expiring",
+        "_keeps_graves",
         "_oldest",
         "_proofs",
         "_quotas",
@@ -172,11 +183,14 @@ class RetainedMap:
         "_sorted",
         "discarded",
         "floor",
+        "graves",
         "live",
         "missing",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, graves: dict[int, bytes] | None = None) -> None:
+        self.graves = Graveyard({} if graves is None else graves)
+        self._keeps_graves = graves is not None
         self._entries: dict[str, RetainedEntry] = {}
         self._ranges = RangeTree()
         self._quotas = RetainedQuotas()
@@ -194,7 +208,7 @@ class RetainedMap:
         self.discarded = 0
         """Values evicted since the start, not counting tombstones."""
         self.floor = 0
-        """Tombstones with a clock below it have been removed."""
+        """Tombstones with a clock below it have become graves."""
         self.live = 0
         """The number of entries that are not tombstones."""
         self.missing: dict[str, bytes] = {}
@@ -265,7 +279,8 @@ class RetainedMap:
             fills = entry[:3] == present[:3] and topic in self.missing and bool(entry.payload)
             if not fills:
                 return False
-        if present is None and not entry.payload and entry.clock < self.floor:
+        if present is None and entry.clock < self.floor and _is_deletion(entry):
+            self._add_grave(topic, entry)
             return False
         key = text_hash(topic)
         if present is None and not self._resolve_hash_collision(key, topic, entry):
@@ -338,20 +353,49 @@ class RetainedMap:
             self._count(topic, entry, -1)
             self._entries[topic] = entry = entry._replace(payload=b"", properties=b"")
             self._count(topic, entry, 1)
-            self.missing.pop(topic, None)  # the value has expired on all other devices too
+            if self.missing.pop(topic, None) is not None:
+                self._add_grave(
+                    topic, entry
+                )  # nothing else tells this tombstone from a placeholder
             if self._oldest is not None:
                 heapq.heappush(self._oldest, _eviction_row(topic, entry))
         return expired
 
     def purge(self, floor: int) -> list[str]:
-        """Remove the tombstones below `floor`, which only rises. Returns their topics."""
-        if floor <= self.floor:
+        """Move the floor, and turn the tombstones below it into graves. Returns their topics."""
+        has_risen, self.floor = floor > self.floor, floor
+        if not has_risen:
             return []
-        self.floor = floor
-        old = [t for t, e in self._entries.items() if not e.payload and e.clock < floor]
+        old = [
+            topic
+            for topic, entry in self._entries.items()
+            if not entry.payload
+            and entry.clock < floor
+            and (_is_deletion(entry) or self.is_buried(topic, entry))
+        ]
         for topic in old:
+            self._add_grave(topic, self._entries[topic])
             self.drop(topic)
         return old
+
+    # Graves.
+
+    def is_buried(self, topic: str, entry: RetainedEntry) -> bool:
+        """Return whether a grave covers an entry. A tombstone stays in the map until it is below the floor."""
+        return (
+            self.graves.reaches(entry.clock)
+            and (bool(entry.payload) or entry.clock < self.floor)
+            and self.graves.covers(text_hash(topic), entry.rank, entry.clock)
+        )
+
+    def after_grave(self, topic: str, clock: int) -> int:
+        """Return a stamp that a new value must exceed: `clock`, or that of the topic's grave if that is later."""
+        grave = self.graves.get(text_hash(topic)) if self.graves.reaches(clock) else None
+        return clock if grave is None else max(clock, grave[0] | LARGE_MARK)
+
+    def _add_grave(self, topic: str, entry: RetainedEntry) -> None:
+        if self._keeps_graves:
+            self.graves.add((entry.clock, text_hash(topic), entry.rank))
 
     # Proofs.
 
@@ -457,6 +501,8 @@ class RetainedMap:
             topic = row[2]
             entry = self._entries.get(topic)
             if entry is not None and _eviction_row(topic, entry) == row:
+                if _is_deletion(entry):
+                    self._add_grave(topic, entry)
                 self.drop(topic)
                 self._evicted.append(topic)
                 self.discarded += bool(entry.payload)

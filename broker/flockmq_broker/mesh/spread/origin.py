@@ -8,7 +8,7 @@ messages of the same lane wait behind the large message. If a new incarnation be
 from its first piece, since receivers only join pieces of the same incarnation.
 
 The incarnation must be stored before the first bundle is sent. If a neighbour knows a higher incarnation, this device
-has lost its disk. `restart_above` then renumbers the bundles that no neighbour has.
+has lost its disk. `restart_above` then renumbers the bundles that no neighbour has (`mesh/incarnations.py`).
 """
 
 from __future__ import annotations

@@ -23,12 +23,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, decode_header
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Message
     from flockmq_broker.mesh.wire.control import Hello
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 __all__ = ["BundleGuard"]
 
 _KEPT_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & KEPT)
+_ANYBODY: Final = ""
+"""An origin that owns no topic."""
 
 
 class BundleGuard:
@@ -96,12 +99,27 @@ class BundleGuard:
 
     def has_revoked_proof(self, topic: str) -> bool:
         """Return whether neighbours refuse a retained value because the device that has signed its proof is revoked."""
-        proof = self._state.retained.proof(topic)
+        return self._is_revoked(self._state.retained.proof(topic))
+
+    def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
+        """Return whether a value rests on a revoked device's word alone, like that device's status.
+
+        No new board accepts such a value, and no other device may publish it again. So all devices drop it.
+        """
+        return (
+            self._authenticator is not None
+            and bool(entry.payload)
+            and self._is_revoked(proof)
+            and not self._authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
+        )
+
+    def _is_revoked(self, proof: Proof | None) -> bool:
         if proof is None or self._authenticator is None:
             return False
-        header = decode_header(proof.head)
-        fault = self._authenticator.check_tag(header, covered_bytes(header, proof.head), b"")
-        return fault is not None and fault.is_revoked
+        try:
+            return self._authenticator.is_revoked(decode_header(proof.head))
+        except InvalidBundleError:  # the disk has damaged it
+            return False
 
     def has_valid_tag(self, header: Header, head: bytes, body: bytes) -> bool:
         """Return whether a bundle's tag is valid by the keys that are known now. Nobody is blamed or asked."""
@@ -153,6 +171,21 @@ class BundleGuard:
             return True
         self.count_refused(origin, topic)
         return False
+
+    def is_deleted(self, topic: str, entry: RetainedEntry) -> bool:
+        """Return whether a grave deletes an entry.
+
+        Any device can forge a grave. So none deletes what an operator has signed, nor a value that needs a proof, that
+        only its origin may delete, and whose tombstone would still be in the map.
+        """
+        retained, authenticator = self._state.retained, self._authenticator
+        if not retained.is_buried(topic, entry):
+            return False
+        if authenticator is None:
+            return True
+        is_protected = entry.clock >= retained.floor and authenticator.needs_proof(topic)
+        deleter = _ANYBODY if is_protected else entry.origin
+        return authenticator.may_publish(deleter, topic, b"", entry.rank)
 
     def count_refused(self, origin: str, topic: str, count: int = 1) -> None:
         """Count refused messages of an origin."""

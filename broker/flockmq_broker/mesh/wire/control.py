@@ -17,6 +17,8 @@ from flockmq_broker.mesh.limits import (
     CERTIFICATES_PER_RECORD_MAX,
     DIGEST_ENTRIES_MAX,
     GRAFT_PRUNE_ORIGINS_MAX,
+    GRAVE_DAYS,
+    GRAVES_PER_BUCKET,
     IHAVE_ENTRIES_MAX,
     MUTES_MAX,
     ORIGIN_BYTES_MAX,
@@ -26,6 +28,7 @@ from flockmq_broker.mesh.limits import (
     REQUEST_RANGES_MAX,
     TALLY_ENTRIES_MAX,
 )
+from flockmq_broker.mesh.wire.bundle import PRIORITIES
 from flockmq_broker.mesh.wire.frame import (
     ACK,
     ATTACHMENT,
@@ -37,6 +40,8 @@ from flockmq_broker.mesh.wire.frame import (
     ENTRIES,
     ENTRY_REQUEST,
     GRAFT_PRUNE,
+    GRAVE_REQUEST,
+    GRAVES,
     HELLO,
     IHAVE,
     MUTES,
@@ -65,6 +70,8 @@ __all__ = [
     "EntryRequest",
     "EntryRow",
     "GraftPrune",
+    "GraveRequest",
+    "Graves",
     "Hello",
     "IHave",
     "Mutes",
@@ -119,6 +126,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     """Whether the sender accepts SKIP records. Releases up to 0.6.0 do not."""
     medium: Count = 0
     """How the sender is connected: 1 by cable, 2 by radio. Releases up to 0.6.0 do not say."""
+    positions: Annotated[list[tuple[int, Count, Count]], msgspec.Meta(max_length=PRIORITIES)] = []
+    """Lane, incarnation and sequence of the receiver's streams at the sender. Releases up to 0.7.0 send none."""
 
 
 class Attachment(msgspec.Struct, array_like=True, frozen=True):
@@ -156,8 +165,10 @@ class Digest(msgspec.Struct, array_like=True, frozen=True):
     """Hash over all the sender's streams; shows the receiver that it missed a digest."""
     retained_hash: int
     floor: int
-    """The clock below which the sender has purged its tombstones."""
+    """0. Releases up to 0.7.0 send the clock below which they take a value that they lack for deleted."""
     entries: list[DigestEntry]
+    graves: int | None = None
+    """The fingerprint of the sender's graves. Releases up to 0.7.0 keep none."""
 
 
 class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
@@ -184,7 +195,7 @@ class Ranges(msgspec.Struct, array_like=True, frozen=True):
     """Ranges of the sender's retained map that may differ, by prefixes of the topic hash: (digits, prefix, ...)."""
 
     floor: int
-    """The sender's tombstone floor at the time of this list."""
+    """As in `Digest`."""
     sums: list[tuple[int, int, bytes]]
     """Fingerprints of the sixteen subranges, 8 bytes each, big-endian."""
     lists: list[tuple[int, int, list[tuple[int, int, int, str]]]]
@@ -210,11 +221,25 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests retained values by topic hash."""
 
     floor: int
-    """The sender's tombstone floor, as in `Ranges`."""
+    """As in `Digest`, except where it tells an earlier release of deletions (`retained/grave_exchange.py`)."""
     unknown: list[int]
-    """Topics that the sender does not have; they may have been deleted there."""
+    """Topics that the sender does not have."""
     newer: list[int]
     """Topics of which the sender has an older version."""
+
+
+class GraveRequest(msgspec.Struct, array_like=True, frozen=True):
+    """Requests the graves of all days whose sums differ from these (day, sum) pairs."""
+
+    sums: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=GRAVE_DAYS)]
+
+
+class Graves(msgspec.Struct, array_like=True, frozen=True):
+    """Deletions whose tombstones are gone, by (clock, topic hash, rank)."""
+
+    graves: Annotated[
+        list[tuple[int, int, Count]], msgspec.Meta(max_length=RANGES_MAX + GRAVES_PER_BUCKET)
+    ]
 
 
 class IHave(msgspec.Struct, array_like=True, frozen=True):
@@ -306,6 +331,8 @@ Control = (
     | Ranges
     | Entries
     | EntryRequest
+    | GraveRequest
+    | Graves
     | IHave
     | GraftPrune
     | Mutes
@@ -327,6 +354,8 @@ _KINDS: Final[dict[type, int]] = {
     Ranges: RANGES,
     Entries: ENTRIES,
     EntryRequest: ENTRY_REQUEST,
+    GraveRequest: GRAVE_REQUEST,
+    Graves: GRAVES,
     IHave: IHAVE,
     GraftPrune: GRAFT_PRUNE,
     Mutes: MUTES,

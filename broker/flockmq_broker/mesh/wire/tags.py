@@ -63,11 +63,19 @@ class Authenticator(Protocol):
     """Creates and checks integrity tags, and decides which devices may publish what."""
 
     def make_tag(self, lane: int, covered: bytes, body: bytes) -> tuple[int, bytes]:
-        """Return the kind and bytes of the tag for one of this device's bundles."""
+        """Return the kind and bytes of the tag for a bundle."""
         ...
 
     def is_current(self, header: Header) -> bool:
         """Return whether a stored bundle's tag still uses the current kind and key; if not, it is replaced at boot."""
+        ...
+
+    def has_earlier_key(self, header: Header) -> bool:
+        """Return whether a bundle is tagged with an earlier fleet key. Any device that holds it can tag it anew."""
+        ...
+
+    def is_revoked(self, header: Header) -> bool:
+        """Return whether a signed bundle's certificate is known to be revoked."""
         ...
 
     def check_tag(self, header: Header, covered: bytes, body: bytes) -> TagFault | None:
@@ -95,10 +103,6 @@ class Authenticator(Protocol):
         """Return whether bundles on a lane must be signed by their origin; a shared key is not enough."""
         ...
 
-    def is_control_topic(self, topic: str) -> bool:
-        """Return whether messages on a topic are valid only on a control lane."""
-        ...
-
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""
         ...
@@ -119,7 +123,7 @@ class Authenticator(Protocol):
 def with_tag(
     header: Header, body: bytes, authenticator: Authenticator | None
 ) -> tuple[Header, bytes]:
-    """Add the tag to the header of one of this device's bundles. Returns the new header, and its bytes."""
+    """Add the tag to the header of a bundle. Returns the new header, and its bytes."""
     if authenticator is None:
         return header, encode_header(header)
     if header.tag_kind:

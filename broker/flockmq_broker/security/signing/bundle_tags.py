@@ -181,7 +181,7 @@ class BundleAuthenticator:
     # For the mesh.
 
     def make_tag(self, lane: int, covered: bytes, body: bytes) -> tuple[int, bytes]:
-        """Return the kind and bytes of the tag for one of this device's bundles."""
+        """Return the kind and bytes of the tag for a bundle."""
         if self._uses_mac(lane):
             number = self._fleet_key_number
             return MAC, mac_tag(number, self._fleet_keys[number].mac, covered, body)
@@ -193,6 +193,16 @@ class BundleAuthenticator:
         if self._uses_mac(header.lane):
             return header.tag_kind == MAC and header.tag[:4] == self._fleet_key_number
         return header.tag_kind == SIGNED and header.tag[:8] == self._signer
+
+    def has_earlier_key(self, header: Header) -> bool:
+        """Return whether a bundle is tagged with an earlier fleet key than `make_tag` would use."""
+        is_shared = header.tag_kind == MAC and self._uses_mac(header.lane)
+        return is_shared and header.tag[:4] < self._fleet_key_number
+
+    def is_revoked(self, header: Header) -> bool:
+        """Return whether a signed bundle's certificate is known to be revoked."""
+        signer = self.signers.get(int.from_bytes(header.tag[:8], "big"))
+        return signer is not None and signer.serial in self._revoked()
 
     def check_tag(self, header: Header, covered: bytes, body: bytes) -> TagFault | None:
         """Return what is wrong with the tag of a received bundle, or None. The body is empty if the bundle expired."""
@@ -268,10 +278,6 @@ class BundleAuthenticator:
     def requires_signature(self, lane: int) -> bool:
         """Return whether bundles on a lane need a signature, so that only their origin can have made them."""
         return lane < CONTROL_LANES or self._strength is TagStrength.SIGNED
-
-    def is_control_topic(self, topic: str) -> bool:
-        """Return whether messages on a topic are valid only on a control lane."""
-        return is_control_topic(topic)
 
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""

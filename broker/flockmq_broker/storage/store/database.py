@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.skip import SkippedBundles
 from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_values, write_values
+from flockmq_broker.storage.store.tables.graves import GRAVES_SCHEMA, load_graves, write_graves
 from flockmq_broker.storage.store.tables.mesh import MeshTable
 from flockmq_broker.storage.store.tables.relay import RelayTable
 from flockmq_broker.storage.store.tables.sessions import SessionTable
@@ -71,6 +72,7 @@ class Database:
             + MeshTable.SCHEMA
             + RelayTable.SCHEMA
             + SKIPS_SCHEMA
+            + GRAVES_SCHEMA
             + SessionTable.SCHEMA
             + LOG_SCHEMA
             + f"PRAGMA user_version = {VERSION}; COMMIT;"
@@ -117,6 +119,8 @@ class Database:
                     self._relay_table.postpone_expiries(connection, changes.postponed)
                 if changes.relayed:
                     self._relay_table.add(connection, changes.relayed)
+                if changes.graves:
+                    write_graves(connection, changes.graves)
                 if changes.skips is not None:
                     write_skips(connection, changes.skips)
                     skipped = SkippedBundles(changes.skips)
@@ -134,12 +138,13 @@ class Database:
         connection = self.connection
         restored = self._mesh_table.load(connection)
         restored.skips = load_skips(connection)
+        restored.graves = load_graves(connection)
         if self._relay_log_on_disk:
             restored.relayed = self._relay_table.load(connection)
             restored.keeps_relayed = True
         sessions = self._session_table.load(connection)
         with connection:
-            self._mesh_table.set_incarnation(connection, restored.incarnation)
+            self._mesh_table.set_provisional(connection, restored)
             if not self._relay_log_on_disk:
                 self._relay_table.clear(connection)
         # Otherwise `insert_rows` would write a temporary file. Set only now, since loading sorts all messages.

@@ -70,7 +70,7 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> tupl
             changes.log = log.batches, log.values
     retained = changes.retained
     if not retained:
-        return _encode((changes, known)), bool(expiries)
+        return _encode((changes, known)), bool(expiries or changes.graves)
     values: dict[str, Any] = {}
     properties: dict[str, bytes] = {}
     for topic, entry in retained.items():
@@ -82,7 +82,7 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> tupl
         changes.properties = properties
     changes.retained = values  # swapped temporarily, which is faster than copying `changes`
     try:
-        return _encode((changes, known)), bool(properties or expiries)
+        return _encode((changes, known)), bool(properties or expiries or changes.graves)
     finally:
         changes.retained = retained
 

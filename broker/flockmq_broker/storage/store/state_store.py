@@ -272,7 +272,8 @@ class Store:
                 f"{self.unusable}, nor read: {describe_disk_error(error, self._path.parent)}"
             ) from None
         restored.incarnation = unstored_incarnation(restored)
-        restored.is_stored = False
+        # Earlier boots on this disk may have had links that they could not store.
+        restored.is_stored, restored.linked = False, None
         return restored, sessions
 
     def _replace_damaged(self, error: Exception) -> tuple[RestoredState, list[StoredSession]]:
@@ -346,6 +347,8 @@ class Store:
                 raise self._refuse(
                     record, f"{journal.path} cannot be written: {error.strerror}"
                 ) from None
+            if changes.is_linked:
+                self._sync_first_link(journal)
             self._is_partly_ignored = self._is_partly_ignored or partly_ignored
             self._pending.merge(changes)
             if sessions is not None:
@@ -355,6 +358,13 @@ class Store:
                 if sessions.log is not None and changes.own:
                     journal.saved_bytes += max(0, sum(map(len, sessions.log.batches)) - len(record))
             self.crowded = journal.size_bytes + journal.saved_bytes > JOURNAL_BYTES_MIN
+
+    def _sync_first_link(self, journal: Journal) -> None:
+        """Sync before anything is sent. If a power cut undid this commit, sent messages would get new positions."""
+        try:
+            journal.sync()
+        except OSError as error:
+            self._not_synced(error)  # the next sync makes a checkpoint instead
 
     def _refuse(self, record: bytes, reason: str) -> StoreFailed:
         """Return the error for a record that was not written. After a long record, commits fail fast for RETRY_S."""

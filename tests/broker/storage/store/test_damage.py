@@ -246,7 +246,7 @@ def test_what_can_be_read_of_a_damaged_database_is_restored(tmp_path, caplog):
     )
     with closing(Store(tmp_path)) as store:
         before = store.boot()
-        store.commit(MeshChanges(retained=values, clock_bound=9, known_since=5), sessions)
+        store.commit(MeshChanges(retained=values, clock_bound=9), sessions)
         store.checkpoint()
         store.commit(turn(1))
     damage_a_page(tmp_path / DATABASE)
@@ -254,7 +254,6 @@ def test_what_can_be_read_of_a_damaged_database_is_restored(tmp_path, caplog):
         restored = store.boot()
         (session,) = store.sessions
     assert restored.first_boot, "it joins the mesh again"
-    assert restored.known_since is None, "and may have missed deletions"
     assert restored.incarnation > before.incarnation
     assert restored.clock_bound == 9
     assert restored.own[-1].position == (1, 1)

@@ -28,10 +28,10 @@ def test_commit_to_a_full_disk_stores_nothing_and_raises(tmp_path, monkeypatch, 
         with pytest.raises(StoreFailed, match="cannot be written: No space left on device"):
             store.commit(MeshChanges(clock_bound=2, own=[big]))
         disk.room = None
-        store.commit(MeshChanges(known_since=5))
+        store.commit(MeshChanges(wills=[5]))
     restored = boot(tmp_path)
     assert restored.clock_bound == 1
-    assert restored.known_since == 5
+    assert restored.wills == [5]
     assert restored.own == []
 
 

@@ -22,7 +22,6 @@ def test_first_boot_restores_nothing(tmp_path):
     assert restored.first_boot
     assert 1 <= restored.incarnation <= TIMED_INCARNATION_MAX
     assert not (restored.own or restored.passed or restored.retained or restored.clock_bound)
-    assert restored.known_since is None
     assert restored.clock_run is None
 
 
@@ -63,7 +62,6 @@ def test_committed_state_is_restored(tmp_path):
     entry = RetainedEntry(2, 77, "a", b"value", 1)
     changes = MeshChanges(
         clock_bound=99,
-        known_since=7,
         clock_run=ClockOffset(-5, 6),
         heard={"b": (3, 1 << 59)},
         own=[own],
@@ -75,7 +73,6 @@ def test_committed_state_is_restored(tmp_path):
     assert restored.incarnation > first.incarnation
     assert not restored.first_boot
     assert restored.clock_bound == 99
-    assert restored.known_since == 7
     assert restored.clock_run == (-5, 6)
     assert restored.heard == {"b": (3, 1 << 59)}
     assert restored.own == [own]

@@ -42,9 +42,9 @@ T = TypeVar("T")
 RANDOM_INCARNATION_MAX: Final = 1 << 24
 """A device without stored state whose clock is implausible starts with a random incarnation up to this number."""
 TIMED_INCARNATION_MAX: Final = 1 << 30
-"""The highest first incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
+"""The highest incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
 JITTER_S: Final = 32
-"""Range of the random part of a first incarnation. Two devices with one name that start together should differ."""
+"""Range of the random part of such an incarnation. Two devices with one name that start together should differ."""
 
 _URGENT_LANE: Final = lane_of(1, kept=True)
 
@@ -55,16 +55,17 @@ _decode_shortfalls: Final = msgspec.msgpack.Decoder(list[Shortfall]).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def _first_incarnation() -> int:
-    """Return the incarnation of a device without stored state: the seconds since 2026, if the clock is plausible.
+def _next_incarnation(stored: int) -> int:
+    """Return the incarnation after a stored one or 0: at least the seconds since 2026, if the clock is plausible.
 
-    The name may have been used before, with a disk that is lost or by a program that has ended. By the clock, the new
-    incarnation exceeds those of that time even if no reachable device knows them.
+    The disk may be new or restored from a backup, or a program that has ended may have used the name. By the clock, the
+    new incarnation exceeds the lost ones even if no reachable device knows them.
     """
     seconds = (wall_ms() - CLOCK_SET_MS) // 1000
-    if RANDOM_INCARNATION_MAX < seconds < TIMED_INCARNATION_MAX:
+    least = stored + INCARNATION_STEP
+    if max(RANDOM_INCARNATION_MAX, least) < seconds < TIMED_INCARNATION_MAX:
         return seconds + secrets.randbelow(JITTER_S)
-    return secrets.randbelow(RANDOM_INCARNATION_MAX) + 1
+    return least if stored else secrets.randbelow(RANDOM_INCARNATION_MAX) + 1
 
 
 def unstored_incarnation(restored: RestoredState) -> int:
@@ -76,7 +77,7 @@ def unstored_incarnation(restored: RestoredState) -> int:
     """
     if restored.first_boot:
         return restored.incarnation
-    return restored.incarnation - INCARNATION_STEP + 1 + secrets.randbelow(INCARNATION_STEP // 2)
+    return restored.previous + 1 + secrets.randbelow(INCARNATION_STEP // 2)
 
 
 def _without_expired(bundles: list[OwnBundle]) -> list[OwnBundle]:
@@ -173,14 +174,15 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         """Load the stored state, with the number of the new incarnation."""
         numbers = dict(database.execute("SELECT name, value FROM number"))
         first_boot = "incarnation" not in numbers
-        incarnation = (
-            _first_incarnation() if first_boot else numbers["incarnation"] + INCARNATION_STEP
-        )
+        previous = numbers.get("incarnation", 0)
+        # An earlier release changes the incarnation without this mark, and may have had links.
+        is_provisional = numbers.get("provisional") == previous
         retained = self._load_retained(database)
         return RestoredState(
-            incarnation=incarnation,
+            incarnation=_next_incarnation(previous),
+            previous=previous,
+            linked=numbers.get("linked", previous) if is_provisional else previous,
             clock_bound=numbers.get("clock_bound", 0),
-            known_since=numbers.get("known_since"),
             clock_run=(
                 ClockOffset(numbers["clock_offset_ms"], numbers["clock_since"])
                 if {"clock_since", "clock_offset_ms"} <= numbers.keys()
@@ -261,8 +263,8 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             self.set_incarnation(database, changes.incarnation)
         if changes.clock_bound is not None:
             self.set_number(database, "clock_bound", changes.clock_bound)
-        if changes.known_since is not None:
-            self.set_number(database, "known_since", changes.known_since)
+        if changes.is_linked:
+            database.execute("DELETE FROM number WHERE name IN ('provisional', 'linked')")
         if changes.clock_run is not None:
             self.set_number(database, "clock_offset_ms", changes.clock_run.offset_ms)
             self.set_number(database, "clock_since", changes.clock_run.since)
@@ -403,8 +405,19 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 database.execute("DELETE FROM own WHERE folded < ?", (folded,))
                 return
 
+    def set_provisional(self, database: sqlite3.Connection, restored: RestoredState) -> None:
+        """Store the incarnation of a boot, which has had no link yet (`mesh/incarnations.py`)."""
+        self.set_incarnation(database, restored.incarnation)
+        self.set_number(database, "provisional", restored.incarnation)
+        self.set_number(database, "linked", restored.linked or 0)
+
     def set_incarnation(self, database: sqlite3.Connection, incarnation: int) -> None:
         """Store the current incarnation, with a marker that a release with MQTT 5 support has started it."""
+        database.execute(
+            "UPDATE number SET value = ? WHERE name = 'provisional'"
+            " AND value = (SELECT value FROM number WHERE name = 'incarnation')",
+            (incarnation,),
+        )
         self.set_number(database, "incarnation", incarnation)
         self.set_number(database, "incarnation_mqtt5", incarnation)
         database.execute("DELETE FROM number WHERE name = 'salvaged'")

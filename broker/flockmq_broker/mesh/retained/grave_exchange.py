@@ -1,0 +1,107 @@
+"""Exchanges graves with one neighbour.
+
+Graves travel in two cases. A neighbour that offers a deleted value is answered with its grave. And a device whose
+graves differ from a neighbour's fetches those of the days that differ, so that a new board refuses deleted values too,
+and a deletion outlives the boards that have seen it.
+
+Releases up to 0.7.0 keep no graves. They drop an old value if a device with a higher tombstone floor requests it, so
+they are answered with such a request.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import (
+    GRAVES_PAUSE_MAX_MS,
+    GRAVES_PAUSE_MS,
+    MS,
+    RANGES_MAX,
+    RECONCILE_DUE_MAX,
+)
+from flockmq_broker.mesh.wire.control import EntryRequest, Graves
+
+if TYPE_CHECKING:
+    from collections.abc import Sized
+
+    from flockmq_broker.mesh.retained.graves import Grave, Graveyard
+
+__all__ = ["GraveExchange"]
+
+_BUCKETS_AT_ONCE: Final = 32
+"""Buckets that are searched for one record: about 3 ms if they are full."""
+
+
+class GraveExchange:
+    """Queues graves for one neighbour, and decides when to fetch the neighbour's."""
+
+    __slots__ = (
+        "_answered",
+        "_answers",
+        "_buckets",
+        "_days",
+        "_fetch_after_ns",
+        "_fingerprint",
+        "_is_steady",
+        "_pause_ms",
+        "queues",
+    )
+
+    def __init__(self, now_ns: int) -> None:
+        self._fingerprint: int | None = None
+        """That of the neighbour's graves; None before its first digest, and if it keeps no graves."""
+        self._is_steady = False
+        self._fetch_after_ns = now_ns
+        self._pause_ms = GRAVES_PAUSE_MS
+        self._answers: dict[int, None] = {}
+        """The topic hashes of deleted values that the neighbour has offered."""
+        self._answered: set[int] = set()
+        """Those since its last digest. An earlier release that keeps a value takes each answer for a request."""
+        self._buckets: list[int] = []
+        """The buckets from which the graves of `_days` remain to be sent."""
+        self._days: set[int] = set()
+        self.queues: list[Sized] = [self._answers, self._buckets]
+
+    def on_digest(self, fingerprint: int | None) -> None:
+        """Record the fingerprint of the neighbour's graves."""
+        self._is_steady = self._fingerprint in (None, fingerprint)
+        self._fingerprint = fingerprint
+        self._answered.clear()
+
+    def start_fetch_if_due(self, graves: Graveyard, now_ns: int) -> bool:
+        """Return whether to request the neighbour's graves. Pauses double while the graves keep differing."""
+        if self._fingerprint in (None, 0, graves.fingerprint):
+            self._pause_ms, self._fetch_after_ns = GRAVES_PAUSE_MS, now_ns
+            return False
+        if not self._is_steady or now_ns < self._fetch_after_ns:
+            return False
+        self._fetch_after_ns = now_ns + self._pause_ms * MS
+        self._pause_ms = min(2 * self._pause_ms, GRAVES_PAUSE_MAX_MS)
+        return True
+
+    def on_request(self, graves: Graveyard, sums: dict[int, int]) -> None:
+        """Queue the graves of the days whose sums differ from the neighbour's, unless an answer is under way."""
+        if not self._buckets:
+            self._days = {day for day, total in graves.sums.items() if total != sums.get(day, 0)}
+            self._buckets.extend(graves.numbers() if self._days else ())
+
+    def answer(self, key: int) -> None:
+        """Queue the grave of a value that the neighbour has offered."""
+        has_room = max(len(self._answered), len(self._answers)) < RECONCILE_DUE_MAX
+        if has_room and key not in self._answered:
+            self._answered.add(key)
+            self._answers[key] = None
+
+    def next_record(self, graves: Graveyard, floor: int) -> Graves | EntryRequest:
+        """Take a record from the queues. `floor` is the stamp below which tombstones have become graves."""
+        keys = list(islice(self._answers, RANGES_MAX))
+        for key in keys:
+            del self._answers[key]
+        if keys and self._fingerprint is None:
+            return EntryRequest(floor, keys, [])
+        rows: list[Grave] = [grave for key in keys if (grave := graves.get(key)) is not None]
+        for _ in range(_BUCKETS_AT_ONCE):
+            if self._buckets and len(rows) < RANGES_MAX:
+                rows += graves.of_days(self._buckets.pop(), self._days)
+        return Graves(rows)

@@ -1,0 +1,134 @@
+"""Graves: the compact, long-lived form of tombstones.
+
+A tombstone that leaves the retained map, by age (`horizon.py`) or for lack of room, becomes a grave: its stamp, the
+hash of its topic, and its rank, in 24 bytes. A grave *covers* the entries of its topic that are neither later nor of a
+higher rank. Only a tombstone or a grave deletes a value. That a device lacks a value proves nothing.
+
+Graves are kept in buckets by topic hash. A bucket is one byte string, ordered by stamp, and drops its oldest grave when
+it is full. Objects in a dictionary would take five times the memory. The store keeps the same strings, and changes them
+with the same function.
+
+Two graves of a topic merge into the greater stamp and the greater rank, so devices that exchange their graves converge
+(`grave_exchange.py`). They compare them by the day of their stamps, because an absent device misses whole days.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_left
+from typing import Final
+
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.limits import GRAVE_BUCKETS, GRAVE_DAYS, GRAVES_PER_BUCKET
+
+__all__ = ["GRAVE_BYTES", "Grave", "Graveyard", "bucket_of", "with_grave"]
+
+Grave = tuple[int, int, int]
+"""(clock, topic hash, rank)."""
+
+_ROW: Final = struct.Struct(">QQQ")
+GRAVE_BYTES: Final = 24
+_KEY_AT: Final = 8
+_DAY: Final = (24 * 3600 * 1000) << LOGICAL_BITS
+_SUM_MASK: Final = (1 << 32) - 1
+
+
+def bucket_of(key: int) -> int:
+    """Return the number of the bucket for a topic hash."""
+    return key % GRAVE_BUCKETS
+
+
+def with_grave(bucket: bytes, grave: Grave) -> bytes:
+    """Return a bucket with a grave merged into it, and without the oldest grave if there is no room."""
+    clock, key, rank = grave
+    if (at := _offset_of(bucket, key)) >= 0:
+        known_clock, _, known_rank = _ROW.unpack_from(bucket, at)
+        clock, rank = max(clock, known_clock), max(rank, known_rank)
+        bucket = bucket[:at] + bucket[at + GRAVE_BYTES :]
+    row, offsets = _ROW.pack(clock, key, rank), range(0, len(bucket), GRAVE_BYTES)
+    at = GRAVE_BYTES * bisect_left(offsets, row, key=lambda each: bucket[each : each + GRAVE_BYTES])
+    return b"".join((bucket[:at], row, bucket[at:]))[-GRAVES_PER_BUCKET * GRAVE_BYTES :]
+
+
+def _offset_of(bucket: bytes, key: int) -> int:
+    """Return where a topic's grave begins in a bucket; negative if it has none."""
+    wanted = key.to_bytes(8, "big")
+    at = bucket.find(wanted)
+    while at >= 0 and at % GRAVE_BYTES != _KEY_AT:
+        at = bucket.find(wanted, at + 1)
+    return at - _KEY_AT
+
+
+def _day_of(clock: int) -> int:
+    return clock // _DAY % GRAVE_DAYS
+
+
+class Graveyard:
+    """Holds the graves of one device.
+
+    Args:
+        buckets: The stored buckets, by number.
+    """
+
+    __slots__ = ("_buckets", "_newest", "fingerprint", "sums", "unstored")
+
+    def __init__(self, buckets: dict[int, bytes]) -> None:
+        self._buckets = buckets
+        self._newest = 0
+        """The greatest stamp of any grave. Nearly all values are later, and need no search."""
+        self.fingerprint = 0
+        """The sum of all graves' fields."""
+        self.sums: dict[int, int] = {}
+        """The same sum for each day, modulo GRAVE_DAYS."""
+        self.unstored: list[Grave] = []
+        """The graves that were added since the last commit."""
+        for bucket in buckets.values():
+            for grave in _ROW.iter_unpack(bucket):
+                self._count(grave, 1)
+
+    def get(self, key: int) -> Grave | None:
+        """Return the grave of a topic hash, or None."""
+        bucket = self._buckets.get(bucket_of(key), b"")
+        at = _offset_of(bucket, key)
+        return _ROW.unpack_from(bucket, at) if at >= 0 else None
+
+    def reaches(self, clock: int) -> bool:
+        """Return whether any grave is as late as a stamp."""
+        return clock <= self._newest
+
+    def covers(self, key: int, rank: int, clock: int) -> bool:
+        """Return whether a version of a topic was deleted."""
+        grave = self.get(key)
+        return grave is not None and clock <= grave[0] and rank <= grave[2]
+
+    def add(self, grave: Grave) -> None:
+        """Remember a deletion."""
+        key = grave[1]
+        before = self._buckets.get(bucket_of(key), b"")
+        after = with_grave(before, grave)
+        if after == before:
+            return
+        if len(after) == len(
+            before
+        ):  # it has replaced the topic's earlier grave, or the oldest one
+            self._count(self.get(key) or _ROW.unpack_from(before), -1)
+        self._buckets[bucket_of(key)] = after
+        self._count(_ROW.unpack_from(after, _offset_of(after, key)), 1)
+        self.unstored.append(grave)
+
+    def numbers(self) -> list[int]:
+        """Return the numbers of the buckets that have graves."""
+        return list(self._buckets)
+
+    def of_days(self, number: int, days: set[int]) -> list[Grave]:
+        """Return the graves in a bucket that belong to some of the days in `sums`."""
+        return [
+            each for each in _ROW.iter_unpack(self._buckets[number]) if _day_of(each[0]) in days
+        ]
+
+    def _count(self, grave: Grave, sign: int) -> None:
+        clock, key, rank = grave
+        day, mark = _day_of(clock), sign * (clock + (clock >> 32) + key + rank)
+        self.sums[day] = (self.sums.get(day, 0) + mark) & _SUM_MASK
+        self.fingerprint = (self.fingerprint + mark) & _SUM_MASK
+        self._newest = max(self._newest, clock)

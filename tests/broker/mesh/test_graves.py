@@ -1,0 +1,103 @@
+"""Graves remember deletions in bounded memory, converge, and survive a restart."""
+
+import sys
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.events import MeshChanges
+from flockmq_broker.mesh.limits import GRAVE_BUCKETS, GRAVES_PER_BUCKET
+from flockmq_broker.mesh.retained.grave_exchange import GraveExchange
+from flockmq_broker.mesh.retained.graves import Graveyard
+from flockmq_broker.mesh.retained.map_exchange import MapExchange
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from flockmq_broker.mesh.wire.control import EntryRequest, Graves
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.storage.store.state_store import Store
+
+DAY = 86_400_000 << LOGICAL_BITS
+
+
+def graveyard(graves):
+    yard = Graveyard({})
+    for grave in graves:
+        yard.add(grave)
+    return yard
+
+
+def test_grave_covers_what_is_neither_later_nor_of_a_higher_rank():
+    yard = graveyard([(10, 7, 3)])
+    assert yard.covers(7, 3, 10)
+    assert not yard.covers(7, 3, 11)
+    assert not yard.covers(7, 4, 9)
+
+
+def test_stamp_or_rank_is_not_taken_for_a_topic_hash():
+    other = 7 + GRAVE_BUCKETS
+    assert graveyard([(other, 7, other)]).get(other) is None
+
+
+def test_full_buckets_keep_the_newest_graves_in_any_order():
+    graves = [(n * DAY, n % 500 * GRAVE_BUCKETS, 0) for n in range(1, 700)]
+    one, other = graveyard(graves), graveyard(Random(1).sample(graves, len(graves)))
+    assert one.of_days(0, set(one.sums)) == graves[-GRAVES_PER_BUCKET:]
+    assert one.fingerprint == other.fingerprint == Graveyard(other._buckets).fingerprint
+
+
+@pytest.mark.slow
+def test_year_of_a_thousand_deletions_a_day_fits_into_ten_megabytes():
+    graves = [(1 + n * DAY // 1_000, text_hash(f"orders/{n}"), 0) for n in range(365_000)]
+    yard = graveyard(graves)
+    assert all(yard.get(grave[1]) == grave for grave in graves[:20_000])
+    assert sum(map(sys.getsizeof, yard._buckets.values())) < 10_000_000
+
+
+@pytest.mark.interpreted
+def test_evicted_tombstone_becomes_a_grave(monkeypatch):
+    for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
+        monkeypatch.setattr(f"flockmq_broker.mesh.retained.retained_map.{limit}", 1)
+    held = RetainedMap({})
+    held.merge("first", RetainedEntry(0, 5, "a", b"", 1))
+    held.merge("second", RetainedEntry(0, 6, "a", b"", 1))
+    assert "first" not in held
+    assert held.is_buried("first", RetainedEntry(0, 4, "a", b"old", 1))
+
+
+def test_only_the_days_that_differ_are_sent():
+    graves, exchange = [(DAY, 1, 0), (2 * DAY, 2, 0)], GraveExchange(0)
+    exchange.on_request(graveyard(graves), graveyard(graves[:1]).sums)
+    assert exchange.next_record(graveyard(graves), 0) == Graves(graves[1:])
+
+
+def test_earlier_release_is_answered_with_a_floor_once_for_each_digest():
+    exchange = GraveExchange(0)
+    for _ in range(2):
+        exchange.on_digest(None)
+        exchange.answer(7)
+        assert exchange.next_record(graveyard([(10, 7, 0)]), 99) == EntryRequest(99, [7], [])
+        exchange.answer(7)
+        assert not any(exchange.queues)
+
+
+def test_earlier_release_gets_a_value_below_its_floor_once():
+    exchange = MapExchange(0)
+    exchange.floor = 10
+    for expected in (["old", "new"], ["new"]):
+        exchange.offer("old", 9)
+        exchange.offer("new", 10)
+        assert list(exchange.entries_due) == expected
+        exchange.entries_due.clear()
+
+
+def test_store_merges_graves_from_its_database_and_its_journal(tmp_path):
+    graves = [(5, 2**64 - 1, 3), (6, 1, 0), (9, 2**64 - 1, 0)]
+    with closing(Store(tmp_path)) as store:
+        store.boot()
+        store.commit(MeshChanges(graves=graves[:2]))
+        store.checkpoint()
+        store.commit(MeshChanges(graves=graves[2:]))
+    with closing(Store(tmp_path)) as store:
+        yard = Graveyard(store.boot().graves)
+    assert (yard.get(2**64 - 1), yard.get(1)) == ((9, 2**64 - 1, 3), (6, 1, 0))

@@ -1,0 +1,60 @@
+"""New messages pass whatever has become of old keys, and old ones if a device can tag them anew."""
+
+import pytest
+
+from flockmq_broker.security.authority.certificate_authority import Authority
+from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
+
+
+def split_during_three_changes(folder, link):
+    """Return a fleet in which a has published behind a broken link, with a key that no device has any more."""
+    fleet = TaggedFleet(folder)
+    fleet.network.partition([link])
+    fleet.network.publish("a", "t", b"old", qos=1)
+    fleet.network.run(500)
+    now_ms = fleet.identities.now_ms
+    with Authority.at(fleet.identities.authority, now_ms) as authority:
+        for _ in range(3):
+            authority.rotate_key(now_ms)
+        notice = authority.fleet_key_notice(now_ms)
+    for authenticator in fleet.authenticators.values():
+        assert authenticator.adopt_key(notice)
+    return fleet
+
+
+@pytest.mark.parametrize("link", [("a", "r"), ("r", "b")])
+def test_origin_and_relay_resend_with_the_current_key(tmp_path, link):
+    network = split_during_three_changes(tmp_path, link).network
+    network.heal()
+    network.publish("a", "t", b"new", qos=1)
+    network.run(2_000)
+    assert network.payloads("b") == [b"old", b"new"]
+
+
+@pytest.mark.parametrize("link", [("a", "r"), ("r", "b")])
+def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tmp_path, link):
+    fleet = split_during_three_changes(tmp_path, link)
+    network, holder = fleet.network, fleet.authenticators[link[0]]
+    holder.has_earlier_key = lambda _: False
+    network.heal()
+    network.publish("a", "t", b"new", qos=1)
+    network.run(25_000)
+    assert network.payloads("b") == [b"new"]
+    assert fleet.mesh().statistics().missing["a"].messages == 1
+    del holder.has_earlier_key
+    network.run(45_000)
+    assert network.payloads("b") == [b"new", b"old"]
+
+
+def test_status_of_a_revoked_device_is_dropped_as_a_new_board_would_refuse_it(tmp_path):
+    fleet = TaggedFleet(tmp_path)
+    fleet.network.publish("a", CONTROL, b"up", qos=1, retained=True, priority=0)
+    fleet.network.publish("a", "x", b"1", qos=1, retained=True)
+    fleet.network.run(500)
+    fleet.network.kill("a")
+    signers = fleet.authenticators["a"].signers
+    revoked = {signers.get(signers.own_number).serial}
+    for name in "rb":
+        fleet.authenticators[name]._revoked = lambda: revoked
+    fleet.network.run(3_000)
+    assert fleet.network.retained("r") == fleet.network.retained("b") == {"x": b"1"}

@@ -1,0 +1,98 @@
+"""A restored or replaced disk loses no acknowledged message, and repeats none."""
+
+import sqlite3
+from contextlib import closing
+from copy import deepcopy
+
+import pytest
+
+from flockmq_broker.mesh.events import MeshChanges
+from flockmq_broker.storage.store.state_store import FILE, Store
+from sim.disk import Disk
+from sim.network import CrashKind, Network
+
+LINKS_OF_A = [("a", "b"), ("a", "c")]
+
+
+def fleet():
+    network = Network("abc", [*LINKS_OF_A, ("b", "c")])
+    network.run(3_500)
+    network.publish("a", "t", b"first", qos=1)
+    network.run(500)
+    return network
+
+
+def start_and_publish(network, payloads):
+    """Start a again for each payload, and publish it there."""
+    for payload in payloads:
+        if network.devices["a"].mesh:
+            network.kill("a")
+        network.restart("a")
+        network.publish("a", "t", payload, qos=1)
+        network.run(500)
+    return payloads
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+@pytest.mark.parametrize(("lost_starts", "starts_alone"), [(1, 1), (1, 3), (2, 2), (3, 2)])
+def test_all_starts_reach_a_neighbour_and_a_device_that_was_away(
+    is_empty, lost_starts, starts_alone
+):
+    network = fleet()
+    disk = Disk() if is_empty else deepcopy(network.devices["a"].disk)
+    network.kill("c")
+    lost = start_and_publish(network, [b"lost %d" % n for n in range(lost_starts)])
+    network.kill("a")
+    network.devices["a"].disk = disk
+    network.partition(LINKS_OF_A)
+    alone = start_and_publish(network, [b"alone %d" % n for n in range(starts_alone)])
+    assert network.payloads("a", rebuild=False)[-starts_alone:] == alone
+    network.heal()
+    network.run(3_000)
+    network.restart("c")
+    network.run(3_000)
+    for name in "bc":
+        assert network.payloads(name, rebuild=False) == [b"first", *lost, *alone]
+
+
+def test_power_cut_right_after_the_first_link_repeats_nothing():
+    network = fleet()
+    network.partition(LINKS_OF_A)
+    start_and_publish(network, [b"1", b"2"])
+    network.heal()
+    network.run(300)
+    network.kill("a", how=CrashKind.POWER)
+    network.restart("a")
+    network.run(3_000)
+    assert network.payloads("b") == [b"first", b"1", b"2"]
+
+
+def boot(folder, *, links=False, raises=0):
+    with closing(Store(folder)) as store:
+        restored = store.boot()
+        store.commit(MeshChanges(incarnation=restored.incarnation + raises, is_linked=links))
+    return restored
+
+
+def test_store_remembers_the_last_incarnation_with_a_link(tmp_path):
+    assert boot(tmp_path).linked == boot(tmp_path).linked == 0
+    linked = boot(tmp_path, links=True).incarnation
+    assert boot(tmp_path, raises=1).linked == boot(tmp_path).linked == linked
+
+
+def test_start_of_an_earlier_release_counts_as_linked(tmp_path):
+    with closing(Store(tmp_path)) as store:
+        earlier = store.boot().incarnation + 64
+    with closing(sqlite3.connect(tmp_path / FILE)) as database, database:
+        database.execute("UPDATE number SET value = ? WHERE name LIKE 'incarnation%'", (earlier,))
+    assert boot(tmp_path).linked == earlier
+
+
+def test_right_clock_lifts_a_restored_disk_above_its_lost_starts(tmp_path, monkeypatch):
+    def boot_on(day, disk):
+        wall_ms = 1_900_000_000_000 + day * 86_400_000
+        monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.wall_ms", lambda: wall_ms)
+        return boot(tmp_path / disk).incarnation
+
+    boot_on(0, "backup")
+    assert max(boot_on(day, "lost") for day in range(3)) < boot_on(3, "backup")
