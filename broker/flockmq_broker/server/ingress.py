@@ -112,6 +112,13 @@ class Ingress(Protocol):
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained message; empty if there are none."""
 
+    def defer_initial(self, topic_filter: str, then: Callable[[bool], None]) -> bool:
+        """Return whether a new subscription must wait for its initial value, because only a sample is known.
+
+        If so, `then` is called within half a second, with whether a newer message has come. If none has, the sample is
+        the current value.
+        """
+
     def is_leased(self, topic: str) -> bool:
         """Return whether a topic's initial value comes from a lease, so that no subscriber may store it."""
 

@@ -87,7 +87,14 @@ class MessageStreams:
     def _subscribe(self, topic_filter: str) -> MessageStream:
         """Return a stream that begins with the initial values. The leased ones among them may expire unread."""
         node, now_ns = self._node, time.monotonic_ns()
-        initial = [(each, node.lease_end_ns(each.topic)) for each in self._retained(topic_filter)]
+
+        def offer_sample(has_newer: bool) -> None:  # noqa: FBT001 - the node calls it by position
+            for each in () if has_newer else self._retained(topic_filter):
+                stream.offer(each)
+
+        is_deferred = node.defer_initial(topic_filter, offer_sample)
+        current = [] if is_deferred else self._retained(topic_filter)
+        initial = [(each, node.lease_end_ns(each.topic)) for each in current]
         retained = [each for each, ends_ns in initial if ends_ns <= now_ns]
         entries = {each.topic: node.retained_entry(each.topic) for each in retained}
         versions = {topic: entry.version for topic, entry in entries.items() if entry}

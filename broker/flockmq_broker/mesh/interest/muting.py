@@ -30,6 +30,8 @@ UNREAD_MS: Final = 1_500
 """How long a topic must have had no reader: time to derive a wish from its first message, or to connect again."""
 FORGET_MS: Final = 120_000
 """When a silent topic is forgotten. A robot that leaves a dead spot must not be sent the whole hall."""
+SAMPLE_AGE_MS_MAX: Final = 2_500
+"""Samples come at least every 2 s. An older one was its topic's last message."""
 REPEATS: Final = 3
 """How often the end of a mute is repeated, once a second, since a hub may lose frames."""
 
@@ -66,6 +68,16 @@ class Muting:
         """Return whether this device gets only the samples of a topic, or did so a moment ago."""
         key = mute_key(origin, text_hash(topic))
         return key in self.muted or key in self._repeats
+
+    def has_only_sample(self, topic: str, now_ns: int) -> bool:
+        """Return whether an origin may have published newer values on a topic than this device has."""
+        return any(
+            now_ns - each.heard_ns < SAMPLE_AGE_MS_MAX * MS
+            and (key in self.muted or key in self._repeats)
+            and not self.arrivals.needs_no_link(key)
+            for key, each in self._topics.items()
+            if each.name == topic
+        )
 
     def hear(self, header: Header, now_ns: int) -> bool:
         """Note that the topics of a best-effort bundle are in use. Return whether it has some to `learn`."""

@@ -82,6 +82,9 @@ class FakeNode:
     def is_exclusive(self, topic) -> bool:
         return False
 
+    def defer_initial(self, topic_filter, then) -> bool:
+        return False
+
     def is_leased(self, topic) -> bool:
         return False
 
@@ -157,6 +160,9 @@ class Nowhere:
         return b""
 
     def is_exclusive(self, topic) -> bool:
+        return False
+
+    def defer_initial(self, topic_filter, then) -> bool:
         return False
 
     def is_leased(self, topic) -> bool:

@@ -198,15 +198,21 @@ class InProcessClient(MessageTap):
             self._router.trie.remove(topic_filter, self)
 
     def subscribe(self, topic_filter: str, token: object, own_values: Iterable[str]) -> None:
-        """Add a filter, and put a `Subscribed` with this token among the messages.
+        """Add a filter, and put a `Subscribed` with this token among the messages once its values are current.
 
         Args:
             topic_filter: A valid filter.
             token: Identifies the subscription to the caller.
             own_values: The topics that match it, and that the other broker retains itself.
         """
-        ingress = self._router.ingress
         self.add_filter(topic_filter)
+        if not self._router.ingress.defer_initial(
+            topic_filter, lambda _: self._begin(topic_filter, token, own_values)
+        ):
+            self._begin(topic_filter, token, own_values)
+
+    def _begin(self, topic_filter: str, token: object, own_values: Iterable[str]) -> None:
+        ingress = self._router.ingress
         values = []
         for topic, payload, qos in ingress.retained_matching(topic_filter):
             outward = self._outward(topic)

@@ -102,8 +102,21 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
         if is_new or handling != SEND_RETAINED_IF_NEW:
             session.begin_past(past)
     elif handling == 0 or (handling == SEND_RETAINED_IF_NEW and is_new):
-        replay_retained(router.ingress, router.sys_topics, session, topic_filter, options)
+        _send_initial(router, session, topic_filter, options)
     return options & QOS_MASK
+
+
+def _send_initial(router: Router, session: Session, topic_filter: str, options: int) -> None:
+    """Queue the initial values of a subscription. A sample is sent only if no newer message follows it soon."""
+
+    def send_sample(has_newer: bool) -> None:  # noqa: FBT001 - the node calls it by position
+        if not has_newer and session.output is not None and topic_filter in session.subscriptions:
+            replay_retained(router.ingress, router.sys_topics, session, topic_filter, options)
+            router.writes.touch(session)
+            router.ingress.request_flush()
+
+    if not router.ingress.defer_initial(topic_filter, send_sample):
+        replay_retained(router.ingress, router.sys_topics, session, topic_filter, options)
 
 
 def unsubscribe(router: Router, session: Session, topic_filter: str) -> bool:

@@ -1,0 +1,30 @@
+"""Lets a new subscriber of a sampled reading wait for the next message, since the sample may be two seconds old."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.interest.sampler import PAUSE_MS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["await_next_value"]
+
+CHECK_MS: Final = 25
+"""Polling keeps this rare case off the path of messages. The next message itself does not wait for it."""
+
+
+def await_next_value(clock: Callable[[], int], then: Callable[[bool], None]) -> None:
+    """Call `then` with True once the clock of a topic's value has changed, or with False if the topic pauses."""
+    loop, sample = asyncio.get_running_loop(), clock()
+
+    def check(waited_ms: int) -> None:
+        has_come = clock() != sample
+        if has_come or waited_ms >= PAUSE_MS:
+            then(has_come)
+        else:
+            loop.call_later(CHECK_MS / 1000, check, waited_ms + CHECK_MS)
+
+    check(0)
