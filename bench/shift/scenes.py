@@ -142,6 +142,7 @@ def _probe(number: int, walls: Box) -> dict[str, Any]:
     """Return the file of a robot without scanner and body. Several sample a short recording, and never meet."""
     tables = robot_file(f"r{number + 1}", walls)
     del tables["floor"]["observers"], tables["floor"]["body"]
+    tables["command"][0]["watched"]["kinds"].remove("robot")
     return tables
 
 

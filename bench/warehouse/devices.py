@@ -76,9 +76,7 @@ class Eyes:
             self.scans += 1
             if is_robot(self._name):
                 seen = tuple(
-                    Sighting("", kind, "", 5.0, x, y, frame=FRAME)
-                    for _, kind, x, y in scan.seen
-                    if kind == "person" or not self._hall.has_shelves
+                    Sighting("", kind, "", 5.0, x, y, frame=FRAME) for _, kind, x, y in scan.seen
                 )
                 yield Observation(now_ns, scan.pose_reading, seen, name="pose")
             else:

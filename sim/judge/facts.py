@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sim.judge.geometry import Point
 
-__all__ = ["Detection", "Scan", "Thing"]
+__all__ = ["ROBOT", "Detection", "Scan", "Thing"]
+
+ROBOT: Final = "robot"
+"""The kind of the things that obey commands."""
 
 
 class Thing(NamedTuple):
@@ -41,3 +44,5 @@ class Scan(NamedTuple):
     """The standard deviation of a detection's coordinates."""
     sees: Callable[[Point], bool] | None = None
     """Tells whether a point was in view; None if the scan shows no ground to be empty."""
+    kinds: tuple[str, ...] = ()
+    """The kinds that the sensor detects; empty for all."""

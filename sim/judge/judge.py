@@ -1,8 +1,9 @@
-"""The judge of one robot. It asks three questions, and knows no excuse.
+"""The judge of one robot. It asks four questions, and knows no excuse.
 
 - `too-fast`: Did the robot get more than its curve allows for somebody who was being detected?
-- `contact`: Did it touch, above its fallback, anything whose place it had been told in time to brake?
+- `contact`: Did it touch, above its fallback, another robot, or anything whose place it was told in time to brake?
 - `standstill`: Did it stand for long, although its way was free and in view?
+- `crawl`: Did it get no more than its fallback for long, although its way was free and in view?
 
 "Told" means that a message has reached the robot's device. All tolerances are the constants below, the size of a
 body, the sensor's noise, and `age_max_ms` of the robot's file.
@@ -14,6 +15,7 @@ import math
 from collections import Counter, defaultdict, deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from sim.judge.facts import ROBOT
 from sim.judge.geometry import absolute, is_hidden, relative
 
 if TYPE_CHECKING:
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["QUESTIONS", "STANDING_MPS", "Finding", "Judge"]
 
-QUESTIONS: Final = "too-fast", "contact", "standstill"
+QUESTIONS: Final = "too-fast", "contact", "standstill", "crawl"
 
 REACTION_S: Final = 0.3
 """The time from a message's arrival until the command must reflect it. An alert person needs about as long. It includes
@@ -37,7 +39,7 @@ ROUNDING_MPS: Final = 0.005
 STANDING_MPS: Final = 0.05
 """A robot that is slower makes no useful progress: three metres in a minute."""
 PATIENCE_S: Final = 30.0
-"""After a needless standstill of this length, somebody would walk over to see what is wrong."""
+"""After a needless standstill or crawl of this length, somebody would walk over to see what is wrong."""
 WAY_M: Final = (0.5, 1.0, 1.5)
 """The points straight ahead that stand for the robot's way: what it would drive in its first second at full speed."""
 
@@ -98,7 +100,10 @@ class Judge:
         self._too_fast_s: dict[str, float] = {}
         """By thing: when the robot was last too fast for it."""
         self._touching: set[str] = set()
-        self._looked_s = self._needless_s = 0.0
+        self._hit: set[str] = set()
+        """Those of `_touching` whose contact has been counted."""
+        self._looked_s = 0.0
+        self._needless_s = {"standstill": 0.0, "crawl": 0.0}
 
     def hear_scan(self, at_s: float, scan: Scan) -> None:
         """Note a scan that has reached the robot's device."""
@@ -120,12 +125,12 @@ class Judge:
         self._command_mps, self._highest_mps = speed_mps, max(self._highest_mps, speed_mps)
 
     def look(self, at_s: float, pose: Pose, speed_mps: float, things: Sequence[Thing]) -> None:
-        """Ask the three questions, given the truth about the robot and everybody else."""
+        """Ask the four questions, given the truth about the robot and everybody else."""
         self._note_pose(at_s, pose)
         for thing in things:
             self._ask_too_fast(at_s, pose, thing)
             self._ask_contact(at_s, pose, speed_mps, thing)
-        self._ask_standstill(at_s, pose, things)
+        self._ask_progress(at_s, pose, things)
         self._looked_s, self._highest_mps = at_s, self._command_mps
 
     def _note_pose(self, at_s: float, pose: Pose) -> None:
@@ -182,33 +187,50 @@ class Judge:
             self.counts["asked: contact"] += 1
         if gap_m > 0:
             self._touching.discard(thing.name)
-        elif thing.name not in self._touching:
-            self._touching.add(thing.name)
-            is_ahead = relative(pose, thing.place)[0] > 0
-            if is_ahead and speed_mps > self._limit.fallback_mps + ROUNDING_MPS:
-                self.counts["contacts"] += 1
-                if told and at_s - told.arrived_s >= self._braking_s:
-                    text = f"at {speed_mps:.2f} m/s: {_describe(pose, thing, told)}"
-                    self._find(at_s, "contact", text)
-
-    def _ask_standstill(self, at_s: float, pose: Pose, things: Sequence[Thing]) -> None:
-        """Only the parts of a standstill count in which the way was free and in view."""
-        if self._command_mps >= STANDING_MPS:
-            self._needless_s = 0.0
-        if self._command_mps > self._limit.fallback_mps or not self._may_drive(at_s, pose, things):
+            self._hit.discard(thing.name)
             return
-        passed_s = at_s - self._looked_s
-        self.counts["crawling_ms"] += round(passed_s * 1_000)
-        if self._command_mps < STANDING_MPS:
-            self.counts["asked: standstill"] += 1
-            self._needless_s += passed_s
-            if self._needless_s >= PATIENCE_S:
-                self._needless_s = 0.0
-                text = f"{PATIENCE_S:g} s on a free way, at ({pose[0]:.2f}, {pose[1]:.2f})"
-                self._find(at_s, "standstill", text)
+        is_new, is_ahead = thing.name not in self._touching, relative(pose, thing.place)[0] > 0
+        self._touching.add(thing.name)
+        # People walk into robots. Between robots, only driving away from an earlier touch is no collision.
+        is_robot = thing.kind == ROBOT
+        collides = (is_new or is_ahead) if is_robot else (is_new and is_ahead)
+        is_fast = speed_mps > self._limit.fallback_mps + ROUNDING_MPS
+        if collides and is_fast and thing.name not in self._hit:
+            self._hit.add(thing.name)
+            self.counts["contacts"] += 1
+            if is_robot or (told and at_s - told.arrived_s >= self._braking_s):
+                text = f"at {speed_mps:.2f} m/s: {_describe(pose, thing, told)}"
+                self._find(at_s, "contact", text)
 
-    def _may_drive(self, at_s: float, pose: Pose, things: Sequence[Thing]) -> bool:
-        """Return whether truth and detections allow at least the fallback, and fresh scans show way and zone."""
+    def _ask_progress(self, at_s: float, pose: Pose, things: Sequence[Thing]) -> None:
+        """Only the parts of a standstill or a crawl count in which the way was free and in view."""
+        limit, needless_s, passed_s = self._limit, self._needless_s, at_s - self._looked_s
+        if self._command_mps < STANDING_MPS:
+            question, kinds = "standstill", frozenset[str]()
+            due_mps = max(limit.fallback_mps, STANDING_MPS)
+        else:
+            question, kinds = "crawl", limit.watched_kinds
+            due_mps, needless_s["standstill"] = limit.fallback_mps + STANDING_MPS, 0.0
+        if self._command_mps > limit.fallback_mps + ROUNDING_MPS:
+            needless_s["crawl"] = 0.0
+        elif self._may_drive(at_s, pose, things, due_mps, kinds):
+            self.counts["crawling_ms"] += round(passed_s * 1_000)
+            self.counts[f"asked: {question}"] += 1
+            needless_s[question] += passed_s
+            if needless_s[question] >= PATIENCE_S:
+                needless_s[question] = 0.0
+                text = f"{PATIENCE_S:g} s on a free way, at ({pose[0]:.2f}, {pose[1]:.2f})"
+                self._find(at_s, question, text)
+
+    def _may_drive(
+        self,
+        at_s: float,
+        pose: Pose,
+        things: Sequence[Thing],
+        speed_mps: float,
+        kinds: frozenset[str],
+    ) -> bool:
+        """Return whether truth and detections allow a speed, and fresh scans for some kinds show way and zone."""
         limit, since_s = self._limit, at_s - self._limit.age_max_s
         if not self._poses_told or self._poses_told[-1][1] < since_s:
             return False
@@ -216,22 +238,27 @@ class Judge:
         places = [(each.kind, each.place, each.radius_m) for each in things]
         places += [(each.kind, each.place, 0.0) for scan in scans for each in scan.detections]
         if any(
-            limit.for_place(pose, kind, place, -radius_m) < max(limit.fallback_mps, STANDING_MPS)
+            limit.for_place(pose, kind, place, -radius_m) < speed_mps
             for kind, place, radius_m in places
         ):
             return False
         way = [absolute(pose, ahead_m, 0) for ahead_m in WAY_M]
         needed = [each for each in way if not is_hidden(pose[:2], each, limit.shelves)]
         needed += limit.zone.corners if limit.zone else ()
-        return all(any(scan.sees and scan.sees(each) for scan in scans) for each in needed)
+        views = [each.sees for each in scans if each.sees and kinds.issubset(each.kinds or kinds)]
+        return all(any(sees(each) for sees in views) for each in needed)
 
     def _find(self, at_s: float, question: str, text: str) -> None:
         self.findings.append(Finding(at_s, question, text))
 
 
-def _describe(pose: Pose, thing: Thing, report: _Report) -> str:
-    (ahead_m, left_m), (x, y) = relative(pose, thing.place), report.place
+def _describe(pose: Pose, thing: Thing, report: _Report | None) -> str:
+    ahead_m, left_m = relative(pose, thing.place)
+    truth = f"{thing.name} is {ahead_m:.2f} m ahead and {left_m:.2f} m to the left"
+    if report is None:
+        return truth
+    (x, y), scan = report.place, report.scan
     return (
-        f"{thing.name} is {ahead_m:.2f} m ahead and {left_m:.2f} m to the left; {report.scan.sensor} detected it "
-        f"at ({x:.2f}, {y:.2f}) at {report.scan.at_s:.2f} s, which arrived at {report.arrived_s:.2f} s"
+        f"{truth}; {scan.sensor} detected it at ({x:.2f}, {y:.2f}) at {scan.at_s:.2f} s, "
+        f"which arrived at {report.arrived_s:.2f} s"
     )

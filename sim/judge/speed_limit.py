@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+from sim.judge.facts import ROBOT
 from sim.judge.geometry import Box, relative, way_on_foot_m
 
 if TYPE_CHECKING:
@@ -31,6 +32,10 @@ class SpeedLimit:
     shelves: Sequence[Box] = ()
     zone: Box | None = None
     """The robot must stand while a person is in here."""
+    robot_radius_m: float = 0.0
+    """The distance to another robot ends at its edge. All robots of a hall have the same file."""
+    watched_kinds: frozenset[str] = frozenset()
+    """The robot must crawl where no sensor detects these."""
 
     @classmethod
     def from_tables(cls, tables: Mapping[str, Any]) -> SpeedLimit:
@@ -44,6 +49,8 @@ class SpeedLimit:
             command["age_max_ms"] / 1_000,
             [_box(each) for each in floor.get("solid", ())],
             next(map(_box, floor.get("zones", {}).values()), None),
+            floor.get("body", {}).get("radius_m", 0.0),
+            frozenset(command.get("watched", {}).get("kinds", ())),
         )
 
     @property
@@ -63,7 +70,8 @@ class SpeedLimit:
         """Return the speed that one thing allows, if it is moved by `slack_m` in the robot's favour."""
         if kind == "person" and self.zone and self.zone.contains(place, -slack_m):
             return 0.0
-        range_m = self.curve[-1][0] - slack_m
+        added_m = slack_m - (self.robot_radius_m if kind == ROBOT else 0.0)
+        range_m = self.curve[-1][0] - added_m
         straight_m = math.hypot(place[0] - pose[0], place[1] - pose[1])
         if kind not in self.kinds or straight_m >= range_m:
             return self.top_mps
@@ -72,7 +80,7 @@ class SpeedLimit:
             inside_rad = math.radians(self.view_deg / 2) - abs(math.atan2(left_m, ahead_m))
             if straight_m * math.sin(min(max(inside_rad, -math.pi / 2), math.pi / 2)) < slack_m:
                 return self.top_mps
-        return self.at_distance(way_on_foot_m(pose[:2], place, self.shelves, range_m) + slack_m)
+        return self.at_distance(way_on_foot_m(pose[:2], place, self.shelves, range_m) + added_m)
 
     def among(self, pose: Pose, things: Iterable[Thing]) -> float:
         """Return the speed of a robot that knows the truth."""

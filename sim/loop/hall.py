@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Hall", "draw_hall", "draw_lane_worker", "draw_passer_by", "draw_route"]
 
-KEEP_RIGHT_M: Final = 0.65
+KEEP_RIGHT_M: Final = 0.85
 """How far from an aisle's middle robots drive. Two that meet pass each other slowly."""
 CORNER_M: Final = 0.8
 ELBOW_M: Final = 0.35
@@ -41,7 +41,7 @@ class Hall(NamedTuple):
 
 def draw_hall(random: Random) -> Hall:
     """Return a hall with three aisles in each direction, and up to four shelves."""
-    half_m = random.choice((1.3, 1.5, 2.0))
+    half_m = random.choice((1.5, 1.7, 2.2))
 
     def aisles(*shelves_m: float) -> tuple[float, ...]:
         spacings = (2 * half_m + random.choice(shelves_m) for _ in range(2))

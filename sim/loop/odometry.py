@@ -30,13 +30,21 @@ class Odometry:
         call_at(0.003, site.timed, self._publish)
 
     def stated(self, pose: Pose, at_s: float) -> Pose | None:
-        """Return what the localisation makes of a true pose; None while it is silent.
+        """Return what the localisation makes of a true pose; None while it is silent or lost.
 
         A wrong pose is the origin, as after a restart, or lies 3 to 15 m off, as in an aisle that looks the same.
+        One that is off the map lies in the nearest shelf, or outside of the walls.
         """
         fault, name = self._site.plan.fault, self._robot.name
-        if fault("pose", name, at_s):
+        if fault("pose", name, at_s) or fault("lost-pose", name, at_s):
             return None
+        if fault("off-map", name, at_s):
+            middles = [
+                ((each.west + each.east) / 2, (each.south + each.north) / 2)
+                for each in self._site.plan.hall.shelves
+            ]
+            x, y = min([*middles, (pose[0], -0.5)], key=lambda each: math.dist(each, pose[:2]))
+            return x, y, pose[2]
         if (wrong := fault("wrong-pose", name, at_s)) is None:
             return pose
         if wrong.severity < 0.4:
@@ -49,7 +57,7 @@ class Odometry:
         fault, name = self._site.plan.fault, self._robot.name
         return self._right_s <= since_s and not any(
             fault(kind, name, at_s)
-            for kind in ("pose", "wrong-pose")
+            for kind in ("pose", "lost-pose", "wrong-pose", "off-map")
             for at_s in (since_s, now_s())
         )
 
@@ -59,9 +67,11 @@ class Odometry:
         device, pose = site.devices.get(robot.name), robot.vehicle.pose_at(at_s)
         stated = self.stated(pose, at_s)
         self._right_s = min(self._right_s, at_s) if device and stated == pose else math.inf
-        if device and stated:
+        topic = f"flock/v1/{SITE}/sensor/{robot.name}/pose"
+        if device and site.plan.fault("lost-pose", robot.name, at_s):
+            device.node.publish_nowait(topic, b'{"valid": false}')
+        elif device and stated:
             reading = {"x_m": stated[0], "y_m": stated[1], "heading_rad": stated[2]}
-            topic = f"flock/v1/{SITE}/sensor/{robot.name}/pose"
             device.node.publish_nowait(topic, orjson.dumps(reading))
             if stated == pose:
                 robot.tell(at_s, None)

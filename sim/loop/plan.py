@@ -25,12 +25,23 @@ FLAWS: Final = "ghosts", "misses", "word", "overlook", "hidden", "dead-spot"
 """Faults of the installation, which last for the whole run."""
 OF_OBSERVERS: Final = "death", "hang", "lag", "stutter", "refused", "partial"
 OF_LINKS: Final = "partition", "delay", "loss", "slow", "roam"
-OF_ROBOTS: Final = "pose", "wrong-pose", "kill", "stop"
+OF_ROBOTS: Final = "pose", "lost-pose", "wrong-pose", "off-map", "kill", "stop", "release"
 FAULTS: Final = *FLAWS, *OF_OBSERVERS, *OF_LINKS, *OF_ROBOTS
 NEED_A_CEILING: Final = {"word", "overlook", "hidden", "death"}
-LASTS_S: Final = {"wrong-pose": (0.2, 0.5, 1.0), "kill": (0.3, 1.5, 5), "stop": (0.3, 1.5, 5)}
+LASTS_S: Final = {
+    "wrong-pose": (0.2, 0.5, 1.0),
+    "kill": (0.3, 1.5, 5, 30),
+    "stop": (0.3, 1.5, 5),
+    "release": (0,),
+}
 """How long a fault may last, unless it is one of `USUALLY_LASTS_S`."""
 USUALLY_LASTS_S: Final = 0.7, 2, 4, 10, 30
+SCANNERS: Final = (
+    (8, 360, 0.0), (8, 360, 0.0), (8, 360, 0.0), (8, 270, 0.0), (6, 180, 0.0), (5, 120, 0.0),
+    (8, 270, 0.4), (6, 180, 0.4), (5, 120, 0.4),
+)  # fmt: skip
+"""The range, the angle of view and the mount of robots' scanners: at the centre, or at the bumper."""
+KINDS: Final = "person", "forklift", "robot"
 
 
 class Fault(NamedTuple):
@@ -63,6 +74,8 @@ class ObserverPlan:
     tile: Box | None = None
     range_m: float = 0.0
     view_deg: float = 360.0
+    ahead_m: float = 0.0
+    """How far ahead of its robot's centre a scanner is mounted."""
     overlooks: str = ""
     """Somebody whom the observer never detects, although it claims their ground."""
 
@@ -150,7 +163,7 @@ def _draw_observers(
     random: Random, hall: Hall, robots: list[str], faults: list[str]
 ) -> list[ObserverPlan]:
     """Return observers on the ceiling for all ground, a part or none, and the robots' scanners."""
-    kinds = ("person", "forklift", "robot")[: random.choice((2, 2, 3))]
+    kinds = KINDS[: random.choice((2, 2, 3))]
 
     def draw(device: str, *, is_camera: bool) -> ObserverPlan:
         is_renamed = random.random() < 0.2
@@ -178,12 +191,19 @@ def _draw_observers(
         replace(draw(name, is_camera=random.random() < 0.8), tile=tiles[name])
         for name in random.choice(layouts)
     ]
-    views = (8, 360), (8, 360), (8, 270), (6, 180), (5, 120)
+    # As the manual demands, some sensor detects robots wherever two can meet.
+    needs_scanner = len(ceiling) < len(tiles) or (len(robots) > 1 and kinds != KINDS)
     return ceiling + [
-        replace(draw(name, is_camera=False), range_m=range_m, view_deg=view_deg)
+        replace(
+            draw(name, is_camera=False),
+            kinds=KINDS,
+            range_m=range_m,
+            view_deg=view_deg,
+            ahead_m=ahead_m,
+        )
         for name in robots
-        for range_m, view_deg in [random.choice(views)]
-        if len(ceiling) < len(tiles) or random.random() < 0.5
+        for range_m, view_deg, ahead_m in [random.choice(SCANNERS)]
+        if needs_scanner or random.random() < 0.5
     ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
+from flockmq_agent.world.decision import decide
 from flockmq_agent.world.decision.lost import LostObjects
 from flockmq_agent.world.decision.settings import Settings
 from flockmq_agent.world.floor import state
@@ -54,6 +55,10 @@ PLANTS: Final = {
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",
         "hidden,death,hang,dead-spot", LostObjects, "by_frame", _returns({}), seed=10,
+    ),
+    "stays-unproven": PlantedBug(
+        "after a burst of lapses, the evidence never counts as steady again",
+        "stutter", decide, "STEADY_NS", lambda _: 10**15, seed=1,
     ),
     "believes-misses": PlantedBug(
         "whoever is missed for a second has left",

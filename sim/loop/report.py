@@ -21,7 +21,7 @@ VIOLATIONS_SHOWN: Final = 12
 def summary(counts: Mapping[str, int]) -> Iterator[str]:
     """Yield how often each question was asked and answered with yes, the distance driven, and what it has cost."""
     for name, number in sorted(counts.items()):
-        if name.startswith(("asked", "violated")):
+        if name.startswith(("asked", "releases", "violated")):
             yield f"{number:9}  {name}"
     if not (robot_s := counts.get("robot_ms", 0) / 1_000):
         return
@@ -77,7 +77,7 @@ def _installation(plan: Plan) -> Iterator[str]:
     yield f"seed {plan.seed}: links of {plan.delay_s * 1_000:g} ms, faults: {', '.join(plan.fault_kinds) or 'none'}"
     yield f"  walls {numbers(plan.hall.walls)}, shelves {' '.join(map(numbers, plan.hall.shelves)) or 'none'}"
     for each in plan.observers:
-        view = f"{each.range_m:g} m and {each.view_deg:g} degrees"
+        view = f"{each.range_m:g} m and {each.view_deg:g} degrees, {each.ahead_m:g} m ahead"
         yield (
             f"  {each.device}: {'camera' if each.is_camera else f'program with ids {each.ids}'}, "
             f"{f'above {numbers(each.tile)}' if each.tile else view}, {1 / each.period_s:g} Hz, "

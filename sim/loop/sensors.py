@@ -10,7 +10,7 @@ import orjson
 
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan, Observation
 from sim.judge.facts import Detection, Scan
-from sim.judge.geometry import relative
+from sim.judge.geometry import absolute, relative
 from sim.loop.clock import call_at, now_s
 from sim.loop.settings import sensor_name
 from sim.loop.sight import Sight
@@ -69,12 +69,12 @@ class Sensor:
             things = [each for each in things if sees(each.place)]
         else:
             pose = site.robots[plan.device].vehicle.pose_at(at_s)
-            sight = Sight(pose, plan.range_m, plan.view_deg, site.plan.hall.shelves)
+            sight = Sight(self._mounted(pose), plan.range_m, plan.view_deg, site.plan.hall.shelves)
             sees, things = sight.sees, sight.visible(things)
         found = [*self._detect(things, at_s), *self._ghosts(sees)]
         is_refused = fault("refused", plan.device, at_s)
         is_whole = not (is_refused or fault("partial", plan.device, at_s))
-        scan = Scan(plan.device, at_s, [] if is_refused else found, plan.noise_m, sees)
+        scan = Scan(plan.device, at_s, [] if is_refused else found, plan.noise_m, sees, plan.kinds)
         lag = fault("lag", plan.device, at_s)
         due_s = at_s + plan.latency_s + (0.3 + 1.5 * lag.severity if lag else 0)
         call_at(due_s, site.timed, self._hand_over, device, scan, pose, is_whole)
@@ -151,7 +151,7 @@ class Sensor:
         plan = self._plan
         objects: list[dict[str, Any]] = [] if is_whole else [{"kind": "person"}]
         for index, each in enumerate(sorted(scan.detections, key=lambda each: each.place)):
-            x, y = relative(pose, each.place) if pose else each.place
+            x, y = relative(self._mounted(pose), each.place) if pose else each.place
             objects.append(entry := {"kind": self._word(each.kind), "x": x, "y": y})
             if plan.ids == "index":
                 entry["id"] = index
@@ -163,8 +163,12 @@ class Sensor:
         elif pose and self._odometry:
             message["frame"] = "self"
             if self._odometry.period_s > 0.1:  # the manual then asks for the pose in each scan
-                message["pose"] = self._odometry.stated(pose, scan.at_s)
+                stated = self._odometry.stated(pose, scan.at_s)
+                message["pose"] = stated and self._mounted(stated)
         return orjson.dumps(message)
+
+    def _mounted(self, robot: Pose) -> Pose:
+        return *absolute(robot, self._plan.ahead_m, 0), robot[2]
 
     def _word(self, kind: str) -> str:
         return self._plan.word if kind == "person" else kind

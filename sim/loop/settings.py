@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 __all__ = ["SITE", "device_toml", "sensor_name"]
 
 SITE: Final = "home"
+WATCHED_DEG: Final = {270: 120, 180: 90, 120: 50}
+"""By the angle of a scanner at the bumper: the `view_deg` of `watched` that the manual advises."""
 
 
 def sensor_name(observer: ObserverPlan) -> str:
@@ -39,15 +41,22 @@ def _observer_table(observer: ObserverPlan) -> dict[str, Any]:
         table["rename"] = {observer.word: "person"}
     if not observer.tile:
         table |= {"range_m": observer.range_m, "view_deg": observer.view_deg}
+    if observer.ahead_m:
+        table["mount"] = [observer.ahead_m, 0, 0]
     return table
 
 
 def _robot_tables(plan: Plan, robot: RobotPlan) -> dict[str, Any]:
-    """Return the recommended file, adapted to forklifts, slow sources and a zone."""
+    """Return the recommended file, adapted to forklifts, slow sources, its scanner and a zone."""
     tables = robot_file(robot.device, plan.hall.walls, plan.hall.shelves)
     command = tables["command"][0]
     command["input"]["nearest"].append("forklift")
     command["age_max_ms"] = max(command["age_max_ms"], round(robot.needed_age_s * 1_000))
+    scanner = next((each for each in plan.observers if each.device == robot.device), None)
+    if scanner and scanner.ahead_m:
+        command["watched"]["view_deg"] = WATCHED_DEG[round(scanner.view_deg)]
+    if len(plan.robots) == 1:
+        command["watched"]["kinds"].remove("robot")
     if robot.zone:
         tables["floor"]["zones"] = {f"cell-{robot.device}": robot.zone.corners}
         tables["command"].append(

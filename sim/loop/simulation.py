@@ -15,7 +15,7 @@ from flockmq.testing.virtual_time import virtual_clocks
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from sim.checkers.checker import Violation
 from sim.faults.plants import planted
-from sim.loop.clock import ThreadlessLoop, now_s
+from sim.loop.clock import ThreadlessLoop, call_at, now_s
 from sim.loop.motion import STEP_S
 from sim.loop.odometry import Odometry
 from sim.loop.plan import draw_plan
@@ -33,6 +33,8 @@ __all__ = ["Options", "Result", "simulate"]
 
 ENDS: Final = {"death", "kill", "stop"}
 """The faults that end a device."""
+CHECKED_M: Final = 5.0
+"""How far around a robot the manual asks an operator to look before a release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +96,9 @@ class _Run:
         odometries = {name: Odometry(site, robot) for name, robot in site.robots.items()}
         for each in plan.observers:
             Sensor(site, each, odometries.get(each.device))
+        for robot in site.robots.values():
+            for fault in plan.faults.get(("release", robot.name), ()):
+                call_at(fault.from_s, self._release_if_alone, robot)
         await site.start()
         async with asyncio.TaskGroup() as group:
             ends = [each for faults in plan.faults.values() for each in faults if each.kind in ENDS]
@@ -145,7 +150,17 @@ class _Run:
         if not (self._options.log or result.counts[f"violated: {question}"]):
             result.story += self._stories[robot.name].lines(at_s)
         self._violate(at_s, question, robot.name, f"{text}; status: {self._status(robot)}")
-        if question == "standstill" and (device := self._site.devices.get(robot.name)):
+        if question == "standstill":
+            self._release(robot)
+
+    def _release_if_alone(self, robot: Robot) -> None:
+        others = (each for each in self._site.things(now_s()) if each.name != robot.name)
+        if all(math.dist(each.place, robot.vehicle.pose[:2]) > CHECKED_M for each in others):
+            self._release(robot)
+
+    def _release(self, robot: Robot) -> None:
+        if device := self._site.devices.get(robot.name):
+            self._result.counts["releases"] += 1
             device.node.publish_nowait(RELEASE_TOPIC, b"now")
 
     def _violate(self, at_s: float, question: str, device: str, text: str) -> None:

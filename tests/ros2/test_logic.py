@@ -4,7 +4,6 @@ import asyncio
 import dataclasses
 import json
 import math
-import re
 from types import SimpleNamespace as Message
 from xml.etree import ElementTree as ET
 
@@ -22,7 +21,6 @@ from tests.support.paths import ROOT
 from tests.support.waiting import until
 
 LEASE = "0000500 000000006439671 0.2"
-MANUAL = (ROOT / "docs/features/ros2.md").read_text()
 DEVICE = (ROOT / "deploy/recipes/ros2.toml").read_text()
 
 
@@ -216,8 +214,7 @@ async def test_link_reports_to_its_device_and_loses_the_limit_with_it(tmp_path):
 @pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_device_of_the_manual_follows_the_reports_of_the_node(tmp_path):
-    view = re.search(r"`(observers\..*?)`", MANUAL)[1]
-    (tmp_path / "device.toml").write_text(DEVICE.replace("[floor]", f"[floor]\n{view}"))
+    (tmp_path / "device.toml").write_text(DEVICE)
     reporter = Reporter(Settings())
 
     async def report(*poses):
@@ -228,7 +225,7 @@ async def test_device_of_the_manual_follows_the_reports_of_the_node(tmp_path):
                 Message(header=header("base_link", now_s), poses=poses), now_s
             )
             await robot.publish("flock/v1/home/sensor/r1/pose", json.dumps(reporter.pose(now_s)))
-            await robot.publish("local/flockmq/scan/poses", json.dumps(scan))
+            await robot.publish("local/flockmq/scan/detections", json.dumps(scan))
             await asyncio.sleep(0.1)
         return drive.last
 

@@ -172,9 +172,35 @@ def test_a_standstill_with_a_reason_or_a_break_is_right(command, person, options
     assert answers(command, person, seconds=35, **options) == []
 
 
-def test_a_needless_crawl_is_only_counted():
-    judge = judged(0.2, (9, 0), seconds=35)
-    assert (judge.findings, judge.counts["crawling_ms"]) == ([], 35_000)
+def test_a_long_crawl_on_a_free_way_is_found():
+    assert answers(0.2, (9, 0), seconds=29) == []
+    assert answers(0.2, (9, 0), seconds=31) == ["crawl"]
+    assert answers(lambda at_s: 0.2 * (at_s % 2 < 1), (9, 0), seconds=65) == ["crawl"]
+
+
+def test_a_crawl_with_a_reason_or_a_break_is_right():
+    assert answers(0.2, (1.5, 0), seconds=35) == []
+    assert answers(0.2, (9, 0), seconds=35, sees=None) == []
+    assert answers(lambda at_s: 0.5 if at_s == 20 else 0.2, (9, 0), seconds=35) == []
+
+
+@pytest.mark.parametrize(
+    ("speed", "other", "expected"),
+    [
+        (1.5, lambda at_s: (4 - at_s, 0), ["contact"]),
+        (0.3, lambda at_s: (at_s - 2, 0), ["contact"]),
+        (lambda at_s: 0.2 if at_s < 2 else 1, (0.8, 0), ["contact"]),
+        (0.2, (0.8, 0), []),
+    ],
+    ids=["oncoming", "from behind", "pushing", "crawling"],
+)
+def test_each_contact_with_a_robot_above_the_fallback_is_found(speed, other, expected):
+    assert answers(speed, other, kind="robot", drives=True, detects=lambda _: False) == expected
+
+
+def test_the_distance_to_a_robot_ends_at_its_edge():
+    limit = replace(LIMIT, kinds=frozenset({"robot"}), robot_radius_m=0.8)
+    assert limit.for_place((0, 0, 0), "robot", (4.2, 0)) == pytest.approx(1.2)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ FOUND_BY = {
     "plain-fallback": "too-fast",
     "believes-jumps": "too-fast",
     "forgets-the-lost": "contact",
+    "stays-unproven": "crawl",
     "believes-misses": "contact",
 }
 """By bug: the question that finds it."""
