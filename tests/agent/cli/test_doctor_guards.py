@@ -7,6 +7,7 @@ from flockmq_agent.apps.hall.fleet import FILES
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
 from flockmq_agent.cli.commands.doctor.guards import check_guards
 from flockmq_agent.core.config.device_config import load
+from sim.loop.robot_file import FILE
 from tests.support.paths import DATA
 from tests.support.program import device_toml
 
@@ -83,3 +84,33 @@ def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_
     assert "flockmq hall set" in finding.advice
     (tmp_path / "settings.json").write_text('{"past": {"flockmq-hall-hall": []}}')
     assert list(check_guards(robot)) == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "what", "advice"),
+    [
+        (', "robot"], reach', "], reach", "poses alone", 'add "robot" to kinds'),
+        (', "robot"], view_deg', "], view_deg", "does not brake", 'add "robot"'),
+        (', "robot"]\n', "]\n", 'no sensor of this device detects "robot"', "poses alone"),
+        ("range_m = 8", "range_m = 3", "do not cover the ground", "range_m = 2.9 in watched"),
+        (
+            "range_m = 8",
+            "range_m = 8\nview_deg = 87",
+            "0.3 m ahead and 0.5 m to the left",
+            "view_deg = 80",
+        ),
+        (
+            "range_m = 8",
+            "range_m = 8\nview_deg = 180\nmount = [0.8, 0, 0]",
+            "do not cover",
+            "radius_m",
+        ),
+    ],
+)
+@pytest.mark.slow
+def test_what_the_own_sensors_leave_out_is_named_with_its_key(tmp_path, old, new, what, advice):
+    text = FILE.read_text().replace(old, new).replace("[floor]", f"[floor]\n{SOLID}")
+    (file := tmp_path / "device.toml").write_text(text)
+    (finding,) = check_guards(load(file))
+    assert what in finding.what
+    assert advice in finding.advice

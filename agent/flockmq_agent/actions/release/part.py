@@ -3,6 +3,8 @@
 A program asks its own device on `local/flockmq/release`. An operator asks any device on `local/flockmq/release/{robot}`
 or on the page, and that device calls the robot. The broker has checked the client's right by then, and has named the
 client in the message. Only devices may call the robot's service, not their clients (`acl/permissions.py`).
+
+The payload `all` says that the operator has checked the distant places, too. The answer lists what the robot has kept.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -13,11 +15,14 @@ import asyncio
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from flockmq_agent.actions.release.payloads import asks_for_release
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
+from flockmq_agent.contract.payloads.release import KEPT_MAX, ReleaseAnswer
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
+from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
 from flockmq_broker.api.mqtt import read_sender
 from flockmq_broker.api.runtime import get_logger
@@ -41,10 +46,7 @@ WAITING_MAX: Final = 256
 
 class _Call(msgspec.Struct):
     by: Annotated[str, msgspec.Meta(max_length=1_000)]
-
-
-class _Reply(msgspec.Struct):
-    problem: str = ""
+    is_everywhere: bool = False
 
 
 class ReleasePart(Part):
@@ -53,8 +55,9 @@ class ReleasePart(Part):
     def __init__(self, context: PartContext) -> None:
         config = context.config
         self._node, self._calls, self._emit = context.node, context.calls, context.parts.emit
+        self._floor = context.world.floor_state
         self._can_be_held = bool(config.command) or config.keeps_lost_objects
-        self._waiting: asyncio.Queue[tuple[str, str]] = asyncio.Queue(WAITING_MAX)
+        self._waiting: asyncio.Queue[tuple[str, _Call]] = asyncio.Queue(WAITING_MAX)
         self._last_ignored: tuple[str, bytes] | None = None
 
     def listens(self) -> Listeners:
@@ -66,19 +69,22 @@ class ReleasePart(Part):
     def runs(self) -> PartTasks:
         return {"releases": self._pass_on}
 
-    async def request(self, robot: str, by: str) -> str:
-        """Release a device of the site for a client whose right was checked. Return why that failed, or nothing."""
-        call = msgspec.json.encode(_Call(by))
-        locally = f"run `flockmq pub {RELEASE_TOPIC} now` on that device"
+    async def request(self, robot: str, by: str, *, is_everywhere: bool = False) -> ReleaseAnswer:
+        """Release a device of the site for a client whose right was checked."""
+        call = msgspec.json.encode(_Call(by, is_everywhere))
+        locally = (
+            f"run `flockmq pub {RELEASE_TOPIC} {'all' if is_everywhere else 'now'}` on that device"
+        )
         try:
             reply = await self._calls.call(robot, RELEASE_SERVICE, call, timeout=CALL_S)
-            return msgspec.json.decode(reply, type=_Reply).problem
+            return replace(msgspec.json.decode(reply, type=ReleaseAnswer), device=robot)
         except CallTimeout:
-            return f"{robot} does not answer, and may or may not be released; see `flockmq status`, or {locally}"
+            problem = f"{robot} does not answer, and may or may not be released; see `flockmq status`, or {locally}"
         except (CallError, Refused, ValueError) as error:
+            problem = f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
             if isinstance(error, CallFailed) and error.kind == "no-service":
-                return f"{robot} runs release 0.6.0 or earlier; {locally}"
-            return f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
+                problem = f"{robot} runs release 0.6.0 or earlier; {locally}"
+        return ReleaseAnswer(robot, problem)
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.rebuild or not message.topic.startswith(RELEASE_TOPIC):
@@ -86,13 +92,13 @@ class ReleasePart(Part):
         robot = robot_to_release(message.topic)
         if not robot and message.topic != RELEASE_TOPIC:
             return
-        by = _sender_of(message)
+        call = _Call(_sender_of(message), message.payload.strip() == b"all")
         if not _is_request(message, robot):
-            self._ignore(message, by)
+            self._ignore(message, call.by)
         elif not robot:
-            self._release(by)
+            self._release(call)
         elif not self._waiting.full():
-            self._waiting.put_nowait((robot, by))
+            self._waiting.put_nowait((robot, call))
 
     def _ignore(self, message: Delivered, by: str) -> None:
         """Log a message that releases nothing, unless it repeats the last one."""
@@ -109,27 +115,40 @@ class ReleasePart(Part):
             while True:
                 requests.create_task(self._answer(*await self._waiting.get()))
 
-    async def _answer(self, robot: str, by: str) -> None:
-        answer = {"device": robot, "problem": await self.request(robot, by)}
+    async def _answer(self, robot: str, call: _Call) -> None:
+        answer = await self.request(robot, call.by, is_everywhere=call.is_everywhere)
         self._node.publish_nowait(RELEASED_TOPIC, msgspec.json.encode(answer))
 
     def _serve(self, request: Request) -> bytes:
-        by = msgspec.json.decode(request.payload, type=_Call).by
-        return msgspec.json.encode(_Reply(self._release(f"{by} at {request.sender}")))
+        call = msgspec.json.decode(request.payload, type=_Call)
+        return msgspec.json.encode(
+            self._release(replace(call, by=f"{call.by} at {request.sender}"))
+        )
 
-    def _release(self, by: str) -> str:
-        """Release this device. Return why there is nothing to release, or nothing."""
+    def _release(self, call: _Call) -> ReleaseAnswer:
+        device = self._node.device
         if not self._can_be_held:
-            return f"{self._node.device} has no command and no rule about the floor; name the robot"
-        logger.info("%s: released by %s", self._node.device, by)
-        self._emit(ReleasedEvent(by))
-        return ""
+            return ReleaseAnswer(
+                device, f"{device} has no command and no rule about the floor; name the robot"
+            )
+        logger.info("%s: released by %s", device, call.by)
+        self._emit(ReleasedEvent(call.by, call.is_everywhere))
+        places = (
+            (each.track.kind, *detected_place(each.track)) for each in self._floor.lasting_lost()
+        )
+        kept = sorted({f"a {kind} at ({x:z.1f}, {y:z.1f})" for kind, x, y in places})
+        answer = ReleaseAnswer(device, kept=tuple(kept[:KEPT_MAX]), kept_count=len(kept))
+        if kept:
+            logger.info("%s", answer.kept_text)
+        return answer
 
 
 def _is_request(message: Delivered, robot: str) -> bool:
     if message.via and message.retained:  # a bridge fetches it again at each connection
         return False
-    return message.payload.strip() == b"now" if robot else asks_for_release(message.payload)
+    return (
+        message.payload.strip() in {b"now", b"all"} if robot else asks_for_release(message.payload)
+    )
 
 
 def _sender_of(message: Delivered) -> str:

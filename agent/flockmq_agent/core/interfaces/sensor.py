@@ -19,6 +19,7 @@ __all__ = [
     "IMPAIRED",
     "SENSOR_NAME",
     "UNNAMED",
+    "AmbiguousKey",
     "ChecksModel",
     "FloorDetection",
     "FloorPlace",
@@ -108,6 +109,20 @@ class FloorDetection(NamedTuple):
     """Where else the object may be, if its box is ambiguous."""
 
 
+class AmbiguousKey(NamedTuple):
+    """What release 0.6.0 read from a key of a message, which other releases took for the program's own."""
+
+    key: str
+    is_flaw: bool = False
+    """Whether it makes the position unusable."""
+    age_ms: float = 0.0
+    """By how much it makes the message older."""
+    frame: str = ""
+    """The other frame in which it puts the position."""
+    sighting: Sighting | None = None
+    """The sighting that `frame` is about."""
+
+
 class FloorScan(NamedTuple):
     """The details of a scan besides `Observation.sightings`. All coordinates are on the map."""
 
@@ -138,6 +153,8 @@ class FloorScan(NamedTuple):
     gone: tuple[str, ...] | None = None
     """For a sensor that says when an id has left: those that have since the last scan. Any other id that is no longer
     listed is lost. None: whatever is not listed has gone."""
+    ambiguous: tuple[AmbiguousKey, ...] = ()
+    """The keys of a published scan that releases read differently. A sensor in Python has none."""
 
 
 class Observation(NamedTuple):

@@ -39,8 +39,11 @@ class ReleaseRoute:
             raise web.HTTPNotFound(
                 text="only the page of a device in that site releases its robots\n"
             )
-        if problem := await self._releases.request(
+        answer = await self._releases.request(
             ask.device, client.admitted.described("somebody on the page")
-        ):
-            raise web.HTTPConflict(text=f"{problem}\n")
+        )
+        if answer.problem:
+            raise web.HTTPConflict(text=f"{answer.problem}\n")
+        if answer.kept:
+            return web.json_response({"kept": answer.kept_text})
         return web.Response(status=204)

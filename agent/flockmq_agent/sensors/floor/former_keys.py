@@ -1,20 +1,56 @@
-"""The other spellings of a scan's keys that release 0.6.0 accepted. This module does no I/O.
+"""The keys to which only release 0.6.0 gave a meaning. The list is closed. This module does no I/O.
 
-Any unknown key ends a scan's coverage, so these must stay known. The list is closed. In a sighting, release 0.5.0
-ignored such keys, so there they count only if their value is a known frame.
+In a scan, any unknown key ends the coverage, so these are other spellings of the documented keys. In a sighting, a pose
+or a header, the other releases ignored them, so they may be a program's own. There they are *ambiguous*: this module
+says what 0.6.0 read from them, and `safer_reading.py` what follows from that.
 """
 
 from __future__ import annotations
 
+import math
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
+from flockmq_agent.core.interfaces.sensor import AmbiguousKey
+from flockmq_agent.sensors.floor.position_keys import (
+    AGE_KEYS,
+    OTHER_UNIT,
+    SIGHTING_AGE_KEYS,
+    PlacementError,
+    is_false,
+    read_age_ms,
+    read_frame,
+    read_number,
+    read_text,
+)
+from flockmq_agent.sensors.floor.sightings import SAME_ANGLE_RAD
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
-__all__ = ["former_frame", "with_documented_keys"]
+    from flockmq_agent.core.interfaces.sensor import Sighting
 
+__all__ = [
+    "ambiguous_in",
+    "ambiguous_in_pose",
+    "ambiguous_in_sighting",
+    "former_frame",
+    "former_stamps",
+    "items_of",
+    "says_invalid",
+    "with_documented_keys",
+]
+
+KEY_CHARACTERS_MAX: Final = 32
+"""No longer key had a meaning."""
+KEYS_MAX: Final = 256
+"""Keys whose spelling is cached. A program uses about ten."""
+_VALID: Final = frozenset({"valid", "isvalid", "posevalid", "positionvalid"})
+_RELATIVE: Final = frozenset({"relative", "isrelative"})
+_FORMER_UNITS: Final = frozenset(
+    {"cell", "cells", "deg", "degree", "degrees", "normalized", "normalised"}
+)
 _TIME_UNITS: Final = {
     "ns": "ns nanoseconds", "us": "us microseconds", "ms": "ms msec millis milliseconds", "s": "s sec secs seconds",
 }  # fmt: skip
@@ -52,7 +88,7 @@ def with_documented_keys(
     for key in others:
         plain, value = _plain(key), scan[key]
         name = _DOCUMENTED.get(plain)
-        if plain in {"relative", "isrelative"} and value is True:
+        if plain in _RELATIVE and value is True:
             name, value = "frame", OWN_FRAME
         elif plain == "frameid" and isinstance(value, int):
             name = "seq"  # the number of an image
@@ -76,5 +112,111 @@ def former_frame(sighting: object, frame: str) -> str:
     return ""
 
 
+def items_of(fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the keys of a JSON object and of its header that have a value."""
+    for key, value in fields.items():
+        is_header = isinstance(value, dict) and _plain(key) == "header"
+        for name, each in value.items() if is_header else [(key, value)]:
+            if each is not None:
+                yield name[:KEY_CHARACTERS_MAX], each
+
+
+def former_stamps(fields: Mapping[str, Any]) -> dict[str, object]:
+    """Return the time stamps that are set, by key."""
+    return {
+        key: value
+        for key, value in items_of(fields)
+        if _DOCUMENTED.get(_plain(key)) == "timestamp"
+        and (any(value.values()) if isinstance(value, dict) else value)
+    }
+
+
+def says_invalid(key: str) -> bool:
+    """Return whether an ambiguous key of a pose is another word for `valid`."""
+    return _plain(key) in _VALID or _FLAGS.get(_plain(key), False)
+
+
+def ambiguous_in(
+    fields: Mapping[str, Any], frame: str, age_ms: float, *, counts_images: bool = True
+) -> Iterator[AmbiguousKey]:
+    """Yield the keys from which 0.6.0 read a flaw, or another frame or a greater age than the documented keys give."""
+    for key, value in items_of(fields):
+        plain = _plain(key)
+        name = _DOCUMENTED.get(plain, "")
+        if key in SIGHTING_AGE_KEYS and key in fields:
+            continue  # all releases that read it agree
+        try:
+            if name in AGE_KEYS:
+                if (more_ms := read_age_ms({name: value}) - age_ms) > 0:
+                    yield AmbiguousKey(key, age_ms=more_ms)
+            elif name == "frame" or (plain in _RELATIVE and value is True):
+                is_image = counts_images and plain == "frameid" and isinstance(value, int)
+                named = "" if is_image else read_text({key: value}, key) if name else OWN_FRAME
+                if named and named.removeprefix("/") != frame.removeprefix("/"):
+                    yield AmbiguousKey(key, frame=named)
+            elif _is_flaw(plain, value):
+                yield AmbiguousKey(key, is_flaw=True)
+        except PlacementError:
+            yield AmbiguousKey(key, is_flaw=True)
+
+
+def ambiguous_in_sighting(
+    entry: Mapping[str, Any], sighting: Sighting, age_ms: float
+) -> Iterator[AmbiguousKey]:
+    """Yield the ambiguous keys of the entry from which a sighting was read."""
+    is_polar = entry.get("x") is None and entry.get("x_m") is None
+    for each in ambiguous_in(entry, sighting.frame, age_ms):
+        if each.frame and read_frame(entry, "sighting") not in {"", each.frame}:
+            yield AmbiguousKey(each.key, is_flaw=True)  # 0.6.0 refused two frames
+        elif not (each.frame and is_polar):
+            yield each._replace(sighting=sighting)
+    pose = entry.get("pose")
+    is_pose = (isinstance(pose, list) and len(pose) == 3) or (
+        isinstance(pose, dict) and "x_m" in pose
+    )
+    if is_pose and sighting.frame == OWN_FRAME:  # the position may be relative to that pose
+        yield AmbiguousKey("pose", is_flaw=True)
+
+
+def ambiguous_in_pose(
+    fields: Mapping[str, Any], frame: str, age_ms: float
+) -> Iterator[AmbiguousKey]:
+    """Yield the ambiguous keys of a pose that the documented keys accept. Any other frame is a flaw."""
+    for each in ambiguous_in(fields, frame, age_ms, counts_images=False):
+        yield AmbiguousKey(each.key, is_flaw=True) if each.frame else each
+    for key, value in fields.items():
+        plain = _plain(key)
+        if (plain in _VALID and is_false(value)) or (
+            plain in {"age", "latency", "delay"} and value
+        ):
+            yield AmbiguousKey(key[:KEY_CHARACTERS_MAX], is_flaw=True)
+    if _has_two_headings(fields):
+        yield AmbiguousKey("heading_rad", is_flaw=True)
+
+
+def _has_two_headings(pose: Mapping[str, Any]) -> bool:
+    try:
+        radians, degrees = read_number(pose, "heading_rad"), read_number(pose, "heading_deg")
+    except PlacementError:
+        return True
+    if radians is None or degrees is None:
+        return False
+    return abs(math.remainder(radians - math.radians(degrees % 360), math.tau)) > SAME_ANGLE_RAD
+
+
+def _is_flaw(plain: str, value: object) -> bool:
+    if plain in _FLAGS:
+        return is_false(value) if _FLAGS[plain] else bool(value)
+    if _DOCUMENTED.get(plain) == "unit" and isinstance(value, str):
+        unit = value.strip().lower()
+        return unit in _FORMER_UNITS or OTHER_UNIT.fullmatch(unit) is not None
+    return False
+
+
 def _plain(key: str) -> str:
+    return _letters(key[:KEY_CHARACTERS_MAX])
+
+
+@lru_cache(maxsize=KEYS_MAX)
+def _letters(key: str) -> str:
     return "".join(filter(str.isalnum, key)).lower()

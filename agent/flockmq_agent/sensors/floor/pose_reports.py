@@ -6,6 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track, TrackReport, kind_name
+from flockmq_agent.world.floor.bodies import body_variance
 from flockmq_agent.world.floor.own_pose import body_id
 
 if TYPE_CHECKING:
@@ -27,8 +28,6 @@ TTL_STEP_MS: Final = 500
 """Lifetimes are multiples of this, since the broker caches a placement for each lifetime."""
 TTL_MS_MAX: Final = 10_000
 """The longest lifetime of a report, however patient a command is. It is that of a program's scans."""
-POSE_VARIANCE: Final = 0.01
-"""The error of a robot's localisation, 0.1 m, squared (an estimate)."""
 VELOCITY_VARIANCE: Final = 0.25
 """How much a robot's velocity may change before its next report, 0.5 m/s, squared (an estimate)."""
 
@@ -83,8 +82,7 @@ class PoseReporter:
     def _tracks(self, own: OwnPose) -> tuple[Track, ...]:
         if self._body is None:
             return ()
-        # Observers see the body's near side. Their sightings must fit this track, or they become a second object.
-        variance = round(POSE_VARIANCE + (self._body.radius_m / 2) ** 2, 4)
+        variance = body_variance(self._body.radius_m)
         vx, vy = (
             round(min(max(each, -SPEED_MPS_MAX), SPEED_MPS_MAX), 2) for each in own.velocity_mps
         )

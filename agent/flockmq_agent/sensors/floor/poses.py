@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
+from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, says_invalid
 from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.position_keys import (
     Meaning,
@@ -20,14 +21,16 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_stamp,
 )
 from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.world.floor.hall import NO_HALL, Hall
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.core.interfaces.sensor import AmbiguousKey
 
 __all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 
@@ -76,21 +79,31 @@ class PoseHistory:
     Args:
         config: The device's `[floor]`.
         commands: The device's commands. A pose lasts as long as the most patient of them accepts it. With a safe
-            direction, a jump of the pose is doubted.
+            direction, a jump of the pose is doubted, and a pose at which nobody can stand is refused.
+        hall_of: Returns the hall that is in force for a frame.
     """
 
-    def __init__(self, config: FloorConfig, commands: Sequence[ModelCommandConfig] = ()) -> None:
-        self._config = config
+    def __init__(
+        self,
+        config: FloorConfig,
+        commands: Sequence[ModelCommandConfig] = (),
+        hall_of: Callable[[str], Hall] = lambda _: NO_HALL,
+    ) -> None:
+        self._config, self._hall_of = config, hall_of
         self._reader = PoseReader(config.extent_m)
         self._lifetime_ns = max(
             [POSE_LIFETIME_NS, *(each.age_max_ms * 1_000_000 for each in commands)]
         )
-        self._doubts_jumps = any(each.safe for each in commands)
+        self._is_guarded = any(each.safe for each in commands)
         self._repetitions = Repetitions()
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
         self._was_known = False
         """Whether the robot has had a pose, and has not named another frame since."""
+        self.ambiguous: Sequence[AmbiguousKey] = ()
+        """The keys of the newest pose that releases read differently, and that are not ignored."""
+        self.is_off_map = False
+        """Whether the newest pose that could be read was refused, because nobody can stand there."""
 
     @property
     def problem(self) -> str:
@@ -108,6 +121,8 @@ class PoseHistory:
         """Take the fields of the reading that `pose` names. A repetition with the same time stamp renews nothing."""
         try:
             pose, meaning = self._reader.read(fields, self._config.frame, at_ns)
+            self._check_keys(fields, pose, meaning, at_ns)
+            self._check_place(pose)
         except PlacementError as error:
             self.refuse(error, at_ns)
             with suppress(PlacementError):
@@ -121,8 +136,41 @@ class PoseHistory:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
         elif at_ns >= self.own.at_ns:
             self.own = self.own.followed_by(at_ns, pose)
-        if self._doubts_jumps and before is not None and at_ns >= before.at_ns:
+        if self._is_guarded and before is not None and at_ns >= before.at_ns:
             self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
+        if self.ambiguous:
+            worst = max(self.ambiguous, key=lambda each: (each.is_flaw, each.age_ms))
+            more_ns = math.inf if worst.is_flaw else worst.age_ms * 1e6
+            self.own = self.own._replace(ambiguous_key=worst.key, ambiguous_ns=more_ns)
+
+    def _check_keys(
+        self, fields: Mapping[str, Any], pose: Pose, meaning: Meaning, at_ns: int
+    ) -> None:
+        """Note the ambiguous keys. Raise PlacementError if one calls the pose invalid, or is read and is a flaw."""
+        choices, stamps = (
+            self._config.ambiguous_keys,
+            {} if meaning.stamp else former_stamps(fields),
+        )
+        found = [
+            *ambiguous_in_pose(fields, self._config.frame, meaning.age_ms),
+            *self._repetitions.ambiguous(pose, stamps, at_ns),
+        ]
+        self.ambiguous = [each for each in found if choices.get(each.key) != "ignore"]
+        for each in self.ambiguous:
+            if each.is_flaw and (says_invalid(each.key) or each.key in choices):
+                raise PlacementError(
+                    f"by its key {each.key}, the pose is invalid; localise the vehicle"
+                )
+
+    def _check_place(self, pose: Pose) -> None:
+        """Raise PlacementError if nobody can stand at a pose, and a command with a safe direction rests on it."""
+        (x, y, _), hall = pose, self._hall_of(self._config.frame)
+        self.is_off_map = self._is_guarded and hall.depth_m(x, y) > 0
+        if self.is_off_map:
+            raise PlacementError(
+                f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls; "
+                "localise the vehicle, or correct the hall"
+            )
 
     def refuse(self, error: PlacementError | PayloadInvalid, at_ns: int) -> None:
         """End the current pose, because the newest reading is none."""

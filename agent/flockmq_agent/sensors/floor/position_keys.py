@@ -1,7 +1,7 @@
 """Reads the keys that give a position its meaning, in a scan, a sighting or a pose: frame, unit, age and time stamp.
 
-Only the keys in topics.md count, as they are spelt there. Any other is the sender's own. This module does
-no I/O.
+Only the keys in topics.md count, as they are spelt there. `former_keys.py` reads those of release 0.6.0. This
+module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 __all__ = [
+    "AGE_KEYS",
     "MEANING_KEYS",
+    "OTHER_UNIT",
     "SIGHTING_AGE_KEYS",
     "Meaning",
     "PlacementError",
     "check_localised",
+    "is_false",
     "read_age_ms",
     "read_frame",
     "read_number",
@@ -33,16 +36,16 @@ AGE_MS_MAX: Final = 5_000
 """The oldest measurement that is still worth tracking."""
 _FRAME_KEYS: Final = ("frame", "Frame", "frame_id", "mapId")
 _LOCALISED_KEYS: Final = ("valid", "localized", "positionInitialized")
-_AGE_KEYS: Final = {
+AGE_KEYS: Final = {
     f"{word}_{unit}": ms
     for word in ("age", "latency", "delay")
     for unit, ms in (("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("seconds", 1e3))
 }
 """Each with its unit in milliseconds."""
-SIGHTING_AGE_KEYS: Final = {key: ms for key, ms in _AGE_KEYS.items() if key != "age_s"}
-"""Trackers write into a sighting's `age_s` for how long they have followed it."""
-MEANING_KEYS: Final = frozenset({*_FRAME_KEYS, *_AGE_KEYS, "header", "unit", "timestamp"})
-_OTHER_UNIT: Final = re.compile(
+SIGHTING_AGE_KEYS: Final = {key: ms for key, ms in AGE_KEYS.items() if key != "age_s"}
+"""Trackers write into a sighting's `age_s` for how long they have followed it, so that key is ambiguous."""
+MEANING_KEYS: Final = frozenset({*_FRAME_KEYS, *AGE_KEYS, "header", "unit", "timestamp"})
+OTHER_UNIT: Final = re.compile(
     r"[mcdk]m|(milli|centi|deci|kilo)met(er|re)s?|in(ch(es)?)?|ft|foot|feet|yd|yards?|px|pixels?"
 )
 """The units of a position other than the metre. Any other `unit`, such as `kg`, belongs to another value."""
@@ -70,7 +73,7 @@ def read_frame(fields: Mapping[str, Any], of: _Subject = "pose") -> str:
     Raises:
         PlacementError: It names two frames, or another unit than metres.
     """
-    if isinstance(unit := fields.get("unit"), str) and _OTHER_UNIT.fullmatch(unit.strip().lower()):
+    if isinstance(unit := fields.get("unit"), str) and OTHER_UNIT.fullmatch(unit.strip().lower()):
         raise PlacementError(f"unit is {unit!r:.40}; convert the position to metres")
     named = [(fields, key) for key in _FRAME_KEYS if key in fields]
     if isinstance(header := fields.get("header"), dict):
@@ -82,7 +85,7 @@ def read_frame(fields: Mapping[str, Any], of: _Subject = "pose") -> str:
     return frame
 
 
-def read_age_ms(fields: Mapping[str, Any], keys: Mapping[str, float] = _AGE_KEYS) -> float:
+def read_age_ms(fields: Mapping[str, Any], keys: Mapping[str, float] = AGE_KEYS) -> float:
     """Return the greatest age that a JSON object states. Raises PlacementError."""
     oldest_ms = 0.0
     for key in sorted(fields.keys() & keys.keys()):
@@ -107,7 +110,7 @@ def read_stamp(fields: Mapping[str, Any]) -> object:
 def check_localised(fields: Mapping[str, Any]) -> None:
     """Raise PlacementError if a pose calls itself invalid."""
     for key in _LOCALISED_KEYS:
-        if _is_false(value := fields.get(key)):
+        if is_false(value := fields.get(key)):
             reason = key == "valid" and fields.get("reason")
             problem = one_line(reason or f"{key} is {value!r:.40}; localise the vehicle")
             raise PlacementError(problem[:REASON_CHARACTERS_MAX])
@@ -148,7 +151,8 @@ def _means_frame(key: str, value: object, of: _Subject) -> bool:
     return is_whole or of == "scan"  # only a sighting may have keys of its own
 
 
-def _is_false(value: object) -> bool:
+def is_false(value: object) -> bool:
+    """Return whether a flag says no, as a boolean, a number or text."""
     return (
         value.strip().lower() in {"false", "no", "0", ""} if isinstance(value, str) else value == 0
     )

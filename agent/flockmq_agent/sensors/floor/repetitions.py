@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.interfaces.sensor import AmbiguousKey
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 __all__ = ["Repetitions"]
 
@@ -25,6 +30,8 @@ class Repetitions:
         self._last: tuple[object, object] | None = None
         self._since_ns = 0
         self.is_frozen = False
+        self._former: tuple[object, int] = None, 0
+        """The last values with their ambiguous stamps, and since when these have not changed."""
 
     def is_repeated(self, values: object, stamp: object, at_ns: int) -> bool:
         """Note a message, and return whether it is the same measurement as the one before."""
@@ -33,6 +40,16 @@ class Repetitions:
             return False
         self.is_frozen = at_ns - self._since_ns > SAME_SECOND_NS
         return self.is_frozen or _splits_seconds(stamp)
+
+    def ambiguous(
+        self, values: object, stamps: Mapping[str, object], at_ns: int
+    ) -> list[AmbiguousKey]:
+        """Note the keys of a message that may be time stamps. By these, a repetition is as old as its original."""
+        if (values, stamps) != self._former[0]:
+            self._former = (values, stamps), at_ns
+        age_ns = at_ns - self._former[1]
+        is_repeated = age_ns > (0 if any(map(_splits_seconds, stamps.values())) else SAME_SECOND_NS)
+        return [AmbiguousKey(key, age_ms=age_ns / 1e6) for key in stamps if is_repeated]
 
 
 def _splits_seconds(stamp: object) -> bool:

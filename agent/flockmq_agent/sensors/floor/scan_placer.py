@@ -24,6 +24,7 @@ from flockmq_agent.sensors.floor.placement import (
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.sensors.floor.safer_reading import SaferReading
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.visibility import Occluders
@@ -159,6 +160,24 @@ class ScanPlacer:
             scan.gone,
         )
 
+    def safer_reading(self, scan: FloorScan | None) -> SaferReading:
+        """Return what follows from the ambiguous keys of a scan, and from those of the pose that places it."""
+        scan, floor = scan or FloorScan(), self._floor
+        keys = *scan.ambiguous, *self._poses.ambiguous
+        if not keys:
+            return SaferReading()
+        frame = self._frame or scan.frame
+        frames = [frame, f"/{frame}"] + [OWN_FRAME] * bool(
+            scan.pose or floor.pose or self._config.mount
+        )
+        reading = SaferReading.of(keys, floor.ambiguous_keys, frames)
+        if flaw := next((each.key for each in reading.read if each.is_flaw), ""):
+            self._reject(
+                "coverage",
+                f"by the key {flaw}, a position is unusable; check it, and ambiguous_keys",
+            )
+        return reading
+
     def overflowing(self, scan: PlacedScan) -> PlacedScan:
         """Return the last scan as it counts if not all of its detections fit into a report."""
         return scan._replace(covers=None, is_partial=True, unplaced=self._unplaced([ANY_KIND]))
@@ -229,12 +248,14 @@ class ScanPlacer:
                 "held values cannot be placed from a pose that moves; send whole scans instead"
             )
             return _Viewpoint(None, problem=problem)
+        # A scan's pose comes from the same localisation as the robot's.
+        stated = None if self._poses.is_off_map else scan.pose
         try:
-            if scan.pose is not None:
-                return _Viewpoint(self._scan_poses.checked(scan.pose, at_ns))
+            if stated is not None:
+                return _Viewpoint(self._scan_poses.checked(stated, at_ns))
             pose, own = mounted(self._poses.at(at_ns), self._config.mount), self._poses.own
         except PlacementError as error:
-            last = self._poses.last_known(at_ns) if scan.pose is None else None
+            last = self._poses.last_known(at_ns) if stated is None else None
             return _Viewpoint(None, 0.0, str(error), last and mounted(last, self._config.mount))
         return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0)
 

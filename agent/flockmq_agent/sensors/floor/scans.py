@@ -16,9 +16,16 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
-from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
+from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation, Sighting
 from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
-from flockmq_agent.sensors.floor.former_keys import former_frame, with_documented_keys
+from flockmq_agent.sensors.floor.former_keys import (
+    ambiguous_in,
+    ambiguous_in_pose,
+    ambiguous_in_sighting,
+    former_frame,
+    former_stamps,
+    with_documented_keys,
+)
 from flockmq_agent.sensors.floor.placement import check_polygon
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import (
@@ -34,7 +41,7 @@ from flockmq_agent.sensors.floor.sightings import EXAMPLE, kind_of, read_sightin
 from flockmq_agent.world.floor.geometry import from_pose, opened
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.core.config.tables.floor import FloorConfig
@@ -158,6 +165,7 @@ def scan_of(
         for entry in entries:
             doubts.unplace(kind_of(entry))
         return Observation(arrived_ns, None, floor=doubts.added_to(FloorScan()))
+    of_scan = [each for each in ambiguous_in(scan, frame, age_ms) if each.key not in unknown]
     pose, no_pose = None, ""
     if scan.get("pose") is not None:
         poses, pose_frame = (
@@ -166,16 +174,22 @@ def scan_of(
         )
         try:
             pose = _pose(scan["pose"], poses, pose_frame, arrived_ns, age_ms)
+            if isinstance(scan["pose"], dict):
+                of_scan += ambiguous_in_pose(scan["pose"], pose_frame, age_ms + AGE_SPREAD_MS)
         except PlacementError as error:
             doubts.doubt(no_pose := str(error), "scan")
-    sightings, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, doubts)
+    read, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, doubts)
+    sightings = [sighting for _, sighting in read]
     places = [(each.kind, each.x_m, each.y_m) for each in sightings]
     if repetitions and repetitions.is_repeated(
         (len(entries), places), read_stamp(scan), arrived_ns
     ):
         raise RepeatedScanError
+    if repetitions:
+        of_scan += repetitions.ambiguous(places, former_stamps(scan), arrived_ns)
     covers = doubts.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
-    floor = doubts.added_to(FloorScan(frame=frame, pose=pose, covers=covers))
+    ambiguous = tuple(_ambiguous(of_scan, read, age_ms))
+    floor = doubts.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))
     # A scan of which nothing is left does not show that the observer's obstacles have gone.
     found = tuple(sightings) if sightings or floor.is_whole else None
     return Observation(arrived_ns - int(age_ms * 1e6), None, found, floor=floor)
@@ -200,8 +214,8 @@ def _sightings(
     no_pose: str,
     age_ms: float,
     doubts: Doubts,
-) -> tuple[list[Sighting], float]:
-    """Return the entries that have a usable position, and their age. `no_pose` says why the scan's pose is refused."""
+) -> tuple[list[tuple[Any, Sighting]], float]:
+    """Return each usable entry with its sighting, and their age. `no_pose` says why the scan's pose is refused."""
     if len(entries) > TRACKS_MAX:
         doubts.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
     sightings, ages_ms = [], []
@@ -214,7 +228,7 @@ def _sightings(
         if no_pose and sighting.frame == OWN_FRAME:
             doubts.unplace(sighting.kind, no_pose)
         else:
-            sightings.append(sighting)
+            sightings.append((entry, sighting))
             ages_ms.append(max(doubts.optional(read_age_ms, entry, SIGHTING_AGE_KEYS) or 0, age_ms))
     limit_ms = min(ages_ms, default=age_ms) + AGE_SPREAD_MS
     if max(ages_ms, default=age_ms) > limit_ms:
@@ -223,6 +237,18 @@ def _sightings(
             "list only what this scan has detected"
         )
     return sightings, max((each for each in ages_ms if each <= limit_ms), default=age_ms)
+
+
+def _ambiguous(
+    of_scan: list[AmbiguousKey], read: list[tuple[Any, Sighting]], age_ms: float
+) -> Iterator[AmbiguousKey]:
+    """Yield the ambiguous keys of a scan and of its entries. Another frame of the scan is one of each sighting, too."""
+    yield from of_scan
+    frame = next((each for each in of_scan if each.frame), None)
+    for entry, sighting in read:
+        if frame:
+            yield frame._replace(sighting=sighting)
+        yield from ambiguous_in_sighting(entry, sighting, age_ms)
 
 
 def _pose(given: object, poses: PoseReader, frame: str, at_ns: int, age_ms: float) -> Pose:

@@ -9,6 +9,7 @@ Read it in this order:
     walking.py     the way on foot, around walls and shelves
     lost.py        the memory of objects that nobody has seen leave
     following.py   the tracks from which these come
+    release.py     the ground whose lost objects a release forgets
     basis.py       the floor as a curve or a model has read it
     curve.py       the result of a curve
 """

@@ -103,7 +103,9 @@ def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
     if own is not None and own.is_doubted(basis.at_ns):
         return Deadline.missing("the pose has jumped further than the robot can have moved")
     why = f"the pose {settings.pose} is missing, or older than {settings.age_ns // 1_000_000} ms"
-    at_ns = -math.inf if own is None else own.at_ns
+    at_ns = -math.inf if own is None else own.at_ns - own.ambiguous_ns
+    if own is not None and own.ambiguous_key:
+        why += f", by its key {own.ambiguous_key}"
     return Deadline(at_ns + settings.age_ns, why, "the pose", at_ns)
 
 
@@ -127,9 +129,7 @@ def of_ground(settings: Settings, basis: FloorBasis, named: NamedSources, now_ns
 
 def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
     """Return the time and the observer of the oldest point of an input's ground that is covered; None if none is."""
-    floor, where = moment.floor, need.where
-    if floor.untracked and not floor.observers:
-        return moment.now_ns, "obstacle events"  # each holds until its sender changes it
+    where = need.where
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]
@@ -208,7 +208,7 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
             deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
         if cells:
             way_m = ways.to_cells(cells) if watched.reach and oldest else -math.inf
-            gaps.append(_Gap(way_m, _unwatched(moment, ground, cells, kind)))
+            gaps.append(_Gap(way_m, _unwatched(moment, ground, ways.nearest(cells), kind)))
     deadlines += _of_objects(settings, moment, sector, object_kinds)
 
     gaps.sort()
@@ -249,7 +249,8 @@ def _lost_places(
         for ground in grounds if not kinds or doubt.kind in kinds else ():
             if (way_m := moment.way_to(doubt.place, ground)) is not None:
                 why = f"{doubt.observer} has lost sight of a {doubt.kind} nearby"
-                yield _Gap(way_m, why, is_remembered=True)
+                edge_m = way_m - moment.floor.bodies.largest_m(doubt.kind)
+                yield _Gap(edge_m, why, is_remembered=True)
 
 
 def _of_scan(settings: Settings, scanned_ns: int, observer: str) -> Deadline:
@@ -280,6 +281,8 @@ def _explain(moment: FloorMoment, ground: Ground, kinds: Collection[str]) -> str
     for each in moment.floor.observers_near(ground.circle):
         if each.report.unplaced is not None:
             return f"; {each.name} detects something that it cannot place"
+        if each.report.ambiguity is not None:
+            return f"; {each.name} sends the ambiguous key {each.report.ambiguity.key}"
         if each.kinds and set(kinds).isdisjoint(each.kinds) and may_see(each, ground):
             return f"; {each.name} detects only {', '.join(each.kinds):.80}"
     return ""

@@ -11,7 +11,8 @@ view. Then it is *doubted*: it no longer stops a robot, but its place counts as 
 
 A witness is an observer that had the object. A place must look empty for EMPTY_NS to end the hold, and for `miss_ns` to
 end the doubt. While the observer has failed, one that has overlooked the object is not believed, so silence never frees
-a robot. An operator's release forgets all.
+a robot. Nobody sees into a shelf or below this robot, so such a place is seen with the free ground next to it. An
+operator's release forgets the places that they have checked.
 
 With `age_ns`, trackers are doubted as well (`following.py`). For an object that stood, a track with its id ends the
 hold, but ends the doubt only if it has a trail from the place. So a jump leaves a doubt. A lone track that is discarded
@@ -48,7 +49,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.scatter import Scatter
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Unplaced
     from flockmq_agent.world.decision.following import Followed
@@ -83,6 +84,9 @@ class Decider(Protocol):
 
     def is_near(self, frame: str, place: Point) -> bool:
         """Return whether an input or a rule may depend on a place within the next seconds."""
+
+    def depth_m(self, frame: str, place: Point) -> float:
+        """Return how far a place is from free ground: in a shelf, outside of the walls, or below the device."""
 
 
 class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -219,9 +223,13 @@ class LostObjects:
             others = Others(each.seen_by, each.missed_by)
             self._add(_Lost(each, last, detected_place(each.track), others, doubted_ns=now_ns))
 
-    def release(self) -> None:
-        """Forget all lost objects."""
-        self._forget(self._lost)
+    def lasting(self) -> list[LostTrack]:
+        """Return the lost tracks that time alone does not end."""
+        return [each.stored for each in self._lost if self._end_ns(each) == math.inf]
+
+    def release(self, is_checked: Callable[[LostTrack], bool]) -> None:
+        """Forget the lost objects whose places an operator has checked."""
+        self._forget([each for each in self._lost if is_checked(each.stored)])
 
     def on_silence(self, name: str) -> None:
         """Note that an observer's report has expired."""
@@ -336,7 +344,10 @@ class LostObjects:
         margin_m = EDGE_M if observer.name in stored.seen_by else 0.0
         if observer.name == lost.last.observer:
             margin_m = stored.outside_m + EDGE_M
-        return is_within(covers, lost.place, margin_m)
+        if is_within(covers, lost.place, margin_m):
+            return True
+        depth_m = self._decider.depth_m(stored.frame, lost.place)
+        return depth_m > 0 and is_within(covers, lost.place, depth_m + EDGE_M)
 
     def _sees_empty(self, observer: Observing, lost: _Lost) -> bool:
         """Return whether an observer that is believed looks at a lost object's place, and finds nobody of its kind."""

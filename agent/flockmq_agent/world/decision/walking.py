@@ -38,9 +38,7 @@ class Ways:
 
     def __init__(self, hall: Hall, window: Window, start: int, range_m: float) -> None:
         self._window, self._steps = window, math.ceil(range_m / window.cell_m)
-        free = hall.open_cells(window)
-        # Nobody fits into a gap of two cells.
-        walkable = window.grown(window.without_slivers(free))
+        free, walkable = hall.open_cells(window), hall.walkable_cells(window)
         self.is_on_floor = bool(walkable >> start & 1)
         self._is_open = free == window.everything or not self.is_on_floor
         self._walkable = window.everything if self._is_open else walkable
@@ -57,6 +55,11 @@ class Ways:
     def to_cells(self, cells: int) -> float:
         """Return the way to the nearest of some cells; a little more than the range if it is longer."""
         return self._steps_to(cells) * self._window.cell_m
+
+    def nearest(self, cells: int) -> int:
+        """Return those of some cells to which the way is shortest; all if none is within the range."""
+        steps = self._steps_to(cells)
+        return cells & self._reached[steps] if steps < len(self._reached) else cells
 
     def to_place(self, x: float, y: float, straight_m: float) -> float:
         """Return the way to a detection. If nobody can stand there, it contradicts the hall, and nothing is between."""

@@ -11,14 +11,14 @@ from hashlib import blake2b
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.world.floor.geometry import shape_of, sides_of
-from flockmq_agent.world.floor.raster import bounds_of, filled
+from flockmq_agent.world.floor.geometry import depth_in, shape_of, sides_of
+from flockmq_agent.world.floor.raster import CELL_M, Window, bounds_of, filled
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon
-    from flockmq_agent.world.floor.raster import Bounds, Window
+    from flockmq_agent.world.floor.raster import Bounds
 
 __all__ = ["NO_HALL", "Hall", "Shelf", "boxes_touch"]
 
@@ -28,6 +28,8 @@ TILES_MAX: Final = 256
 """A shelf that touches more tiles is not indexed, and each query checks its bounds."""
 WINDOWS_MAX: Final = 16
 """Cached masks of open cells: a few windows for each command of a device, and 0.6 MB at most."""
+DEPTH_M_MAX: Final = 5.0
+"""How far from a place free ground is sought. A place that is deeper in a shelf holds no robot."""
 
 
 class Shelf(NamedTuple):
@@ -95,6 +97,25 @@ class Hall:
         steps, and a shelf grows by at most half a cell.
         """
         return _open_cells(self, window)
+
+    def walkable_cells(self, window: Window) -> int:
+        """Return the open cells without the gaps of up to two cells, into which nobody fits."""
+        return window.grown(window.without_slivers(self.open_cells(window)))
+
+    def depth_m(self, x: float, y: float) -> float:
+        """Return how far a place is from ground on which somebody can stand, to a cell; 0 on such ground."""
+        near_m = 3 * CELL_M
+        is_inside = self.walls is None or depth_in(self.walls, x, y) > near_m
+        if is_inside and not self.shelves_in((x - near_m, y - near_m, x + near_m, y + near_m)):
+            return 0.0
+        window = Window.around(x, y, DEPTH_M_MAX)
+        walkable, around = self.walkable_cells(window), 1 << window.bit(x, y)
+        if around & walkable:
+            return 0.0
+        for _ in range(round(DEPTH_M_MAX / CELL_M)):
+            if free := (around := window.grown(around)) & walkable:
+                return math.dist((x, y), window.nearest_in(free, x, y))
+        return DEPTH_M_MAX
 
 
 def _tiles_of(bounds: Bounds, most: int) -> list[tuple[int, int]] | None:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
     from flockmq_agent.contract.payloads.floor import Point, Pose
+    from flockmq_agent.world.floor.bodies import Bodies
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.view import Floor
 
@@ -34,7 +35,7 @@ class Nearby(msgspec.Struct, frozen=True, gc=False):
     """A place at which an object may be, relative to this device."""
 
     distance_m: float
-    """The way on foot."""
+    """The way on foot; for one of the search's bodies, to its edge."""
     ahead_m: float
     left_m: float
     place: Point
@@ -52,10 +53,14 @@ class NearbySearch:
         kinds: Collection[str],
         range_m: float,
         now_ns: int,
+        *,
+        bodies: Bodies,
     ) -> None:
         self.range_m, self._now_ns, self._floor, self._device = range_m, now_ns, floor, device
         self._pose = pose[0], pose[1], math.cos(pose[2]), math.sin(pose[2])
-        self._steps = floor.outward(Circle(pose[:2], range_m), kinds)
+        self._bodies = bodies
+        self._widest_m = max(map(bodies.largest_m, kinds), default=bodies.radius_m_max)
+        self._steps = floor.outward(Circle(pose[:2], range_m + self._widest_m), kinds)
         self._found: list[Nearby] = []
         self._clear_m = -math.inf
         """`_found` is sorted, and has all places that are nearer than this."""
@@ -74,14 +79,16 @@ class NearbySearch:
 
     def _advance(self) -> None:
         own_x, own_y, cos, sin = self._pose
-        objects, self._clear_m = next(self._steps)
+        objects, clear_m = next(self._steps)
+        self._clear_m = clear_m - self._widest_m
         for each in objects:
             hall = NO_HALL if self._is_in_own_sight(each) else self._floor.hall
+            radius_m = self._bodies.radius_m(each)
             for x, y in each.places(self._now_ns):
                 dx, dy = x - own_x, y - own_y
                 ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
-                distance_m = way_m(hall, (own_x, own_y), (x, y), self.range_m)
-                near = Nearby(distance_m, ahead_m, left_m, (x, y), each)
+                centre_m = way_m(hall, (own_x, own_y), (x, y), self.range_m + radius_m)
+                near = Nearby(max(centre_m - radius_m, 0.0), ahead_m, left_m, (x, y), each)
                 insort(self._found, near, key=_nearest_first)
 
     def _is_in_own_sight(self, found: CautiousObject) -> bool:

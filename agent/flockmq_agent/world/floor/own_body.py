@@ -12,6 +12,7 @@ from flockmq_agent.world.floor.own_pose import body_id
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.fusion import Member
     from flockmq_agent.world.floor.own_pose import OwnPose
@@ -24,6 +25,10 @@ class OwnBody:
 
     def __init__(self, device: str, kind: str, radius_m: float) -> None:
         self._id, self._kind, self._radius_m = body_id(device), kind, radius_m
+
+    def depth_m(self, place: Point, own: OwnPose) -> float:
+        """Return how far a place is below this body; 0 for any other place."""
+        return max(self._radius_m - math.dist(own.pose[:2], place), 0.0)
 
     def is_seen_in(self, member: Member, own: OwnPose) -> bool:
         """Return whether a track is this body. A sighting of a person never is.

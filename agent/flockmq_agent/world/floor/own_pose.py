@@ -81,6 +81,10 @@ class OwnPose(NamedTuple):
     jump: Jump | None = None
     motion: _Motion = _Motion()
     """The motion at `at_ns`, which `followed_by` measures."""
+    ambiguous_key: str = ""
+    """A key of the newest reading that releases read differently."""
+    ambiguous_ns: float = 0.0
+    """By how much that key makes the pose older for a command; infinite if it makes it unusable."""
 
     @property
     def expires_ns(self) -> int:
@@ -122,6 +126,10 @@ class OwnPose(NamedTuple):
     def is_doubted(self, at_ns: int) -> bool:
         """Return whether the pose has jumped so recently that it may be wrong."""
         return self.jump is not None and at_ns < self.jump.until_ns
+
+    def is_reliable(self, at_ns: int) -> bool:
+        """Return whether the pose is current, and has not jumped lately."""
+        return at_ns + self.ambiguous_ns <= self.expires_ns and not self.is_doubted(at_ns)
 
     def at(self, at_ns: int) -> Pose:
         """Return the pose at a time: interpolated, or extrapolated along an arc for at most `POSE_LIFETIME_NS`."""

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point
 
-__all__ = ["BORDER_CELLS", "Bounds", "Window", "bounds_of", "filled"]
+__all__ = ["BORDER_CELLS", "CELL_M", "Bounds", "Window", "bounds_of", "filled"]
 
 Bounds: TypeAlias = tuple[float, float, float, float]
 """The least x, least y, greatest x and greatest y."""
@@ -85,6 +85,14 @@ class Window(NamedTuple):
         """Return the centre of one cell of a mask that is not empty."""
         row, column = divmod(mask.bit_length() - 1, self.side)
         return (self.column + column) * self.cell_m, (self.row + row) * self.cell_m
+
+    def nearest_in(self, mask: int, x: float, y: float) -> Point:
+        """Return the centre of the cell of a small mask that is nearest to a point."""
+        points = []
+        while mask:
+            points.append(self.point_in(mask))
+            mask ^= 1 << mask.bit_length() - 1
+        return min(points, key=lambda each: math.dist(each, (x, y)))
 
     def touches(self, bounds: Bounds) -> bool:
         """Return whether a box overlaps the window."""

@@ -167,7 +167,7 @@ async def test_watched_sector_moves_and_turns_with_the_robot(pose, speed):
 @pytest.mark.parametrize(
     ("blind", "floor", "why"),
     [
-        (box(2, 1, 2.45, 1.45), {}, "the ground at (2.3, 1.3) is not watched for person"),
+        (box(2, 1, 2.45, 1.45), {}, "the ground at (2.1, 1.1) is not watched for person"),
         (box(2, -9, 2.15, 9), {}, ""),
         (box(2, 0, 3, 1), {"solid": [box(2, 0, 3, 1)]}, ""),
         (box(2, -9, 9, 9), {"walls": box(-9, -9, 2, 9)}, ""),
@@ -322,14 +322,14 @@ async def test_reading_of_a_program_counts_once_no_list_of_sensors_has_come():
     assert await drive.speed() == FULL
 
 
-async def test_obstacle_event_is_evidence_only_on_a_floor_without_observers():
+async def test_obstacle_event_is_no_scan():
     drive = Drive()
     event = Obstacle(
         kind="person", state="present", approach="", distance_m=3, version=1, at_ms=WALL_MS, ttl_ms=60_000,
         x_m=3, y_m=0, frame="hall",
     )  # fmt: skip
     drive.hear(delivered("old", clock(), f"flock/v1/{SITE}/obstacle/old/o", event, made_ns=0))
-    assert await drive.speed(0.7) == FULL
+    assert await drive.speed(0.7) == CRAWL
     drive.sees("camera", delay_ms=600)
     assert await drive.speed() == CRAWL
     # The event does not age with a slow camera's track of the same object.

@@ -427,3 +427,14 @@ async def test_lens_of_a_camera_is_a_file_beside_the_settings(tmp_path):
     sensor = make("gate", load(path).sensors[0].options)
     (person,) = give(sensor, [{"kind": "person", "box": [590, 95, 690, 338]}]).sightings
     assert person.x_m == pytest.approx(5, abs=0.3)
+
+
+@pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
+async def test_mapping_passes_on_the_ambiguous_keys_of_a_scan(keys):
+    seen = give(mapped(keys), [ANNA | {"age_s": 2}])
+    assert [(each.key, each.age_ms) for each in seen.floor.ambiguous] == [("age_s", 2_000)]
+
+
+async def test_mapping_passes_on_the_ambiguous_keys_of_a_pose():
+    given = POSE | {"is_valid": False, "header": {"stamp": 7.5}, "battery": 80}
+    assert give(mapped({}, "pose"), given).reading == POSE | {"is_valid": False, "stamp": 7.5}

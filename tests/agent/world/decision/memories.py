@@ -34,6 +34,9 @@ class Memory(LostObjects):
     def is_near(self, _, place):
         return place[0] < self.near_m
 
+    def depth_m(self, _frame, _place):
+        return 0
+
     @property
     def state(self):
         held, doubts = self.by_frame().get("hall", Remembered())

@@ -73,7 +73,7 @@ def test_silence_keeps_the_further_places_until_a_release(memory):
     memory.lose(1, FAR).wait(60)
     [held] = memory.by_frame()["hall"].held.touching((X, Y), 0.01)
     assert (X, Y) in held.places(memory.now_ns)
-    memory.release()
+    memory.release(lambda _: True)
     assert memory.state == GONE
 
 

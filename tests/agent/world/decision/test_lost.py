@@ -240,7 +240,7 @@ def test_standing_object_is_restored_until_the_release():
     assert after.wait(3_600) == HELD
     ((_, each),) = after.by_frame()["hall"].held
     assert (each.is_lost, each.places(after.now_ns)) == (True, [(X, Y)])
-    after.release()
+    after.release(lambda _: True)
     assert after.state == GONE
 
 

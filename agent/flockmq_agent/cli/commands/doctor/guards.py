@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.actions.commands.settings import curve_of
 from flockmq_agent.cli.commands.doctor.finding import Finding
+from flockmq_agent.cli.commands.doctor.own_sensors import check_own_sensors
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.commands import curve_doubt
@@ -41,6 +42,12 @@ def check_guards(config: Config) -> Iterator[Finding]:
     if moves:
         curves = [curve_of(each).need for each in config.command if each.curve]
         yield from _check_body(floor, [*needs, *curves])
+        for command in config.command:
+            inputs = [curve_of(command).need] if command.curve else needs
+            around = [each for each in inputs if not isinstance(each.where, str)]
+            if around or command.watched:
+                read = {kind for each in around or inputs for kind in each.kinds or [""]}
+                yield from check_own_sensors(config, command, read or {""})
     yield from _check_hall(floor, Path(config.state))
 
 
@@ -67,7 +74,8 @@ def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Ite
     if drives_on_floor and command.watched is None:
         yield Finding(
             "warn",
-            f"{name} requires no ground, so {source} can take unwatched ground for empty",
+            f"{name} requires no ground, so {source} can take unwatched ground for empty, "
+            "and can hit a robot whose pose is missing",
             "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
         )
     if doubt := curve_doubt(command):

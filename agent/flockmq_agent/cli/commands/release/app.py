@@ -20,12 +20,18 @@ app = typer.Typer(rich_markup_mode=None)
 def release(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Id of the robot's device.")],
     connection: ConnectionOptions,
+    everywhere: Annotated[
+        bool,
+        typer.Option(
+            "--all", help="Also forget the distant lost objects, whose places you have checked."
+        ),
+    ] = False,
 ) -> None:
     """Release a held robot, once you have checked its way.
 
-    The robot forgets its lost objects and failed cameras, and still stops for whatever is detected. Ask any device of
-    its site, as an operator.
+    The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs, and says what
+    it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.
     """
     from flockmq_agent.cli.commands.release.release import release_robot
 
-    run_async(release_robot(connection.target(), name))
+    run_async(release_robot(connection.target(), name, is_everywhere=everywhere))

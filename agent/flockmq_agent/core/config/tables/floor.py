@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -140,6 +140,9 @@ class FloorConfig(ConfigTable, frozen=True):
     solid: Annotated[tuple[Points, ...], Meta(max_length=SOLIDS_MAX)] = ()
     """Polygons in which nobody can stand and that end every view, such as shelves, for this device alone. The `solid`
     of the site's hall replaces them."""
+    ambiguous_keys: dict[str, Literal["ignore", "read"]] = msgspec.field(default_factory=dict)
+    """Settles the keys of scans and poses to which only release 0.6.0 gave a meaning, as in `{ age_s = "ignore" }`.
+    `ignore` takes a key for the program's own, and `read` gives it that meaning. Default: commands take the safer."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point."""

@@ -111,15 +111,15 @@ export class Sheet {
     const run = async () => {
       [result.className, result.textContent] = ["", `Asking ${name}…`];
       try {
-        await ask("release", { device: name });
-        [result.className, result.textContent] = ["good", `${name} is released.`];
+        const answer = await ask("release", { device: name });
+        [result.className, result.textContent] = ["good", `${name} is released.${answer ? ` ${answer.kept}.` : ""}`];
       } catch (error) {
         [result.className, result.textContent] = ["bad", error.message];
       }
     };
     this.open(() => [
       h("h2", { text: `Release ${name}` }),
-      h("p", { text: `Check its way first. ${name} forgets its lost objects and failed cameras, and may start at once. It still stops for whatever is detected.` }),
+      h("p", { text: `Check the ground around it first. ${name} forgets the lost objects and failed cameras nearby, and may start at once. It still stops for whatever is detected.` }),
       h("div", { class: "buttons" }, h("button", { class: "danger", text: `The way of ${name} is free`, onclick: run })),
       result,
     ]);

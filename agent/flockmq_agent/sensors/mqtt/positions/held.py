@@ -17,8 +17,9 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
-from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
+from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
 from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE
+from flockmq_agent.sensors.floor.former_keys import former_stamps
 from flockmq_agent.sensors.floor.position_keys import (
     SIGHTING_AGE_KEYS,
     PlacementError,
@@ -100,6 +101,7 @@ class _Entry(NamedTuple):
     sighting: Sighting
     measured_ns: int
     heard_ns: int
+    ambiguous: tuple[AmbiguousKey, ...]
 
 
 class HeldById(HoldingMapper):
@@ -185,7 +187,9 @@ class HeldById(HoldingMapper):
         self._unplaced.pop(name, None)
         self._changed_ns = measured_ns = scan.captured_ns - age_ns
         if scan.sightings:
-            self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns)
+            repeated = known.ambiguous(scan.sightings, former_stamps(entry), at_ns)
+            ambiguous = *(scan.floor.ambiguous if scan.floor else ()), *repeated
+            self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns, ambiguous)
         else:
             self._entries.pop(name, None)
             self._gone.add(name)
@@ -200,7 +204,11 @@ class HeldById(HoldingMapper):
             min((each.measured_ns for each in entries), default=empty_ns),
             None,
             tuple(each.sighting for each in entries),
-            floor=self._reader.view._replace(is_whole=heard_ns >= self._whole_ns, gone=gone),
+            floor=self._reader.view._replace(
+                is_whole=heard_ns >= self._whole_ns,
+                gone=gone,
+                ambiguous=tuple(key for each in entries for key in each.ambiguous),
+            ),
         )
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.doubts import Doubts
+from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, items_of
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError, read_frame
@@ -63,7 +64,10 @@ class ResultReader:
             fields["age_ms"] = meaning.age_ms
         if meaning.stamp is not None:
             fields["timestamp"] = meaning.stamp
-        return fields
+        # The reader of the pose decides on the ambiguous keys.
+        keys = {each.key for each in ambiguous_in_pose(result, frame, meaning.age_ms)}
+        ambiguous = {key: value for key, value in items_of(result) if key in keys}
+        return ambiguous | former_stamps(result) | fields
 
     def other_frame(self, result: object) -> str:
         """Return the frame that a pose names if it is not on this floor; otherwise nothing."""
@@ -108,8 +112,9 @@ class ResultReader:
                 sightings.append(self._moved(sighting._replace(other_m=other_m)))
             except PlacementError as error:
                 doubts.unplace(sighting.kind, error)
-        view = doubts.optional(self._view_of, observation.floor or FloorScan()) or FloorScan()
-        floor = doubts.added_to(view._replace(unplaced=()))
+        stated = observation.floor or FloorScan()
+        view = doubts.optional(self._view_of, stated) or FloorScan()
+        floor = doubts.added_to(view._replace(unplaced=(), ambiguous=stated.ambiguous))
         return observation._replace(sightings=tuple(sightings), floor=floor), "".join(problems[:1])
 
     def _prepared(self, entry: object, doubts: Doubts) -> list[object]:

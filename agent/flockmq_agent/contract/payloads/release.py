@@ -1,0 +1,33 @@
+"""The answer to a request to release a robot."""
+
+from typing import Final
+
+import msgspec
+
+__all__ = ["KEPT_MAX", "ReleaseAnswer"]
+
+KEPT_MAX: Final = 32
+"""The lost objects that an answer names, which fill about ten lines of a terminal."""
+
+
+class ReleaseAnswer(msgspec.Struct, frozen=True):
+    """The robot's reply, and the payload of `local/flockmq/released`. Release 0.7.0 keeps nothing."""
+
+    device: str = ""
+    problem: str = ""
+    """Why the robot was not released; empty if it was."""
+    kept: tuple[str, ...] = ()
+    """The lost objects that it still remembers, such as `a robot at (30.0, 2.0)`."""
+    kept_count: int = 0
+
+    @property
+    def kept_text(self) -> str:
+        """What the robot has kept, and how to clear that; empty if nothing."""
+        if not self.kept:
+            return ""
+        more = self.kept_count - len(self.kept)
+        places = ", ".join(self.kept) + (f", and {more} more" if more > 0 else "")
+        return (
+            f"{self.device} has kept what it does not know to be nearby: {places}; "
+            f"once you have checked each place, run `flockmq release {self.device} --all`"
+        )

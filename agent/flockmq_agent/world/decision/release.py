@@ -1,0 +1,50 @@
+"""The ground that an operator checks before releasing a robot. A release forgets nothing beyond it."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.decision.coverage import is_within
+from flockmq_agent.world.decision.walking import way_m
+from flockmq_agent.world.floor.cautious import detected_place
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Point
+    from flockmq_agent.world.decision.lost import LostTrack
+    from flockmq_agent.world.floor.hall import Hall
+    from flockmq_agent.world.floor.observing import Observing
+
+__all__ = ["CHECKED_M", "Checked"]
+
+CHECKED_M: Final = 5.0
+"""How far around a robot an operator looks, unless its inputs reach further: a little beyond the recommended range."""
+
+
+class Checked(NamedTuple):
+    """The ground within a way on foot from a robot. The next aisle is not in sight, however near it is."""
+
+    device: str
+    frame: str
+    hall: Hall
+    centre: Point
+    range_m: float
+
+    def has(self, lost: LostTrack) -> bool:
+        """Return whether a lost object is on this ground. No wall hides one that the robot's own sensor has lost."""
+        place = detected_place(lost.track)
+        if lost.frame != self.frame or math.dist(self.centre, place) > self.range_m:
+            return False
+        return (
+            lost.device == self.device
+            or way_m(self.hall, self.centre, place, self.range_m) <= self.range_m
+        )
+
+    def touches(self, failed: Observing) -> bool:
+        """Return whether a failed observer had covered ground within the range."""
+        frame, covers = failed.report.frame, failed.report.covers
+        return (
+            frame == self.frame
+            and covers is not None
+            and is_within(covers, self.centre, self.range_m)
+        )

@@ -1,0 +1,65 @@
+"""The sizes of robots' bodies, at whose edges the distances of a decision end. This module does no I/O.
+
+A pose report states its body's radius through the variance of its track, in all releases that have bodies.
+"""
+
+from __future__ import annotations
+
+import math
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.contract.payloads.floor import Track
+    from flockmq_agent.world.floor.cautious import CautiousObject
+
+__all__ = ["NO_BODIES", "Bodies", "body_radius_m", "body_variance"]
+
+POSE_VARIANCE: Final = 0.01
+"""The error of a robot's localisation, 0.1 m, squared (an estimate)."""
+RADIUS_M_MAX: Final = 10.0
+"""The limit of `radius_m` in `body`."""
+
+
+def body_variance(radius_m: float) -> float:
+    """Return the variance of a body's track. Observers see its near side, and their sightings must fit the track."""
+    return round(POSE_VARIANCE + (radius_m / 2) ** 2, 4)
+
+
+def body_radius_m(track: Track) -> float:
+    """Return the radius that the track of a pose report states."""
+    return min(round(2 * math.sqrt(max(track.variance[0] - POSE_VARIANCE, 0)), 2), RADIUS_M_MAX)
+
+
+class Bodies:
+    """The kind and radius of each body that a device has heard of, by object id. It is immutable.
+
+    A size outlasts its reports, since a robot that fails does not shrink.
+    """
+
+    def __init__(self, by_id: Mapping[str, tuple[str, float]] = MappingProxyType({})) -> None:
+        self._by_id, self._largest_m = by_id, dict(sorted(by_id.values()))
+        self.radius_m_max = max(self._largest_m.values(), default=0.0)
+
+    def with_body(self, object_id: str, kind: str, radius_m: float) -> Bodies:
+        """Return these bodies and one more. The oldest makes room. A person who carries a device stays a point."""
+        if kind == "person" or self._by_id.get(object_id) == (kind, radius_m):
+            return self
+        known = {**self._by_id, object_id: (kind, radius_m)}
+        return Bodies(dict(list(known.items())[-TRACK_REPORTS_MAX:]))
+
+    def largest_m(self, kind: str) -> float:
+        """Return the radius of the largest body of a kind; 0 if there is none."""
+        return self._largest_m.get(kind, 0.0)
+
+    def radius_m(self, found: CautiousObject) -> float:
+        """Return an object's radius. One that only sensors detect may be any body of its kind."""
+        known = self._by_id.get(found.members[0].track.object) if found.members else None
+        return known[1] if known else self.largest_m(found.object.kind)
+
+
+NO_BODIES: Final = Bodies()
