@@ -8,7 +8,7 @@
 - `folders.tar.gz`, of 0.1.0 and 0.3.0: a fleet's authority, a device and an operator of it, and the device's state
   after `kill -9`. That of 0.1.0 also has users and a packed model. That of 0.4.0 is only a state, with a rule's
   values; `tests/data/delivery-log` and `tests/data/moving` have its other new formats. `test_state_of_0_5.py` and
-  `test_state_of_0_6.py` describe the later ones.
+  its successors describe the later ones.
 - `manual.txt`, from 0.5.0 on: the device.toml files of the manual, with the tables that they rely on. A `complete` one
   names no other file.
 
@@ -52,7 +52,7 @@ MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
 each_release = pytest.mark.parametrize(
-    "release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"]
+    "release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
 )
 
 
@@ -220,6 +220,16 @@ def test_device_toml_of_release_0_6_0_has_the_same_meaning():
     assert (by_model.safe, by_model.watched.range_m, by_curve.pause.until) == ("low", 4, 0.3)
 
 
+def test_device_toml_of_release_0_7_0_has_the_same_meaning():
+    config = load(DATA / "release-0.7.0" / "device.toml")
+    (command,) = config.command
+    assert (config.broker.port, config.topology.wireless) == (1883, True)
+    assert not config.amqtt.config_file
+    assert config.floor.observers["lidar"].height_m == 0.3
+    assert (command.rise_per_s, command.watched.reach) == (1, True)
+    assert (command.pause.state.optional, command.pause.state.wait_ms) == (True, 2000)
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -243,13 +253,15 @@ def manual_of(release, folder):
         yield name, path
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
-def test_files_of_the_manual_are_accepted(release, tmp_path):
-    assert len([load(path) for _, path in manual_of(release, tmp_path)]) > 40
+@pytest.mark.parametrize(("release", "files"), [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37)])
+def test_files_of_the_manual_are_accepted(release, files, tmp_path):
+    assert len([load(path) for _, path in manual_of(release, tmp_path)]) >= files
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [pytest.param("0.5.0", marks=pytest.mark.long), "0.6.0"])
+@pytest.mark.parametrize(
+    "release", [pytest.param("0.5.0", marks=pytest.mark.long), "0.6.0", "0.7.0"]
+)
 async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
     """The devices are not started, since the files name other machines."""
     refused = {}
