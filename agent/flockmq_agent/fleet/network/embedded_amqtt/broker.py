@@ -23,10 +23,9 @@ from typing import TYPE_CHECKING, Final
 from amqtt.adapters import WebSocketsWriter
 from amqtt.broker import Broker
 from amqtt.events import BrokerEvents
-from amqtt.mqtt.publish import PublishPacket
 
 from flockmq_agent.fleet.network.embedded_amqtt.client import shown_id
-from flockmq_agent.fleet.network.embedded_amqtt.client_loop import ClientLoop
+from flockmq_agent.fleet.network.embedded_amqtt.client_loop import ClientLoop, link_port_notice
 from flockmq_agent.fleet.network.embedded_amqtt.connection import CONNECT_S, Connection, LoopWatch
 from flockmq_agent.fleet.network.embedded_amqtt.crossing import DeviceUser, TopicRights
 from flockmq_agent.fleet.network.embedded_amqtt.decoding import read_connect
@@ -34,7 +33,7 @@ from flockmq_agent.fleet.network.embedded_amqtt.routing import Routing
 from flockmq_agent.fleet.network.embedded_amqtt.session_table import SessionTable
 from flockmq_agent.fleet.network.embedded_amqtt.streams import WebSocketReader
 from flockmq_broker.api.mqtt import packets
-from flockmq_broker.api.node import LINK_PORT_TOPIC, Message, claimed_device
+from flockmq_broker.api.node import Message, claimed_device
 from flockmq_broker.api.runtime import get_logger, root_reason
 
 if TYPE_CHECKING:
@@ -44,7 +43,6 @@ if TYPE_CHECKING:
     from amqtt.session import Session
     from websockets.asyncio.server import ServerConnection
 
-    from flockmq_agent.fleet.network.embedded_amqtt.client import Client
     from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicFilters
     from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink
     from flockmq_agent.fleet.network.embedded_amqtt.settings import Settings
@@ -71,7 +69,7 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self.rights = TopicRights(self.plugins_manager)
         self.user = DeviceUser(self.rights, filters, username, settings.passwords)
         self.routing = Routing(self, node, filters, self.user, self.rights)
-        self.table = SessionTable(self, node.is_exclusive)
+        self.table = SessionTable(self, self.routing, self.rights, node.is_exclusive)
         self.link_port = 0
         """The node's port for neighbours; 0 until the node has started."""
         self._is_used = asyncio.Event()
@@ -79,6 +77,8 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         """Set while clients are served."""
         self._watch = LoopWatch()
         self._connections: set[Connection] = set()
+        self._silent: list[Connection] = []
+        """Those that have not sent their CONNECT, oldest first. At the limit, they make room for new ones."""
         self._plugin_uplink = self.routing.uplink()
 
     def ports(self) -> dict[str, int]:
@@ -98,6 +98,8 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         for server in self._servers.values():
             if server.instance:
                 server.instance.close()
+        for client in self.table.clients.values():
+            client.session.will_flag = False
         await asyncio.gather(*(each.close() for each in self._connections))
         await asyncio.gather(*(each.has_ended.wait() for each in self.table.owners.values()))
 
@@ -132,8 +134,10 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self._is_used.set()
         try:
             if len(self._connections) > _CONNECTIONS_MAX:
-                connection.abort(f"{_CONNECTIONS_MAX} clients are connected already")
-                return
+                surplus = self._silent.pop(0) if self._silent else connection
+                surplus.abort(f"{_CONNECTIONS_MAX} clients are connected already")
+                if surplus is connection:
+                    return
             await self.is_open.wait()
             listener = self._servers[listener_name]
             await listener.acquire_connection()
@@ -147,17 +151,21 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             self._connections.remove(connection)
 
     async def _serve(self, connection: Connection, listener_name: str) -> None:
+        self._silent.append(connection)
         try:
             handler, session = await read_connect(connection, self.plugins_manager)
         except EOFError:
             return
+        finally:
+            if connection in self._silent:
+                self._silent.remove(connection)
         connection.name = shown_id(session)
         if session.keep_alive:
             session.keep_alive += self.config.timeout_disconnect_delay or 0
         handler.attach(session, None, connection)
         if not await self._is_admitted(session, listener_name):
             if claimed_device(session.client_id) and session.username is None:
-                await self.link_port_notice(connection).to_stream(connection)
+                await link_port_notice(self.link_port).to_stream(connection)
             await handler.mqtt_connack_authorize(authorize=False)
             return
         if connection.fault or not self.is_open.is_set():
@@ -166,7 +174,9 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         async with self.table.opened(session, handler, connection) as client:
             await self.plugins_manager.fire_event(BrokerEvents.CLIENT_CONNECTED, **about)
             connection.start_keep_alive(session.keep_alive)
-            await ClientLoop(self, client, connection).run()
+            await ClientLoop(
+                self, self.routing, self.rights, client, connection, self.link_port
+            ).run()
         handler.detach()  # the stored session must not keep the connection's buffers
         await self.plugins_manager.fire_event(BrokerEvents.CLIENT_DISCONNECTED, **about)
 
@@ -180,14 +190,6 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
                 "amqtt refuses %s, as a plugin has failed: %s", shown_id(session), reason
             )
             return False
-
-    def link_port_notice(self, connection: Connection) -> PublishPacket:
-        """Log that a neighbour has dialled amqtt, and return the packet that tells it the right port."""
-        port = self.link_port
-        logger.info("%s dials amqtt's port, but links need port %d", connection.name, port)
-        return PublishPacket.build(
-            LINK_PORT_TOPIC, port.to_bytes(2), None, dup_flag=False, qos=0, retain=False
-        )
 
     # Messages and subscriptions.
 
@@ -217,10 +219,3 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         if qos != packets.SUBACK_REFUSED:
             await self.routing.subscribe(client, topic_filter, qos)
         return qos
-
-    def unsubscribe(self, client: Client, topic_filter: str) -> None:
-        """Undo `add_subscription`, if the client has that filter."""
-        self.routing.unsubscribe(client, topic_filter)
-        self._del_subscription(topic_filter, client.session)
-        if not self.subscriptions.get(topic_filter):
-            self.subscriptions.pop(topic_filter, None)

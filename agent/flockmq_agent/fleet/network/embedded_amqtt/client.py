@@ -33,8 +33,8 @@ class Client:
     session: Session
     """The session of the latest accepted login, by which the plugins judge the client."""
     outbox: Outbox
-    identity: tuple[str | None, bytes | None] | None = None
-    """User name and certificate of that login; None in a session that a plugin has created."""
+    identity: tuple[str | None, str | None, bytes | None] | None = None
+    """User name, password and certificate of that login; None in a session that a plugin has created."""
     connection: Connection | None = None
     filters: set[str] = field(default_factory=set)
     topics: set[str] = field(default_factory=set)

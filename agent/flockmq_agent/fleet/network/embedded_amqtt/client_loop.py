@@ -24,6 +24,7 @@ from amqtt.mqtt.connack import CONNECTION_ACCEPTED, ConnackPacket
 from amqtt.mqtt.pingresp import PingRespPacket
 from amqtt.mqtt.puback import PubackPacket
 from amqtt.mqtt.pubcomp import PubcompPacket
+from amqtt.mqtt.publish import PublishPacket
 from amqtt.mqtt.pubrec import PubrecPacket
 from amqtt.mqtt.pubrel import PubrelPacket
 from amqtt.mqtt.suback import SubackPacket
@@ -33,16 +34,18 @@ from amqtt.session import IncomingApplicationMessage
 from flockmq_agent.fleet.network.embedded_amqtt.connection import LINGER_S
 from flockmq_agent.fleet.network.embedded_amqtt.decoding import read_packet
 from flockmq_broker.api.mqtt import MIB, packets
-from flockmq_broker.api.node import Message, is_link_request
+from flockmq_broker.api.node import LINK_PORT_TOPIC, Message, is_link_request
 
 if TYPE_CHECKING:
+    from amqtt.broker import Broker
     from amqtt.mqtt.packet import MQTTPacket
 
-    from flockmq_agent.fleet.network.embedded_amqtt.broker import FleetBroker
     from flockmq_agent.fleet.network.embedded_amqtt.client import Client
     from flockmq_agent.fleet.network.embedded_amqtt.connection import Connection
+    from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicRights
+    from flockmq_agent.fleet.network.embedded_amqtt.routing import Routing
 
-__all__ = ["ClientLoop"]
+__all__ = ["ClientLoop", "link_port_notice"]
 
 _REQUESTS_BYTES: Final = MIB
 """Requests that are read and not handled. Beyond it, the client is not read from."""
@@ -52,17 +55,35 @@ _REPLIES_MAX: Final = 65_536
 """Replies that the socket does not take: more than a client has packet ids. Beyond it, the client is closed."""
 
 
+def link_port_notice(port: int) -> PublishPacket:
+    """Return the packet that tells the right port to a neighbour that has dialled amqtt."""
+    return PublishPacket.build(
+        LINK_PORT_TOPIC, port.to_bytes(2), None, dup_flag=False, qos=0, retain=False
+    )
+
+
 class ClientLoop:
     """Reads, handles and answers the packets of a client that has its session."""
 
-    def __init__(self, broker: FleetBroker, client: Client, connection: Connection) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        routing: Routing,
+        rights: TopicRights,
+        client: Client,
+        connection: Connection,
+        link_port: int,
+    ) -> None:
         self._broker = broker
+        self._routing = routing
+        self._rights = rights
         self._client = client
         self._session = client.session
         self._outbox = client.outbox
         self._connection = connection
+        self._link_port = link_port
         self._fire = broker.plugins_manager.fire_event
-        self._uplink = broker.routing.uplink()
+        self._uplink = routing.uplink()
         self._requests: asyncio.Queue[tuple[MQTTPacket, int, int] | None] = asyncio.Queue()
         """Each packet with its size and the time of its arrival; None after the last."""
         self._requests_bytes = 0
@@ -75,7 +96,7 @@ class ClientLoop:
             writing, reading = tasks.create_task(self._write()), tasks.create_task(self._read())
             await self._handle_requests()
             has_disconnected = await reading
-            if not has_disconnected and self._broker.is_open.is_set():
+            if not has_disconnected:
                 await self._publish_will()
             await self._uplink.flush()
             self._is_handling = False
@@ -164,20 +185,20 @@ class ClientLoop:
             await self._fire(BrokerEvents.MESSAGE_BROADCAST, **about)
             self._client.note_topic(topic)
             message = Message(topic, bytes(shown.data), qos, retained)
-            await self._broker.routing.publish(self._uplink, message, arrived_ns)
+            await self._routing.publish(self._uplink, message, arrived_ns)
 
     async def _publish_will(self) -> None:
         session = self._session
         if session.will_flag and await self._may_publish(session.will_topic):
             payload, is_retained = bytes(session.will_message), bool(session.will_retain)
             will = Message(session.will_topic, payload, session.will_qos, is_retained)
-            await self._broker.routing.publish(self._uplink, will, time.monotonic_ns())
+            await self._routing.publish(self._uplink, will, time.monotonic_ns())
 
     async def _may_publish(self, topic: str) -> bool:
         if not topic or topic.startswith("$") or "#" in topic or "+" in topic:
-            self._broker.routing.count_loss(1, f"on {topic[:80]!r}, where no client may publish")
+            self._routing.count_invalid(topic)
             return False
-        return await self._broker.rights.may(self._session, Action.PUBLISH, topic)
+        return await self._rights.may(self._session, Action.PUBLISH, topic)
 
     async def _on_subscribe(self, packet_id: int, filters: list[tuple[str, int]]) -> None:
         client_id, codes = self._session.client_id, []
@@ -188,7 +209,7 @@ class ClientLoop:
         for topic_filter, asked in filters:
             qos, code = min(asked, 2), packets.SUBACK_REFUSED
             if is_link_request(client_id, topic_filter):
-                self._reply(self._broker.link_port_notice(self._connection))
+                self._reply(link_port_notice(self._link_port))
             else:
                 code = await self._broker.add_subscription((topic_filter, qos), self._session)
             if code != packets.SUBACK_REFUSED:
@@ -202,7 +223,7 @@ class ClientLoop:
     async def _on_unsubscribe(self, packet_id: int, filters: list[str]) -> None:
         client_id = self._session.client_id
         for each in filters:
-            self._broker.unsubscribe(self._client, each)
+            self._routing.unsubscribe(self._client, each)
             await self._fire(BrokerEvents.CLIENT_UNSUBSCRIBED, client_id=client_id, topic=each)
         self._reply(UnsubackPacket.build(packet_id))
 

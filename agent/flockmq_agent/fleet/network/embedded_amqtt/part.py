@@ -148,8 +148,7 @@ class AmqttPart(Part):
             yield ProblemFinding(
                 "amqtt_lost", "amqtt has dropped messages",
                 f"{lost} in all, most recently {broker.routing.last_loss}",
-                "connect clients that are slow or long away to flockmq's own port, which queues on disk",
-                NOTE, times=lost,
+                broker.routing.advice, NOTE, times=lost,
             )  # fmt: skip
         if evicted := broker.table.evicted:
             yield ProblemFinding(

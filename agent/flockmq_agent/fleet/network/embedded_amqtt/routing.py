@@ -95,7 +95,7 @@ class Routing:
         self.is_delivering = False
         self.lost = 0
         """Messages at QoS 1 and 2 that were dropped, and values that were not retained."""
-        self.last_loss = ""
+        self.last_loss = self.advice = ""
 
     # Subscriptions.
 
@@ -131,11 +131,14 @@ class Routing:
         return [(client, qos) for client, qos, _ in self._trie.match(topic)[0]]
 
     def unsubscribe(self, client: Client, topic_filter: str) -> None:
-        """Remove a subscription, if there is one."""
+        """Remove a subscription, if there is one, at the node and in amqtt's table."""
         if topic_filter in client.filters:
             client.filters.remove(topic_filter)
             self._trie.remove(topic_filter, client)
             self._node.remove_filter(topic_filter)
+            entries = self._broker.subscriptions.pop(topic_filter, ())
+            if others := [each for each in entries if each[0] != client.session]:
+                self._broker.subscriptions[topic_filter] = others
 
     async def _on_subscribed(self, subscribed: Subscribed) -> None:
         match subscribed.token:
@@ -236,7 +239,7 @@ class Routing:
 
     async def _deliver_here(self, message: Message) -> None:
         if forbidden_character(message.topic):  # many subscribers would disconnect on it
-            self.count_loss(1, f"on {message.topic[:80]!r}, which has an invalid character")
+            self.count_invalid(message.topic)
             return
         if self._node.is_exclusive(message.topic) and await self._user.may_leave(message.topic):
             return
@@ -254,6 +257,9 @@ class Routing:
     async def _queue(self, client: Client, message: Message) -> None:
         session, outbox = client.session, client.outbox
         if not await self._rights.may(session, Action.RECEIVE, message.topic):
+            return
+        if client.session is not session:  # a new login, with its own rights, came meanwhile
+            await self._queue(client, message)
             return
         if not outbox.is_connected:
             if not message.qos or session.clean_session:
@@ -274,13 +280,21 @@ class Routing:
     def count_loss_of(self, client: Client, messages: int, cause: str) -> None:
         """Count and log the lost messages of one session."""
         client.lost += messages
-        self.count_loss(messages, f"for {client.name}, as {cause}")
+        advice = (
+            "connect clients that are slow or long away to flockmq's own port, which queues on disk"
+        )
+        self._count_loss(messages, f"for {client.name}, as {cause}", advice)
 
-    def count_loss(self, messages: int, whose: str) -> None:
+    def count_invalid(self, topic: str) -> None:
+        """Count and log a message that is dropped for its topic."""
+        advice = "publish on topics without wildcards, control characters and a leading $"
+        self._count_loss(1, f"on {topic[:80]!r}", advice)
+
+    def _count_loss(self, messages: int, whose: str, advice: str) -> None:
         """Count and log lost messages."""
         if messages:
             self.lost += messages
-            self.last_loss = whose
+            self.last_loss, self.advice = whose, advice
             logger.warning("amqtt drops %d messages %s", messages, whose)
 
     async def _retain(self, message: Message) -> None:
@@ -289,7 +303,7 @@ class Routing:
         if (old := self._broker.retained_messages.get(topic)) is not None:
             self._retained_bytes -= Message(topic, old.data, 0).size_bytes
         if payload and self._retained_bytes + message.size_bytes > _RETAINED_BYTES_MAX:
-            self.count_loss(1, "that it has no room to retain")
+            self._count_loss(1, "that it has no room to retain", "delete some retained values")
             payload = b""
         self._retained_bytes += message.size_bytes if payload else 0
         await self._broker.retain_message(None, topic, payload, qos)

@@ -25,11 +25,13 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
+    from amqtt.broker import Broker
     from amqtt.mqtt.protocol.broker_handler import BrokerProtocolHandler
     from amqtt.session import Session
 
-    from flockmq_agent.fleet.network.embedded_amqtt.broker import FleetBroker
     from flockmq_agent.fleet.network.embedded_amqtt.connection import Connection
+    from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicRights
+    from flockmq_agent.fleet.network.embedded_amqtt.routing import Routing
 
 __all__ = ["ABSENT_MAX", "SessionTable"]
 
@@ -44,8 +46,16 @@ _QUEUED_BYTES_MAX: Final = 64 * MIB
 class SessionTable:
     """The clients of one broker. It keeps amqtt's own tables, which plugins read, in step."""
 
-    def __init__(self, broker: FleetBroker, is_exclusive: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        routing: Routing,
+        rights: TopicRights,
+        is_exclusive: Callable[[str], bool],
+    ) -> None:
         self._broker = broker
+        self._routing = routing
+        self._rights = rights
         self._is_exclusive = is_exclusive
         self.clients: dict[str, Client] = {}
         self.owners: dict[str, Connection] = {}
@@ -86,11 +96,11 @@ class SessionTable:
         client.outbox.on_disconnected()
         client.session.transitions.disconnect()
         if fault and client.session.clean_session:
-            self._broker.routing.count_loss_of(client, client.outbox.waiting, fault)
+            self._routing.count_loss_of(client, client.outbox.waiting, fault)
 
     async def _resume_or_add(self, session: Session) -> Client:
         tls = session.ssl_object
-        identity = session.username, tls and tls.getpeercert(binary_form=True)
+        identity = session.username, session.password, tls and tls.getpeercert(binary_form=True)
         if (stored := self.clients.get(session.client_id)) is not None:
             if session.clean_session or stored.session.clean_session:
                 self._end(stored)
@@ -113,7 +123,7 @@ class SessionTable:
             if needed <= allowed:
                 return True
             for action, topic in needed - allowed:
-                if not await self._broker.rights.may(session, action, topic):
+                if not await self._rights.may(session, action, topic):
                     return False
             allowed |= needed
 
@@ -125,13 +135,13 @@ class SessionTable:
         for topic_filter in client.filters:
             entries = self._broker.subscriptions.get(topic_filter, [])
             entries[:] = [(session if each is stored else each, qos) for each, qos in entries]
-        self._broker.routing.resume(client)
+        self._routing.resume(client)
 
     def _end(self, client: Client, cause_of_loss: str = "") -> None:
         if cause_of_loss:
-            self._broker.routing.count_loss_of(client, client.outbox.waiting, cause_of_loss)
+            self._routing.count_loss_of(client, client.outbox.waiting, cause_of_loss)
         for topic_filter in list(client.filters):
-            self._broker.unsubscribe(client, topic_filter)
+            self._routing.unsubscribe(client, topic_filter)
         del self.clients[client.session.client_id]
         self._broker.sessions.pop(client.session.client_id, None)
 
@@ -146,14 +156,15 @@ class SessionTable:
                 self._end(client, "its session has expired")
             else:
                 absent.append(client)
-        absent.sort(key=lambda each: each.session.last_disconnect_time)
+        # The sessions of plugins are the oldest, but would not return.
+        absent.sort(key=lambda each: (each.identity is None, each.session.last_disconnect_time))
         for client in absent[:-ABSENT_MAX]:
             logger.warning("amqtt has too many sessions, and ends that of %s", client.name)
             self.evicted += 1
             self._end(client, "there were too many sessions")
         clients = self.clients.values()
         while sum(each.outbox.size_bytes for each in clients) > _QUEUED_BYTES_MAX:
-            self._broker.routing.shed(max(clients, key=lambda each: each.outbox.size_bytes))
+            self._routing.shed(max(clients, key=lambda each: each.outbox.size_bytes))
 
 
 def _take_restored(session: Session) -> list[Message]:

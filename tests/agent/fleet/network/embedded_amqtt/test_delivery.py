@@ -161,6 +161,13 @@ async def test_requests_take_effect_in_their_order(tmp_path):
         await until(lambda: client.got, "its own message")
 
 
+async def test_invalid_filter_is_refused_and_an_invalid_qos_is_lowered(tmp_path):
+    async with device_with(tmp_path) as device, client_at(device, reads=False) as client:
+        for topic_filter in "", "a/#/b", "a+", "a\0":
+            assert await client.subscribe(topic_filter) == packets.SUBACK_REFUSED
+        assert await client.subscribe("t", 3) == 2
+
+
 async def test_long_message_over_a_slow_link_counts_for_the_keep_alive(tmp_path):
     packet = publish("t", bytes(50_000), 1)
     async with device_with(tmp_path) as device, client_at(device, keep_alive_s=1) as sender:

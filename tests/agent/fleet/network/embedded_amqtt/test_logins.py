@@ -122,6 +122,16 @@ async def test_one_of_simultaneous_logins_keeps_the_session(tmp_path):
     assert got == [b"1"]
 
 
+async def test_connection_without_a_login_makes_room_for_a_client(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq_agent.fleet.network.embedded_amqtt.broker._CONNECTIONS_MAX", 1)
+    async with device_with(tmp_path) as device:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port_of(device))
+        await asyncio.sleep(0.1)
+        async with client_at(device):
+            assert await reader.read() == b""
+        writer.close()
+
+
 async def test_failing_topic_plugin_is_a_problem(tmp_path):
     async with device_with(tmp_path, text=PASSWORDS) as device, client_at(device, "+", **ADMIN):
         await device.publish("fails", b"1", qos=1)

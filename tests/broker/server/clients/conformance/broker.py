@@ -1,6 +1,6 @@
 """Starts the broker for the conformance tests: one device with a real node and store, used only through sockets.
 
-CONFORMANCE_BROKER=mosquitto or =amqtt runs the tests against that broker instead.
+CONFORMANCE_BROKER=mosquitto, =amqtt (stock) or =amqtt-port (a device's) runs the tests against that broker instead.
 """
 
 import asyncio
@@ -13,9 +13,12 @@ from types import SimpleNamespace
 
 from amqtt.broker import Broker
 
+from flockmq import load_config
+from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
 from flockmq_broker.node.node import Node
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
+from tests.agent.fleet.network.embedded_amqtt.devices import configured
 from tests.broker.bridge.brokers import foreign, free_port
 
 
@@ -61,7 +64,25 @@ async def _amqtt(state: Path) -> AsyncIterator[tuple[int, int]]:
             await asyncio.wait_for(broker.shutdown(), 10)
 
 
-_KINDS = {"flockmq": _flockmq, "mosquitto": _mosquitto, "amqtt": _amqtt}
+@asynccontextmanager
+async def _amqtt_port(state: Path) -> AsyncIterator[tuple[int, int]]:
+    """A node with amqtt, but without an agent, whose messages would reach the subscribers of `#`."""
+    (file := state / "amqtt.yaml").write_text(configured(ws={"type": "ws", "bind": "127.0.0.1:0"}))
+    node = Node("self", Store(state), port=0, durability=Durability.PROCESS)
+    part = AmqttPart(load_config({"device": "self", "amqtt": {"config_file": file}}), node, None)
+    await part.open()
+    await node.start()
+    running = asyncio.create_task(part.runs()["amqtt"]())
+    try:
+        yield part.ports["default"], part.ports["ws"]
+    finally:
+        running.cancel()
+        await part.stop()
+        await node.stop()
+        await part.close()
+
+
+_KINDS = {"flockmq": _flockmq, "mosquitto": _mosquitto, "amqtt": _amqtt, "amqtt-port": _amqtt_port}
 
 
 @asynccontextmanager
