@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 __all__ = [
+    "AMQTT_PORT_OFFSET",
     "HOST",
     "HTTP_PORT_OFFSET",
     "PORT",
@@ -28,6 +29,8 @@ TLS_PORT_OFFSET: Final = 100
 """Offset from a device's plain port to its TLS port, which its neighbours use."""
 HTTP_PORT_OFFSET: Final = 5
 """Offset from a device's plain port to the port of its web page."""
+AMQTT_PORT_OFFSET: Final = 105
+"""Offset from a device's plain port to the port of its amqtt, in the hall."""
 PORTS_APART: Final = 10
 """Offset between the first ports of two demos on one machine."""
 PORT_MAX: Final = 65_535
@@ -47,7 +50,7 @@ def first_port(devices: Sequence[str], wanted: int | None) -> int:
     for port in range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART) if wanted is None else (wanted,):
         try:
             for index, name in enumerate(devices):
-                for offset in (0, TLS_PORT_OFFSET, HTTP_PORT_OFFSET):
+                for offset in (0, TLS_PORT_OFFSET, HTTP_PORT_OFFSET, AMQTT_PORT_OFFSET):
                     _check(port + index + offset, name, len(devices))
         except PortUnavailableError as error:
             errors.append(error)
@@ -59,7 +62,7 @@ def first_port(devices: Sequence[str], wanted: int | None) -> int:
 def _check(port: int, name: str, devices: int) -> None:
     if not 0 < port <= PORT_MAX:
         raise PortUnavailableError(
-            f"{port} is not a valid port; choose --port between 1 and {PORT_MAX - TLS_PORT_OFFSET - devices + 1}"
+            f"{port} is not a valid port; choose --port between 1 and {PORT_MAX - AMQTT_PORT_OFFSET - devices + 1}"
         )
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

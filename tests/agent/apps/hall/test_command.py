@@ -83,7 +83,7 @@ async def test_violation_fails_the_check_although_every_step_has_happened(monkey
 
 
 def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
-    port = free_ports(6, beside=TLS_PORT_OFFSET)
+    port = free_ports(10, beside=TLS_PORT_OFFSET)
     ended = subprocess.run(
         [*PROGRAM, "demo", "hall", "--calm", "--seconds", "1", "--port", str(port)],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=400,
@@ -98,7 +98,7 @@ def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(400)
 def test_real_robots_without_watched_fail_the_check():
-    command = [sys.executable, "-c", UNGUARDED, str(free_ports(6, beside=TLS_PORT_OFFSET))]
+    command = [sys.executable, "-c", UNGUARDED, str(free_ports(10, beside=TLS_PORT_OFFSET))]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     violations = json.loads(ended.stdout.splitlines()[-1])["violations"]
     assert "watched-ground" in {each["invariant"] for each in violations}

@@ -5,7 +5,7 @@ import tomllib
 import numpy as np
 import pytest
 
-from flockmq_agent.apps.demo.ports import HTTP_PORT_OFFSET, PORT, TLS_PORT_OFFSET
+from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, HTTP_PORT_OFFSET, PORT, TLS_PORT_OFFSET
 from flockmq_agent.apps.hall.fleet import FILES, HallFleet, device_toml
 from flockmq_agent.apps.hall.hardware import speed_topic
 from flockmq_agent.apps.hall.layout import CAMERAS, DEVICES, ROBOTS, SHELVES, WALLS
@@ -37,6 +37,7 @@ def test_all_ports_move_together():
     for index, device in enumerate(DEVICES):
         moved = settings(device, 2000)
         assert moved["broker"]["port"] == 2000 + index == moved["tls"]["port"] - TLS_PORT_OFFSET
+        assert moved["amqtt"]["port"] == 2000 + index + AMQTT_PORT_OFFSET
         for each in moved.get("neighbour", ()):
             assert each["port"] == settings(each["name"], 2000)["tls"]["port"]
     assert settings(DEVICES[0], 2000)["http"]["port"] == 2000 + HTTP_PORT_OFFSET

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
+from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, TLS_PORT_OFFSET
 from tests.project.docs.pages import blocks, commands, section
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM, started
@@ -44,8 +44,8 @@ def first_line(arguments):
 @pytest.mark.timeout(600)
 def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    base = free_ports(6, beside=TLS_PORT_OFFSET)
-    ports = {FIRST_PORT: base}
+    base = free_ports(10, beside=TLS_PORT_OFFSET)
+    ports = {FIRST_PORT: base, FIRST_PORT + AMQTT_PORT_OFFSET: base + AMQTT_PORT_OFFSET}
     with started([*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]) as process:
         assert any("Three robots drive" in line for line in process.stdout)
         objects = json.loads(first_line(words(HALL[0], ports)))
