@@ -7,9 +7,8 @@ If the topics lack a revocation or the newest key notice that a device knows, th
 REPUBLISH_S. So devices that were offline receive them, and no member can remove them. Renewed certificates of other
 devices are applied if this device checks the signatures of those devices.
 
-Models, settings and these three kinds bear an operator's or the authority's signature, but travel under that of the
-device at which they were published. If that device is revoked, another one publishes them again, so that new devices
-still get them.
+Models and settings bear an operator's signature, but travel under that of the device at which they were published. If
+that device is revoked, another one publishes them again, so that new devices still get them.
 
 The node's store must be open, since it holds the last time that the device knew.
 """
@@ -54,9 +53,6 @@ CHECK_S: Final = 60.0
 REPUBLISH_S: Final = 2.0
 """Maximum delay before a device republishes what a topic lacks, as after a network split. Each device waits a different
 fraction of this time, so usually only one of them publishes. An estimate, not measured."""
-
-_CREDENTIALS: Final = ("revocation", "fleet-key", "certificate")
-"""The classes of topics whose payloads the authority signs. Whoever applies one checks it."""
 
 
 class _Payload(msgspec.Struct, omit_defaults=True):
@@ -340,9 +336,9 @@ class CredentialUpdater:
             self._publish(topic, payload)
 
     async def _republish_documents(self) -> None:
-        """Publish the signed documents that came through a revoked device. Each is checked in a turn of its own."""
+        """Publish the models and settings that came through a revoked device. Each is checked in a turn of its own."""
         node = self._node
-        for kind in (*_CREDENTIALS, *(row.name for row in TABLE if row.needs_signature)):
+        for kind in (row.name for row in TABLE if row.needs_signature):
             for topic, _, _ in node.retained_entries(f"flock/v1/{self._site}/{kind}/#"):
                 payload = node.retained_value(topic)
                 if payload and node.has_revoked_proof(topic) and self.is_signed(topic, payload):

@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
 
@@ -46,15 +47,25 @@ def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tm
     assert network.payloads("b") == [b"new", b"old"]
 
 
-def test_status_of_a_revoked_device_is_dropped_as_a_new_board_would_refuse_it(tmp_path):
-    fleet = TaggedFleet(tmp_path)
-    fleet.network.publish("a", CONTROL, b"up", qos=1, retained=True, priority=0)
-    fleet.network.publish("a", "x", b"1", qos=1, retained=True)
-    fleet.network.run(500)
-    fleet.network.kill("a")
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_values_of_a_revoked_device_but_not_its_status_reach_a_direct_neighbour(
+    tmp_path, is_direct
+):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = fleet.network
+    network.partition([("r", "b")])
+    network.publish("a", CONTROL, b"up", qos=1, retained=True, priority=0)
+    network.publish("a", "x", b"1", qos=1, retained=True)
+    network.publish("a", "t", b"not retained", qos=1)
+    network.run(500)
+    network.kill("a")
     signers = fleet.authenticators["a"].signers
     revoked = {signers.get(signers.own_number).serial}
     for name in "rb":
         fleet.authenticators[name]._revoked = lambda: revoked
-    fleet.network.run(3_000)
-    assert fleet.network.retained("r") == fleet.network.retained("b") == {"x": b"1"}
+    fleet.reconnect_until_hello()
+    if not is_direct:
+        fleet.mesh().mark_hub_link("r")
+    network.run(5_000)
+    assert network.retained("r") == {"x": b"1"}
+    assert fleet.received() == [("x", b"1")] * is_direct

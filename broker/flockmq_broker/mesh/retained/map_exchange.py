@@ -74,6 +74,7 @@ class MapExchange:
         "entries_due",
         "floor",
         "graves",
+        "is_direct",
         "newer",
         "queues",
         "ranges_due",
@@ -87,6 +88,8 @@ class MapExchange:
         """The floor in the neighbour's digest; None before the first one. It is 0 after release 0.7.0."""
         self._offered: dict[str, int] = {}
         """By topic: the stamp of the value below that floor which the neighbour has got."""
+        self.is_direct = True
+        """False for a link through a hub, on which the neighbour has shown no certificate."""
         self.graves = GraveExchange(now_ns)
         self.differences = Differences()
         self.difference = 0

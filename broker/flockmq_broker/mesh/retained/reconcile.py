@@ -37,7 +37,12 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
-from flockmq_broker.mesh.retained.retained_map import RetainedEntry, entry_of, retained_message
+from flockmq_broker.mesh.retained.retained_map import (
+    Proof,
+    RetainedEntry,
+    entry_of,
+    retained_message,
+)
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.will_deduplication import is_copy
 from flockmq_broker.mesh.wire import frame
@@ -281,6 +286,8 @@ class Reconciler:
             return
         record_body = encode_control_body(Proofs([(topic, head, body)]))
         if not guard.is_authentic(peer, frame.PROOFS, record_body, header, head, body, now_ns):
+            return
+        if guard.is_void(topic, entry_of(origin, message), Proof(head, body)):
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):
             self._accept(

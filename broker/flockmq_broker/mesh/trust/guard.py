@@ -4,6 +4,9 @@
 the neighbour that sent it. Relays must check what they forward, so a forged bundle counts as a bad frame from the
 neighbour. If the neighbour may simply know other keys than this device, the bundle is only dropped and counted.
 
+**Revocations.** No bundle of a revoked device is accepted. But the retained values that the fleet has from it stay, and
+must reach new boards too. So their proofs still count from a neighbour that has shown its own certificate.
+
 **Permissions.** The topic contract defines what a device may publish (`Authenticator.authorise`). A message that its
 origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded anyway, because the sequence
 must stay complete, and every receiver refuses the same messages.
@@ -23,8 +26,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS
+from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
-from flockmq_broker.mesh.wire.frame import InvalidFrameError
+from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
 
 if TYPE_CHECKING:
@@ -83,7 +87,7 @@ class BundleGuard:
         if authenticator is None:
             return True
         fault = authenticator.check_tag(header, covered_bytes(header, head), body)
-        if fault is None:
+        if fault is None or (fault.is_revoked and kind == PROOFS and peer.exchange.is_direct):
             return True
         if fault.signer:
             state.counters["tags_waiting"] += 1
@@ -98,17 +102,14 @@ class BundleGuard:
         return False
 
     def has_revoked_proof(self, topic: str) -> bool:
-        """Return whether neighbours refuse a retained value because the device that has signed its proof is revoked."""
+        """Return whether a revoked device has signed a value's proof, which hubs and earlier releases do not pass on."""
         return self._is_revoked(self._state.retained.proof(topic))
 
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
-        """Return whether a value rests on a revoked device's word alone, like that device's status.
-
-        No new board accepts such a value, and no other device may publish it again. So all devices drop it.
-        """
+        """Return whether a value is a status that a revoked device has signed. Its rank could silence a successor."""
         return (
             self._authenticator is not None
-            and bool(entry.payload)
+            and share_of(topic) == CONTROL
             and self._is_revoked(proof)
             and not self._authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
         )
@@ -175,8 +176,8 @@ class BundleGuard:
     def is_deleted(self, topic: str, entry: RetainedEntry) -> bool:
         """Return whether a grave deletes an entry.
 
-        Any device can forge a grave. So none deletes what an operator has signed, nor a value that needs a proof, that
-        only its origin may delete, and whose tombstone would still be in the map.
+        Any neighbour can forge a grave. So none deletes what an operator has signed, nor a value that needs a proof and
+        is so recent that its signed tombstone would still be in the map.
         """
         retained, authenticator = self._state.retained, self._authenticator
         if not retained.is_buried(topic, entry):
@@ -184,8 +185,7 @@ class BundleGuard:
         if authenticator is None:
             return True
         is_protected = entry.clock >= retained.floor and authenticator.needs_proof(topic)
-        deleter = _ANYBODY if is_protected else entry.origin
-        return authenticator.may_publish(deleter, topic, b"", entry.rank)
+        return not is_protected and authenticator.may_publish(entry.origin, topic, b"", entry.rank)
 
     def count_refused(self, origin: str, topic: str, count: int = 1) -> None:
         """Count refused messages of an origin."""

@@ -250,8 +250,6 @@ class BundleAuthenticator:
             return TagFault("its certificate had expired; there may be a newer one", signer=number)
         if signer.name != header.origin:
             return _WRONG_SIGNER
-        if signer.serial in self._revoked():
-            return _REVOKED
         if body and sha256(body).digest() != tag[8:_SIGN_COVERED]:
             return _BAD_BODY
         try:
@@ -260,7 +258,7 @@ class BundleAuthenticator:
         except InvalidSignature:
             return _BAD_TAG
         self.signers.mark_used(number)
-        return None
+        return _REVOKED if signer.serial in self._revoked() else None
 
     def authorise(self, header: Header, messages: list[Message]) -> Authorisation | None:
         """Return which messages of an authentic bundle its origin may not publish; None if it may publish all."""
