@@ -211,6 +211,15 @@ def test_outbox_returns_bundles_by_priority_and_then_in_order():
     assert (outbox.count, outbox.size_bytes) == (0, 0)
 
 
+def test_lone_bundle_counts_as_queued_and_is_not_added_twice():
+    outbox, bundle = Outbox(), stored(1, 1)
+    outbox.add(bundle)
+    assert (outbox.lone, outbox.count, outbox.size_bytes) == (bundle, 1, bundle.weight_bytes)
+    assert outbox.has_reliable((bundle.stream, bundle.position, ""))
+    outbox.add(bundle)
+    assert pop_all(outbox) == [bundle]
+
+
 def outbox_behind():
     """Return an empty outbox whose neighbour was behind when the last turn ended."""
     outbox = Outbox()

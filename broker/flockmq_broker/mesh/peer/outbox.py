@@ -57,6 +57,8 @@ _DROP_ORDER: Final = [
     CONTROL,
 ]
 _DROPPABLE_ORDER: Final = [each for each in _DROP_ORDER if each in DROPPABLE]
+LONE_BYTES_MAX: Final = 16 * 1024
+"""The largest bundle that may skip the queues: a large track report, and far less than any limit of the outbox."""
 _BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
 """The least that a bundle adds to the backlog, so that many small bundles are congestion too."""
 
@@ -77,6 +79,9 @@ class Outbox:
     Expired best-effort bundles are dropped. When the outbox is full, the oldest of the least urgent bundles is dropped.
     That is safe: a best-effort bundle may be skipped, repair fetches a reliable bundle, and the origin of a unicast
     bundle retransmits it.
+
+    On an idle link, most bundles leave before the next one comes. So a small one that is alone stays out of the queues
+    until it has to wait.
     """
 
     __slots__ = (
@@ -88,12 +93,13 @@ class Outbox:
         "_lagging_bytes",
         "_last_class",
         "_queues",
+        "_reliable",
         "conflated",
         "count",
         "dropped",
         "lag_bytes",
         "lag_count",
-        "reliable",
+        "lone",
         "size_bytes",
     )
 
@@ -101,7 +107,9 @@ class Outbox:
         self._queues: list[deque[Slot]] = [deque() for _ in range(CLASSES)]
         self._fresh: dict[tuple[Stream, bool], Slot] = {}
         """The newest best-effort bundle of each stream, apart for timely ones."""
-        self.reliable: set[BundleId] = set()
+        self.lone: EncodedBundle | None = None
+        """The only bundle, while it is in no queue."""
+        self._reliable: set[BundleId] = set()
         """The reliable bundles that are queued."""
         self.size_bytes = 0
         """Header and body bytes queued."""
@@ -121,6 +129,8 @@ class Outbox:
     @property
     def backlog_bytes(self) -> int:
         """The size of the bundles for which publishers have to wait."""
+        if self.lone is not None:
+            return 0
         least_bytes = (self.count - self._droppable_count - self.lag_count) * _BYTES_PER_BUNDLE
         return max(self.size_bytes - self._droppable_bytes - self.lag_bytes, least_bytes)
 
@@ -130,21 +140,43 @@ class Outbox:
             self._droppable_bytes >= CONGESTED_BYTES or self._droppable_count >= CONGESTED_BUNDLES
         )
 
+    def has_reliable(self, bundle: BundleId) -> bool:
+        """Return whether a reliable bundle waits here."""
+        self._queue_lone()
+        return bundle in self._reliable
+
     def classes(self) -> list[int]:
         """Return the classes that have bundles."""
+        self._queue_lone()
         if self.count and len(self._queues[self._last_class]) == self.count:
             return [self._last_class]
         return [each for each, queue in enumerate(self._queues) if queue]
 
     def add(self, stored: EncodedBundle) -> None:
         """Queue a bundle, unless it is reliable and queued already."""
+        if self.count or stored.weight_bytes > LONE_BYTES_MAX or self._is_behind or self._lagging:
+            self._queue_lone()
+            self._queue(stored)
+        else:
+            self.lone, self.count, self.size_bytes = stored, 1, stored.weight_bytes
+
+    def remove_lone(self) -> None:
+        """Remove `lone`, which leaves the outbox empty."""
+        self.lone, self.count, self.size_bytes = None, 0, 0
+
+    def _queue_lone(self) -> None:
+        if (stored := self.lone) is not None:
+            self.remove_lone()
+            self._queue(stored)
+
+    def _queue(self, stored: EncodedBundle) -> None:
         header, slot = stored.header, [stored]
         traffic_class = class_of(header)
         if header.lane & KEPT:
             bundle = id_of(stored)
-            if bundle in self.reliable:
+            if bundle in self._reliable:
                 return
-            self.reliable.add(bundle)
+            self._reliable.add(bundle)
             if self._lagging and self._lags(stored):
                 traffic_class = LAGGING
         else:
@@ -165,7 +197,7 @@ class Outbox:
         self._drop_excess()
 
     def pop(self, traffic_class: int, now_ns: int, *, pieces: bool = True) -> EncodedBundle | None:
-        """Return the next bundle of a class, or None.
+        """Return the next bundle of one of the `classes`, or None.
 
         Expired best-effort bundles are skipped; expired reliable bundles are returned, to be sent as headers. If
         `pieces` is False, a piece of a large message stays queued and blocks the rest of its class.
@@ -180,12 +212,14 @@ class Outbox:
     def set_behind(self, *, is_behind: bool) -> None:
         """Set whether the neighbour is behind. When it falls behind, the best-effort bundles are set apart."""
         if is_behind and not self._is_behind:
+            self._queue_lone()
             for each in (NORMAL, TELEMETRY, BULK):
                 self._move(each, SURPLUS, lambda stored: not stored.header.lane & KEPT)
         self._is_behind = is_behind
 
     def let_streams_lag(self) -> None:
         """Set the reliable streams apart that have at least an average share of the queue, until they catch up."""
+        self._queue_lone()
         sizes: dict[Stream, int] = {}
         for each in (NORMAL, TELEMETRY, BULK):
             for (stored,) in self._queues[each]:
@@ -200,8 +234,9 @@ class Outbox:
         """Drop all queued bundles."""
         for queue in self._queues:
             queue.clear()
+        self.lone = None
         self._fresh.clear()
-        self.reliable.clear()
+        self._reliable.clear()
         self._lagging.clear()
         self._lagging_bytes = self.lag_bytes = self.lag_count = 0
         self.size_bytes = self.count = self._droppable_bytes = self._droppable_count = 0
@@ -238,7 +273,7 @@ class Outbox:
         stored = slot[0]
         self._account(traffic_class, -1, -stored.weight_bytes)
         if stored.header.lane & KEPT:
-            self.reliable.discard(id_of(stored))
+            self._reliable.discard(id_of(stored))
         else:
             key = (stored.stream, is_timely(stored.header))
             if self._fresh.get(key) is slot:
