@@ -54,6 +54,8 @@ class BytecodeCounter:
         self._counts: dict[tuple[str, CodeType], Callable[[], int]] = {}
 
     def __enter__(self) -> None:
+        # Python 3.12 reports opcodes only if some frame has asked for them before tracing starts.
+        sys._getframe().f_trace_opcodes = True  # noqa: SLF001 - it is documented
         sys.settrace(self._on_call)
 
     def __exit__(self, *_: object) -> None:
@@ -81,8 +83,10 @@ class BytecodeCounter:
         while caller and not cause:
             cause, caller = self._causes.get(caller.f_trace, ""), caller.f_back
         key = cause or OTHER, frame.f_code
+        # Python 3.13 reports opcodes only if the frame has its tracer when it asks for them.
+        frame.f_trace = self._tracers.get(key) or self._add_tracer(key)
         frame.f_trace_lines, frame.f_trace_opcodes = False, True
-        return self._tracers.get(key) or self._add_tracer(key)
+        return frame.f_trace
 
     def _add_tracer(self, key: tuple[str, CodeType]) -> Callable[..., None]:
         count = 0
