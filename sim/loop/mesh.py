@@ -157,7 +157,7 @@ class StandInNode:
     async def committed(self) -> None:
         """Return at once, since disks take no time."""
 
-    def send_now(self) -> None:
+    def send_now(self, *, delivers: bool = True) -> None:
         """Do nothing, since each message is sent at once."""
 
     def serve(self, service: str, handler: object) -> None:
