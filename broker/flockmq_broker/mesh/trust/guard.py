@@ -102,7 +102,7 @@ class BundleGuard:
         return False
 
     def has_revoked_proof(self, topic: str) -> bool:
-        """Return whether a revoked device has signed a value's proof, which hubs and earlier releases do not pass on."""
+        """Return whether a revoked device has signed a value's proof, which earlier releases refuse."""
         return self._is_revoked(self._state.retained.proof(topic))
 
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
