@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.datagrams.channel import Channel
 from flockmq_broker.mesh.interest.arrivals import Arrivals
+from flockmq_broker.mesh.leaves import attachments
 from flockmq_broker.mesh.leaves.attachments import Attachments
 from flockmq_broker.mesh.leaves.link_role import WIRED, WIRELESS
 from flockmq_broker.mesh.limits import MS
@@ -47,10 +48,14 @@ PLANTS: Final = {
         "every value takes both ways", "", Arrivals, "needs_no_link", lambda _: lambda *_: False
     ),
     "no-probes": PlantedBug(
-        "a dead uplink waits for its time-out", "", Attachments, "probe", lambda _: lambda *_: None
+        "a dead uplink waits for its time-out", "", Attachments, "_ping", lambda _: lambda *_: None
     ),
     "one-backbone": PlantedBug(
-        "a split goes unnoticed", "", Attachments, "_nearest_root", lambda _: lambda *_: ("c0", 1)
+        "a split goes unnoticed",
+        "",
+        attachments,
+        "plan_wired",
+        lambda real: lambda _, peers: real("c0", peers),
     ),
 }
 

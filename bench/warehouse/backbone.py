@@ -12,7 +12,9 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from bench.warehouse.graph import is_leaf
+import msgspec
+
+from bench.warehouse.graph import HAS_LEAVES, is_leaf
 from bench.warehouse.packets import bundle_of
 from bench.warehouse.stand_ins import Topics
 from bench.warehouse.wires import DelayedPipe, frames_to
@@ -63,7 +65,13 @@ class Backbone:
         hello = control.Hello(
             frame.PROTOCOL, NAME, 1, 0, clock, heard=True, unpacks=True, stamp=stamp
         )
-        self._tell(name, hello)
+        if listens and HAS_LEAVES:
+            # Its name makes it the root of all listeners. Release 0.7.0 ignores the last field, the distance.
+            self._tell(name, msgspec.structs.replace(hello, medium=1))
+            attachment = msgspec.msgpack.encode([1, NAME, 0, 0, 0, 0])
+            self._reply(name, frame.encode_record(frame.ATTACHMENT, attachment))
+        else:
+            self._tell(name, hello)
         self._reply(name, frame.encode_credit(2**50))
         if listens:
             self._mutes[name] = PeerMutes()

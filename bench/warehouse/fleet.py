@@ -14,7 +14,7 @@ from bench.common.processes import BenchFailed
 from bench.warehouse.backbone import Backbone
 from bench.warehouse.clock import IS_MEASURED
 from bench.warehouse.devices import MODEL, Eyes, agent_config, node_config, pack_model
-from bench.warehouse.graph import HAS_LEAVES, Graph, is_leaf
+from bench.warehouse.graph import Graph, is_leaf
 from bench.warehouse.hall import PROBE, ROBOT, is_robot
 from bench.warehouse.packets import PacketLog
 from bench.warehouse.stand_ins import StandIn, Topics
@@ -42,8 +42,6 @@ LINKING_S: Final = 1
 """Time for new links to pass the check for duplicate names, and to exchange hellos."""
 NEAR_M: Final = 40
 """The measured device gets no more than samples from observers beyond this distance, unless it relays them."""
-DETOUR_S: Final = 0.02
-"""The delay of a link that only shows two listeners that they are in one mesh. No tree uses it."""
 
 
 class Fleet:
@@ -171,8 +169,6 @@ class Fleet:
         for name in self.stand_ins:
             if name in relays or name not in listeners:
                 backbone.connect(name, listens=name in relays)
-        for one, other in itertools.pairwise(relays if HAS_LEAVES else ()):
-            link_in_memory(self._nodes[one], self._nodes[other], DETOUR_S)
         await self._link(self._real_links())
         if not self._hall.has_shelves:
             self.stand_ins[relays[0]].remember_pallets()

@@ -1,17 +1,20 @@
 """A wireless device uses one uplink wherever the mesh stays connected without it, and values reach it once."""
 
+import msgspec
 import pytest
 
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
+from flockmq_broker.mesh.leaves.link_role import NEUTRAL, UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.mesh.limits import MS, TICK_MS
 from flockmq_broker.mesh.wire.control import Attachment, IHave, encode_control
-from flockmq_broker.mesh.wire.frame import encode_frame
+from flockmq_broker.mesh.wire.frame import ATTACHMENT, encode_frame, encode_record
 from sim import graphs
 from sim.faults.plants import planted
 from sim.leaves import PLANTS, LeafRun
 from sim.network import Network
+from sim.path import PathConditions
 
 TRIANGLE = [("a", "b"), ("a", "r"), ("b", "r")]
+TWO_LEAVES = [*TRIANGLE, ("a", "s"), ("b", "s"), ("r", "s")]
 
 
 def hall(edges=TRIANGLE, **media):
@@ -36,7 +39,7 @@ def sent(network, name):
 def test_leaf_gets_each_bundle_once_and_neither_relays_nor_announces():
     network = hall()
     for name in "abr" * 3:
-        network.publish(name, "t", name.encode(), qos=1, priority=1)
+        network.publish(name, "t", name.encode(), qos=1)
         network.run(200)
     assert uses(network) == {"a": "uplink", "b": "spare"}
     assert (sent(network, "r"), sent(network, "b")["r"]) == ({"a": 3, "b": 0}, 0)
@@ -66,15 +69,51 @@ def test_leaf_joins_a_split_backbone_and_retires_when_it_has_healed():
     network.run(20)
     assert network.payloads("d") == [b"across"]
     network.heal()
-    network.run(100)
+    network.run(1_000)
     assert sorted(uses(network).values()) == ["spare", "uplink"]
 
 
-def test_link_between_leaves_wakes_when_one_loses_its_only_uplink():
-    network = hall([("a", "r"), ("a", "s"), ("r", "s")])
-    assert uses(network) == {"a": "uplink", "s": "spare"}
-    network.partition([("a", "r")])
+def test_flooded_event_takes_the_spares():
+    network = hall(TWO_LEAVES)
+    network.kill("a", silent=True)
+    for name in "brs":
+        network.publish(name, "t", name.encode(), qos=1, priority=1)
+    network.run(1)
+    assert [len(network.payloads(name)) for name in "brs"] == [3, 3, 3]
+
+
+@pytest.mark.parametrize("slow", [["ab"], ["ar", "br"], ["as", "bs"]])
+def test_link_between_leaves_wakes_while_the_way_over_the_uplinks_is_slow(slow):
+    network = hall(TWO_LEAVES)
+    for delay_ms, use in ((30, ""), (1, "spare")):
+        for source, target in slow:
+            network.path(source, target).conditions = PathConditions(delay_ms, 0)
+        network.run(26_000 if delay_ms > 1 else 6_000)
+        assert uses(network)["s"] == uses(network, "s")["r"] == use
+
+
+def test_link_across_a_long_backbone_does_not_rest():
+    ends = [("a", "r"), ("b", "r"), ("m", "s"), ("n", "s"), ("r", "s")]
+    network = hall([*graphs.line("abcdefghijklmn"), *ends])
+    assert uses(network) == {"a": "uplink", "b": "spare", "s": ""}
+
+
+def test_wired_device_that_names_no_distance_serves_no_leaf():
+    """Release 0.7.0 joins a backbone over any link, however long."""
+    network = hall()
+    record = encode_record(ATTACHMENT, msgspec.msgpack.encode([99, "a", 1, 0, 0]))
+    network.devices["r"].running.receive("b", encode_frame([record]), network.now_ns)
+    network.turn("r")
+    assert uses(network) == {"a": "", "b": ""}
+
+
+def test_link_between_leaves_wakes_when_one_loses_its_second_way():
+    network = hall(TWO_LEAVES)
+    assert uses(network) == {"a": "uplink", "b": "spare", "s": "spare"}
+    network.partition([("b", "r")])
     network.run(10)
+    assert uses(network) == {"a": "", "s": ""}
+    network.partition([("a", "r")])
     network.publish("a", "t", b"around")
     network.run(10)
     assert network.payloads("r") == [b"around"]
@@ -90,20 +129,22 @@ def test_chain_beyond_the_hop_limit_settles_and_stays_connected():
     assert all(network.payloads(name) == [b"far"] for name in names)
 
 
-def test_device_that_is_plugged_in_stops_being_a_leaf():
+@pytest.mark.parametrize("medium", [WIRED, NEUTRAL])
+def test_device_with_another_medium_stops_being_a_leaf(medium):
     network = hall()
-    network.devices["r"].running.set_medium(WIRED, network.now_ns)
+    network.devices["r"].running.set_medium(medium, network.now_ns)
     network.turn("r")
     network.run(10)
     assert {*uses(network).values(), *uses(network, "b").values()} == {""}
 
 
-def test_messages_that_a_dead_uplink_has_swallowed_arrive_once():
+@pytest.mark.parametrize("qos", [0, 1])
+def test_messages_that_a_dead_uplink_has_swallowed_arrive_once(qos):
     network = hall()
     network.kill("a", silent=True)
     for name in "br":
-        network.publish(name, "t", name.encode(), qos=1)
-    network.run(1_500)
+        network.publish(name, "t", name.encode(), qos=qos)
+    network.run(500)
     assert sorted(network.payloads("b")) == sorted(network.payloads("r")) == [b"b", b"r"]
 
 
@@ -123,8 +164,8 @@ def test_stalled_radio_loses_no_message_at_qos_0(stalls_ms):
     assert network.payloads("r").count(b"on") == 100
 
 
-def test_leaf_whose_parent_dies_gets_a_muted_topic_from_its_other_uplink_at_once():
-    edges = [("a", "r"), ("a", "s"), ("b", "r"), *graphs.line("bcdes")]
+def test_leaf_whose_parent_dies_gets_a_muted_topic_from_its_uplink_at_once():
+    edges = [("a", "r"), ("a", "s"), ("c", "r"), ("d", "s"), ("b", "r"), *graphs.line("bcdes")]
     network = hall(edges)
     network.devices["s"].running.sample("report", 2_000)
     network.devices["r"].running.muting.readers.append(lambda _: True)
@@ -166,7 +207,12 @@ def test_lost_attachment_is_repeated():
 
 @pytest.mark.parametrize(
     "record",
-    [Attachment(9, "x" * 33, 0, 0, 0), Attachment(9, "a", -1, 0, 0), Attachment(9, "a", 0, 3, 0)],
+    [
+        Attachment(9, "a", 0, 0, 0, -1),
+        Attachment(9, "x" * 33, 0, 0, 0),
+        Attachment(9, "a", -1, 0, 0),
+        Attachment(9, "a", 0, 3, 0),
+    ],
 )
 def test_invalid_attachment_is_a_bad_frame(record):
     network = hall()

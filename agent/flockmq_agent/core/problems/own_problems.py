@@ -138,6 +138,12 @@ def _links(
             "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
             "check this device's network, and whether the other devices are running", FAILING, after_s=ALONE_S,
         )  # fmt: skip
+    for name in report.black_holes:
+        yield ProblemFinding(
+            "link", f"the path to {name} drops large packets", "small packets pass, but a large message stops the link",
+            "lower the MTU of both devices to that of the path, or let its VPN or router clamp the TCP MSS",
+            about=f"{name}/mtu",
+        )  # fmt: skip
     for name, failure in report.dial_failures.items():
         if name not in linked:
             yield from _unreachable(name, report.closed_links.get(name, failure), states.get(name))

@@ -378,6 +378,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}
     closed_links: dict[str, str] = {}
+    black_holes: list[str] = []
+    """The neighbours whose path has dropped large packets lately."""
     hubs: list[HubStatus] = []
     bridges: list[BridgeStatus] = []
     refused_tags: dict[str, int] = {}

@@ -1,13 +1,8 @@
-"""Decides the role of each link, so that a wireless device is a leaf wherever the mesh stays connected without it.
+"""Agrees on the role of each link with its neighbour, and replaces a leaf's uplink when it fails.
 
-Wired devices that reach each other over links between wired devices form a *backbone*. It is named after its *root*,
-the smallest id, which they find by distance vector (RIP, RFC 2453). Of a wireless device's links into one backbone, one
-is its uplink and the others are spares. A link between two wireless devices is a spare while both have an uplink into
-the same backbone. All other links stay ordinary.
-
-So a link is a spare only if another path joins its ends. A device whose other links are all spares has nobody to relay
-or announce to, and one that is the only way between two parts relays like any other. Digests also cross spares, so no
-reliable bundle depends on these decisions.
+`plan.py` has the rule for the roles. A link is a spare only if another path joins its ends. A device whose other links
+are all spares has nobody to relay or announce to, and one that is the only way between two parts relays like any other.
+Digests also cross spares, so no reliable bundle depends on these decisions.
 """
 
 from __future__ import annotations
@@ -16,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.leaves.link_role import (
     ALL_LANES,
-    HOPS_MAX,
     ORDINARY,
     SPARE,
     UNKNOWN,
@@ -24,12 +18,17 @@ from flockmq_broker.mesh.leaves.link_role import (
     WIRED,
     WIRELESS,
 )
+from flockmq_broker.mesh.leaves.plan import Plan, plan_wired, plan_wireless
 from flockmq_broker.mesh.leaves.shared_frames import AwaitedLanes
+from flockmq_broker.mesh.leaves.withheld import WITHHELD_MS
 from flockmq_broker.mesh.limits import MS, WORK_REQUEST
+from flockmq_broker.mesh.ticks import next_tick_ns
 from flockmq_broker.mesh.wire.control import Attachment
 from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.mesh.interest.muting import Muting
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.log import EncodedBundle
@@ -43,6 +42,8 @@ ANSWER_MS: Final = 80
 another round trip to answer, and the report at 400 ms is the last that can prevent a fallback at 500 ms."""
 PROBE_MS: Final = 150
 """The least time between two probes of an uplink: one with each report at 5 Hz, and with every second at 10 Hz."""
+QUIET_MS: Final = 200
+"""An uplink that is silent for this long is probed at the next tick. In a busy hall it brings a frame at each tick."""
 
 
 class Attachments:
@@ -56,6 +57,9 @@ class Attachments:
         """This device's uplinks, one for each backbone, that into the backbone with most neighbours first."""
         self.needs_review = False
         """Whether `review` is to be called at the end of this turn."""
+        self.overdue_watchers: list[Callable[[], None]] = []
+        """Called when an uplink becomes overdue."""
+        self._has_spares = False
 
     def on_record(self, peer: Peer, record: Attachment, now_ns: int) -> None:
         """Note a neighbour's record, unless a later one has overtaken it.
@@ -77,6 +81,12 @@ class Attachments:
         if role.asked_ns is None and self.medium == WIRELESS:
             role.asked_ns, self._state.timers_changed = now_ns, True
 
+    def on_pong(self, peer: Peer) -> None:
+        """Follow the least round trip of a link."""
+        rtt_ms = (peer.window.least_rtt_ns + MS // 2) // MS
+        if rtt_ms != peer.role.rtt_ms:
+            peer.role.rtt_ms, self.needs_review = rtt_ms, True
+
     def on_heard(self, peer: Peer) -> None:
         """Note the first frame since a probe."""
         role = peer.role
@@ -85,11 +95,10 @@ class Attachments:
             role.is_overdue, self.needs_review = False, True
 
     def probe(self, now_ns: int) -> None:
-        """Ask the uplinks for a sign of life, because a latest value depends on them."""
+        """Ask the uplinks for a sign of life."""
         for peer in self.uplinks:
             if peer.role.asked_ns is None and now_ns - peer.role.probed_ns >= PROBE_MS * MS:
-                peer.send_ping(now_ns)
-                self.on_ping_sent(peer, now_ns)
+                self._ping(peer, now_ns)
 
     def on_own_bundle(self, stored: EncodedBundle, now_ns: int) -> None:
         """Add a probe to a latest value of this device that somebody behind an uplink reads."""
@@ -108,17 +117,36 @@ class Attachments:
             self.needs_review = True
 
     def next_ns(self) -> int | None:
-        """Return when `handle_timer` may find an uplink overdue; None if no probe is open."""
-        due = [at_ns for peer in self.uplinks if (at_ns := _overdue_ns(peer)) is not None]
+        """Return when `handle_timer` may find an uplink quiet or overdue; None if neither can happen."""
+        due = [at_ns for peer in self.uplinks if (at_ns := self._due_ns(peer)) is not None]
         return min(due) if due else None
 
+    def _due_ns(self, peer: Peer) -> int | None:
+        """Return when a link's open probe is overdue, or else when it needs one."""
+        role = peer.role
+        if role.asked_ns is not None:
+            return None if role.is_overdue else role.asked_ns + ANSWER_MS * MS + (peer.rtt_ns or 0)
+        if role.sent.use == UPLINK and self._has_spares:
+            return next_tick_ns(peer.last_received_ns + QUIET_MS * MS)
+        return None
+
     def handle_timer(self, now_ns: int) -> None:
-        """Mark the links whose probes are overdue."""
+        """Probe the uplinks that are quiet, and mark the links whose probes are overdue."""
         for peer in self._state.peers.values() if self.medium == WIRELESS else ():
-            if (at_ns := _overdue_ns(peer)) is not None and now_ns >= at_ns:
-                peer.role.is_overdue = self.needs_review = True
-                if peer in self.uplinks:
-                    self._probe_spares(now_ns)
+            if (at_ns := self._due_ns(peer)) is None or now_ns < at_ns:
+                continue
+            if peer.role.asked_ns is None:
+                self._ping(peer, now_ns)
+                continue
+            peer.role.is_overdue = self.needs_review = True
+            if peer in self.uplinks:
+                self._probe_spares(now_ns)
+                for watcher in self.overdue_watchers:
+                    watcher()
+
+    def _ping(self, peer: Peer, now_ns: int) -> None:
+        peer.send_ping(now_ns)
+        self.on_ping_sent(peer, now_ns)
 
     def _probe_spares(self, now_ns: int) -> None:
         """Count the spares as overdue until they answer, since the whole radio may have stalled.
@@ -127,8 +155,7 @@ class Attachments:
         """
         for peer in self._state.peers.values():
             if peer.role.use == SPARE and peer.role.medium == WIRED:
-                peer.send_ping(now_ns)
-                self.on_ping_sent(peer, now_ns)
+                self._ping(peer, now_ns)
                 peer.role.is_overdue = True
 
     def review(self, now_ns: int) -> None:
@@ -139,50 +166,21 @@ class Attachments:
         everyone = list(self._state.peers.values())
         peers = [peer for peer in everyone if peer.hello is not None and peer.role.medium]
         if self.medium == WIRED:
-            uses: dict[str, int] = {}
-            root, hops = self._nearest_root(peers)
-            self.uplinks, awaited = [], 0
+            plan = plan_wired(self._state.device, peers)
         else:
-            uses, root = self._choose_uses(peers)
-            relays = len(everyone) > 1 + list(uses.values()).count(SPARE)
-            hops, awaited = HOPS_MAX, ALL_LANES if relays else self._awaited.lanes
+            plan = plan_wireless(peers) if self.medium == WIRELESS else Plan()
+        spares = list(plan.uses.values()).count(SPARE)
+        awaited = ALL_LANES if len(everyone) > 1 + spares else self._awaited.lanes
+        self.uplinks, self._has_spares, self._state.timers_changed = plan.uplinks, spares > 0, True
         changed = []
         for peer in peers:
-            role, use = peer.role, uses.get(peer.name, ORDINARY)
-            sent, lanes = role.sent, awaited if use == UPLINK else 0
-            if (sent.root, sent.hops, sent.use, sent.awaited) != (root, hops, use, lanes):
-                role.sent = Attachment(sent.number + 1, root, hops, use, lanes)
-                peer.send(role.sent)
+            role, use = peer.role, plan.uses.get(peer.name, ORDINARY)
+            _tell(peer, plan, use, awaited if use == UPLINK else 0)
             if (agreed := max(use, role.received.use)) != role.use:
                 changed.append((peer, role.use))
                 role.use = agreed
         for peer, former in changed:
             self._on_new_role(peer, former, now_ns)
-
-    def _nearest_root(self, peers: list[Peer]) -> tuple[str, int]:
-        """Return the root of this wired device's backbone, and the number of links to it."""
-        best = (self._state.device, 0)
-        for peer in peers:
-            offer = peer.role.received
-            if offer.hops + 1 < HOPS_MAX and offer.root != self._state.device:
-                best = min(best, (offer.root, offer.hops + 1))
-        return best
-
-    def _choose_uses(self, peers: list[Peer]) -> tuple[dict[str, int], str]:
-        """Return this wireless device's uplinks and spares, and the root of its first uplink if that answers."""
-        # Hubs and steady links answer too slowly for a probe.
-        peers = [peer for peer in peers if peer.window.is_paced]
-        backbones: dict[str, list[Peer]] = {}
-        for peer in peers:
-            if peer.role.received.hops < HOPS_MAX:
-                backbones.setdefault(peer.role.received.root, []).append(peer)
-        by_size = sorted([(-len(members), root) for root, members in backbones.items()])
-        self.uplinks = [_best_uplink(backbones[root]) for _, root in by_size]
-        reached = [peer.role.received.root for peer in self.uplinks if not peer.role.is_overdue]
-        uses = {peer.name: SPARE for members in backbones.values() for peer in members}
-        uses.update({peer.name: SPARE for peer in peers if peer.role.received.root in reached})
-        uses.update({peer.name: UPLINK for peer in self.uplinks})
-        return uses, reached[0] if reached else ""
 
     def _on_new_role(self, peer: Peer, former: int, now_ns: int) -> None:
         state = self._state
@@ -191,22 +189,25 @@ class Attachments:
         if peer.role.use == SPARE:
             state.routes.forget_peer(peer.name)
         elif former == SPARE:
-            # What the former uplink has not passed on is repaired, or repeated as a sample.
+            # What the former uplink has not passed on is repaired, or repeated.
             state.counters["spares_used"] += 1
             peer.digest_due = state.timers_changed = True
+            peer.role.repeats_until_ns = now_ns + WITHHELD_MS * MS
+            for stored in peer.role.withheld.take(now_ns):
+                peer.outbox.add(stored)
             if peer in self.uplinks:
                 state.origin.sampler.hurry_all()
                 self.probe(now_ns)
 
 
-def _best_uplink(members: list[Peer]) -> Peer:
-    """Return the link into a backbone that answers; among several the present uplink, or else the oldest."""
-    ranks = [(peer.role.is_overdue, peer.role.sent.use != UPLINK) for peer in members]
-    return members[ranks.index(min(ranks))]
-
-
-def _overdue_ns(peer: Peer) -> int | None:
-    role = peer.role
-    if role.asked_ns is None or role.is_overdue:
-        return None
-    return role.asked_ns + ANSWER_MS * MS + (peer.rtt_ns or 0)
+def _tell(peer: Peer, plan: Plan, use: int, awaited: int) -> None:
+    """Update the record for a neighbour. A mere change of distance is frequent, and waits for the next PONG."""
+    sent, root = peer.role.sent, plan.roots.get(peer.name, "")
+    before = (sent.root, sent.hops, sent.use, sent.awaited, sent.distance_ms is None)
+    is_news = before != (root, plan.hops, use, awaited, plan.distance_ms is None)
+    if is_news or sent.distance_ms != plan.distance_ms:
+        peer.role.sent = Attachment(
+            sent.number + 1, root, plan.hops, use, awaited, plan.distance_ms
+        )
+    if is_news:
+        peer.send(peer.role.sent)

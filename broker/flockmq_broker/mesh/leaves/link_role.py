@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from flockmq_broker.mesh.leaves.withheld import Withheld
 from flockmq_broker.mesh.wire.control import Attachment
 
 __all__ = [
@@ -11,6 +12,7 @@ __all__ = [
     "DETACHED",
     "HOPS_MAX",
     "MEDIUM_NAMES",
+    "NEUTRAL",
     "ORDINARY",
     "SPARE",
     "UNKNOWN",
@@ -25,6 +27,8 @@ UNKNOWN: Final = 0
 """The medium of a node without an agent, and of releases up to 0.6.0. All its links are ordinary."""
 WIRED: Final = 1
 WIRELESS: Final = 2
+NEUTRAL: Final = 3
+"""What a device says that is no leaf and serves none for now. Unlike UNKNOWN, it may follow another medium."""
 MEDIUM_NAMES: Final = {WIRED: "wired", WIRELESS: "wireless"}
 
 ORDINARY: Final = 0
@@ -32,7 +36,7 @@ ORDINARY: Final = 0
 UPLINK: Final = 1
 """Both ends push every bundle, so the link needs no announcements or prunes."""
 SPARE: Final = 2
-"""Neither end pushes or announces. Pings, digests, requests and unicast go on."""
+"""Only flooded bundles are pushed, and nothing is announced. Pings, digests, requests and unicast go on."""
 USE_NAMES: Final = {UPLINK: "uplink", SPARE: "spare"}
 
 HOPS_MAX: Final = 16
@@ -46,7 +50,18 @@ DETACHED: Final = Attachment(0, "", HOPS_MAX, ORDINARY, 0)
 class LinkRole:
     """The role of one link, and the last ATTACHMENT record of each end."""
 
-    __slots__ = ("asked_ns", "is_overdue", "medium", "probed_ns", "received", "sent", "use")
+    __slots__ = (
+        "asked_ns",
+        "is_overdue",
+        "medium",
+        "probed_ns",
+        "received",
+        "repeats_until_ns",
+        "rtt_ms",
+        "sent",
+        "use",
+        "withheld",
+    )
 
     def __init__(self) -> None:
         self.medium = UNKNOWN
@@ -54,6 +69,11 @@ class LinkRole:
         self.sent = self.received = DETACHED
         self.use = ORDINARY
         """The greater of the uses that the two ends have asked for."""
+        self.rtt_ms: int | None = None
+        """The least recent round trip; None until it is measured."""
+        self.withheld = Withheld()
+        self.repeats_until_ns = 0
+        """Until when a former spare may bring what the neighbour has withheld."""
         self.probed_ns = 0
         """When this device last probed the neighbour."""
         self.asked_ns: int | None = None

@@ -116,6 +116,7 @@ class ControlHandler:
             self._on_hello(peer, body, now_ns)
         elif kind == frame.PONG:
             peer.on_pong(int.from_bytes(body[:8], "big"), now_ns)
+            self._attachments.on_pong(peer)
         elif kind == frame.DIGEST_REQUEST:
             steps = WORK_REQUEST + len(self._state.kept)
             peer.work_budget.charge(steps, "digest requests", now_ns)
@@ -245,6 +246,7 @@ class ControlHandler:
         state.on_peer_established(now_ns)
         state.routes.add_neighbour(peer.name)
         peer.hello = hello
+        self._tree.on_new_role(peer)
         self._muting.needs_review = True
         peer.frame_builder.packs, peer.frame_builder.skips = hello.unpacks, hello.skips
         state.log.has_met_earlier_release |= not hello.skips

@@ -84,7 +84,7 @@ class SendWindow:
         self._estimate_bytes = self._earlier_estimate_bytes = 0
         self._estimate_until_ns = 0
         self._least_rtts_ns: deque[int] = deque(maxlen=PERIODS)
-        self._least_rtt_ns = 0
+        self.least_rtt_ns = 0
         self._period_ns = now_ns
         """When the current period began."""
         self._drain_bytes = 0
@@ -135,7 +135,7 @@ class SendWindow:
             self.delivered_bytes = min(self.delivered_bytes + light_bytes, self.sent_bytes)
             self._pinged_bytes, self._delivered_ns = self.delivered_bytes, now_ns
         if now_ns >= self._estimate_until_ns:
-            lasts_ns = ESTIMATE_MS * MS + 2 * self._least_rtt_ns
+            lasts_ns = ESTIMATE_MS * MS + 2 * self.least_rtt_ns
             is_recent = now_ns < self._estimate_until_ns + lasts_ns
             self._earlier_estimate_bytes = self._estimate_bytes if is_recent else 0
             self._estimate_bytes, self._estimate_until_ns = 0, now_ns + lasts_ns
@@ -172,8 +172,8 @@ class SendWindow:
         carried_bytes = ping.sent_bytes - ping.delivered_bytes
         self._update_least_rtt(rtt_ns, now_ns, is_busy=carried_bytes >= self.step_bytes)
         taken_ns = max(now_ns - ping.delivered_ns, 1)
-        estimate_bytes = carried_bytes * (self._least_rtt_ns + _QUEUE_NS) // taken_ns
-        if rtt_ns - self._least_rtt_ns < _QUEUE_NS // 2:
+        estimate_bytes = carried_bytes * (self.least_rtt_ns + _QUEUE_NS) // taken_ns
+        if rtt_ns - self.least_rtt_ns < _QUEUE_NS // 2:
             estimate_bytes = max(estimate_bytes, 2 * carried_bytes)
         self._estimate_bytes = max(self._estimate_bytes, estimate_bytes)
         self._resize()
@@ -184,7 +184,7 @@ class SendWindow:
         rtts_ns = self._least_rtts_ns
         is_starved = is_busy and self.size_bytes == self._smallest_bytes()
         period_ms = STARVED_PERIOD_MS if is_starved else PERIOD_MS
-        period_ns = max(period_ms * MS, PERIOD_RTTS * self._least_rtt_ns)
+        period_ns = max(period_ms * MS, PERIOD_RTTS * self.least_rtt_ns)
         if rtts_ns and now_ns - self._period_ns < period_ns:
             rtts_ns[-1] = min(rtts_ns[-1], rtt_ns)
         else:
@@ -192,13 +192,13 @@ class SendWindow:
             self._period_ns = now_ns
             if is_busy:
                 self._drain_bytes, self._is_ping_due = self.sent_bytes, True
-        self._least_rtt_ns = min(rtts_ns)
+        self.least_rtt_ns = min(rtts_ns)
 
     def _smallest_bytes(self) -> int:
-        return min(RATE_MIN_BYTES_PER_MS * (self._least_rtt_ns + _QUEUE_NS) // MS, START_BYTES_MAX)
+        return min(RATE_MIN_BYTES_PER_MS * (self.least_rtt_ns + _QUEUE_NS) // MS, START_BYTES_MAX)
 
     def _resize(self) -> None:
         size_bytes = max(self._estimate_bytes, self._earlier_estimate_bytes, self._smallest_bytes())
         self.size_bytes = min(size_bytes, WINDOW_BYTES_MAX)
-        queue_bytes = self.size_bytes * _QUEUE_NS // (self._least_rtt_ns + _QUEUE_NS)
+        queue_bytes = self.size_bytes * _QUEUE_NS // (self.least_rtt_ns + _QUEUE_NS)
         self.step_bytes = max(queue_bytes, RATE_MIN_BYTES_PER_MS * QUEUE_MS) // 2

@@ -56,6 +56,7 @@ from flockmq_broker.mesh.wire.frame import (
 )
 
 __all__ = [
+    "DISTANCE_MS_MAX",
     "Ack",
     "Attachment",
     "BootId",
@@ -104,6 +105,8 @@ TotalRow = tuple[
 EntryRow = tuple[str, bytes, int, int, int, str]
 """topic, payload (empty for a deletion), qos, rank, clock, origin."""
 
+DISTANCE_MS_MAX: Final = 0xFFFF
+"""The greatest distance that an ATTACHMENT can name, far above a link's time-out."""
 _SUMS: Final = struct.Struct(">16Q")
 
 
@@ -125,7 +128,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     skips: bool = False
     """Whether the sender accepts SKIP records. Releases up to 0.6.0 do not."""
     medium: Count = 0
-    """How the sender is connected: 1 by cable, 2 by radio. Releases up to 0.6.0 do not say."""
+    """How the sender is connected: 1 by cable, 2 by radio, 3 neutral. Releases up to 0.6.0 do not say."""
     positions: Annotated[list[tuple[int, Count, Count]], msgspec.Meta(max_length=PRIORITIES)] = []
     """Lane, incarnation and sequence of the receiver's streams at the sender. Releases up to 0.7.0 send none."""
 
@@ -142,6 +145,8 @@ class Attachment(msgspec.Struct, array_like=True, frozen=True):
     use: Annotated[int, msgspec.Meta(ge=0, le=2)]
     awaited: Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
     """A bit for each lane whose bundles must not wait for a shared frame."""
+    distance_ms: Annotated[int, msgspec.Meta(ge=0, le=DISTANCE_MS_MAX)] | None = None
+    """The round trip between the sender and the root; None if it has none. Release 0.7.0 does not say."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):

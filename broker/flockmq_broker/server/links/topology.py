@@ -14,8 +14,8 @@ are passed in. All known devices form a circle, ordered by name. These rules kee
 - Devices behind a network split are still dialled, in addition to their replacements, so their links return as soon as
   the network does.
 
-In `ring` and `nearest`, wireless devices stay off the circle while two wired ones answer. Each then dials only two
-wired devices, as its uplink and its spare (`mesh/leaves/`), and the repair links that it needs. A repair link that has
+In `ring` and `nearest`, a wireless device dials two wired ones, as its uplink and its spare (`mesh/leaves/`). While
+both are near and answer, it stays off the circle, and adds only the repair links that it needs. A repair link that has
 become a spare joins nothing, and is given up.
 
 Ids must be unique. If two devices cannot reach each other at all, the next device on the circle is used instead; if no
@@ -28,6 +28,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
 
 from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
+from flockmq_broker.mesh.leaves.plan import SHORT_MS
 from flockmq_broker.mesh.limits import MS
 
 if TYPE_CHECKING:
@@ -122,7 +123,11 @@ class Topology:
         self._near = near
         self._far = far
         self.medium = UNKNOWN
-        """This device's own medium."""
+        """This device's own medium. Unless it is WIRED or WIRELESS, the media of others do not count."""
+        self.is_leaf = False
+        """Whether this device relies on the links to `wired_names`, and stays off the circle."""
+        self.wired_names: set[str] = set()
+        """The wired devices that this wireless one has chosen."""
         self._dialled: dict[str, int | None] = {}
         """By dialled device: since when its link is unwanted; None if it is wanted."""
         self._near_names: set[str] = set()
@@ -161,21 +166,37 @@ class Topology:
 
     def _wanted(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
         live = [candidate for candidate in circle if not candidate.away]
+        self.is_leaf = False
         if self._kind == "full":
             wanted = _successors(circle, FULL_MAX)
-        elif self.medium == WIRELESS and _has_backbone(circle, links):
-            wanted = self._of_leaf(live)
+        elif self.medium == WIRELESS:
+            wanted = self._of_wireless(circle, links)
         elif self.medium == WIRED:
             wanted = self._on_circle([c for c in circle if c.medium != WIRELESS])
         else:
             wanted = self._on_circle(circle)
         return wanted | self._repair_links(live, wanted, links)
 
-    def _of_leaf(self, live: list[Candidate]) -> set[str]:
-        """Return two wired devices, which stay while they answer: a round trip over a radio says little about them."""
-        wired = [candidate for candidate in live if candidate.medium == WIRED]
-        kept_first = [c._replace(rtt_ms=0.0) if c.name in self._near_names else c for c in wired]
-        return self._nearest(kept_first, LEAF_LINKS)
+    def _of_wireless(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
+        """Return two near wired devices, and also the links on the circle unless this device can count on these two.
+
+        They stay while they are near and answer, since a round trip over a radio says little more about them. Once a
+        wired device has failed to answer, a chosen one must be linked to be counted on.
+        """
+        wired = [candidate for candidate in circle if candidate.medium == WIRED]
+        near = [c for c in wired if not c.away and (c.rtt_ms or 0) <= SHORT_MS]
+        near.sort(
+            key=lambda c: (
+                c.name not in links,
+                c.name not in self.wired_names,
+                SHORT_MS if c.rtt_ms is None else c.rtt_ms,
+                self._randomness.random(),
+            )
+        )
+        chosen = self.wired_names = {candidate.name for candidate in near[:LEAF_LINKS]}
+        is_doubtful = any(c.away for c in wired) and chosen.isdisjoint(links)
+        self.is_leaf = len(chosen) == LEAF_LINKS and not is_doubtful
+        return chosen if self.is_leaf else chosen | self._on_circle(circle)
 
     def _on_circle(self, circle: list[Candidate]) -> set[str]:
         """Return the links of `ring` or `nearest` among these devices."""
@@ -262,15 +283,6 @@ class Topology:
         since_ns, name = min(waiting)
         if now_ns - since_ns >= RELEASE_MS * MS or len(waiting) > UNWANTED_MAX:
             del self._dialled[name]
-
-
-def _has_backbone(circle: list[Candidate], links: Collection[str]) -> bool:
-    """Return whether a leaf can count on enough wired devices. Once one has failed to answer, that takes a link."""
-    wired = [candidate for candidate in circle if candidate.medium == WIRED]
-    live = [candidate.name for candidate in wired if not candidate.away]
-    return len(live) >= LEAF_LINKS and (
-        len(live) == len(wired) or any(name in links for name in live)
-    )
 
 
 def _successors(circle: list[Candidate], count: int) -> set[str]:

@@ -9,6 +9,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+from flockmq_broker.server.transport.tcp_state import LAST_STATE, tcp_state
+
 
 class LostTransport(asyncio.Transport):
     """Discards writes, and reports the end of the connection once reading is no longer paused.
@@ -21,6 +23,7 @@ class LostTransport(asyncio.Transport):
     def __init__(self, lost: asyncio.Transport, on_end: Callable[[], None]) -> None:
         super().__init__()
         self._lost = lost
+        self._last_state = tcp_state(lost)
         self._on_end = on_end
         self._end: asyncio.Handle | None = None
 
@@ -63,4 +66,6 @@ class LostTransport(asyncio.Transport):
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return the lost transport's information, except its socket, whose descriptor may have been reused."""
+        if name == LAST_STATE:
+            return self._last_state
         return default if name == "socket" else self._lost.get_extra_info(name, default)

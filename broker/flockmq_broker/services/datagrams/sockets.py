@@ -108,9 +108,9 @@ def addresses_towards(hosts: Iterable[str]) -> list[str]:
     """Return the own addresses from which this machine would now send to some IP addresses. Nothing is sent."""
     found: dict[str, None] = {}
     for host in hosts:
-        with contextlib.suppress(OSError), _udp_socket(host) as udp:
-            socket.inet_pton(udp.family, host)  # a name would block in the resolver
-            udp.connect((host, 1))
+        with contextlib.suppress(OSError, UnicodeError), _udp_socket(host) as udp:
+            # A name would block in the resolver.
+            udp.connect(socket.getaddrinfo(host, 1, flags=socket.AI_NUMERICHOST)[0][4])
             found[udp.getsockname()[0].removeprefix("::ffff:")] = None
     return list(found)
 

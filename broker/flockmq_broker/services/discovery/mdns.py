@@ -98,11 +98,10 @@ class Mdns:
         self._service = service
         self._found = found
         self._lost = lost
-        self.medium = UNKNOWN
-        """This device's medium. A change is announced within AGAIN_S."""
+        self._medium = UNKNOWN
+        self._has_new_medium = asyncio.Event()
         self.on_medium: Callable[[str, int], None] = lambda _device, _medium: None
         """Called after `found`, with the device and the medium that it has announced."""
-        self._announced_medium = UNKNOWN
         self._names: dict[str, str] = {}
         """By instance: the device of each announcement that was reported."""
         self._former: dict[str, str] = {}
@@ -119,6 +118,12 @@ class Mdns:
         self.passed_over = 0
         """Announcements that were skipped because too many queries were running."""
 
+    def set_medium(self, medium: int) -> None:
+        """Announce this device's medium from now on."""
+        if medium != self._medium:
+            self._medium = medium
+            self._has_new_medium.set()
+
     async def run(self) -> None:
         """Announce and listen until cancelled."""
         while True:
@@ -132,7 +137,7 @@ class Mdns:
                 await asyncio.sleep(AGAIN_S)
 
     async def _session(self) -> None:
-        """Announce and listen until this machine's addresses or its medium change."""
+        """Announce and listen until this machine's addresses change."""
         self._former |= self._names
         self._names = {}
         zeroconf = AsyncZeroconf(zc=InterfaceZeroconf(self._addresses))
@@ -142,10 +147,12 @@ class Mdns:
                 zeroconf.zeroconf, SERVICE_TYPE, handlers=[self._service_changed]
             )
             announcing = start_task(self._announce_to_clients(zeroconf, own), "names for clients")
+            updating = start_task(self._announce_new_media(zeroconf, own.name), "new media")
             try:
                 await self._wait_for_address_change()
             finally:
                 announcing.cancel()
+                updating.cancel()
                 await browser.async_cancel()
         finally:
             resolving = list(self._resolving.values())
@@ -170,7 +177,7 @@ class Mdns:
             await asyncio.sleep(AGAIN_S)
             self._report_departed()
             addresses = await own_addresses(self._service.host)
-            if addresses != self._addresses or self.medium != self._announced_medium:
+            if addresses != self._addresses:
                 return
 
     def _report_departed(self) -> None:
@@ -179,13 +186,19 @@ class Mdns:
         for device in sorted(set(former.values()) - set(self._names.values())):
             self._lost(device)
 
-    async def _announce(self, zeroconf: AsyncZeroconf) -> AsyncServiceInfo:
+    async def _announce_new_media(self, zeroconf: AsyncZeroconf, name: str) -> None:
+        """Update the announcement in place. A goodbye would make the others forget this device."""
+        while True:
+            await self._has_new_medium.wait()
+            self._has_new_medium.clear()
+            await (await zeroconf.async_update_service(self._describe(name)))
+
+    def _describe(self, name: str) -> AsyncServiceInfo:
         device, site, incarnation, _, port = self._service
-        self._announced_medium = self.medium
         key = blake2b(f"{site}/{device}/{port}".encode(), digest_size=8).hexdigest()
-        info = AsyncServiceInfo(
+        return AsyncServiceInfo(
             SERVICE_TYPE,
-            f"{f'{device} at {site}'[:LABEL_BYTES_MAX]}.{SERVICE_TYPE}",
+            name,
             port=port,
             parsed_addresses=self._addresses,
             # The incarnation marks a reboot for devices that still cache the last announcement.
@@ -194,10 +207,15 @@ class Mdns:
                 "site": site,
                 "protocol": str(PROTOCOL),
                 "incarnation": str(incarnation),
-                "medium": MEDIUM_NAMES.get(self.medium, ""),
+                "medium": MEDIUM_NAMES.get(self._medium, ""),
             },
             server=f"flockmq-{key}.local.",
         )
+
+    async def _announce(self, zeroconf: AsyncZeroconf) -> AsyncServiceInfo:
+        device, site, *_ = self._service
+        self._has_new_medium.clear()
+        info = self._describe(f"{f'{device} at {site}'[:LABEL_BYTES_MAX]}.{SERVICE_TYPE}")
         try:
             await zeroconf.async_register_service(info)
         except NonUniqueNameException:

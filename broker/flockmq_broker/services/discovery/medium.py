@@ -1,56 +1,97 @@
-"""Finds out whether this device reaches its neighbours by radio, from what Linux says about its network interfaces.
+"""Finds out whether this device reaches its neighbours by cable or by radio, from the interfaces that its links use.
 
-The interface that counts has the listener's address, or the default route if the listener takes all addresses. Without
-such a route, a device is wireless if all its routes are. Whatever cannot be read counts as wired, as does the virtual
-interface of a container.
+A link uses the interface that Linux routes its neighbour's address to. Bridges, bonds, VLANs and mesh interfaces have
+the medium of the interfaces below them. A tunnel or a container's interface does not show what carries it, and neither
+does a system without sysfs. These never count as wired, since leaves rely on wired devices.
 """
 
 from __future__ import annotations
 
-from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-__all__ = ["is_wireless"]
+from flockmq_broker.mesh.leaves.link_role import NEUTRAL, WIRED, WIRELESS
+from flockmq_broker.services.datagrams.sockets import addresses_towards
 
-_RADIOS: Final = frozenset(("DEVTYPE=wlan", "DEVTYPE=wwan"))
-_DEFAULT_MASK: Final = "00000000"
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+__all__ = ["Medium"]
+
+_RADIOS: Final = frozenset(("DEVTYPE=wlan", "DEVTYPE=wwan", "DEVTYPE=bluetooth"))
+_ETHERNET: Final = "1"
+"""ARPHRD_ETHER of `linux/if_arp.h`."""
+_NESTING_MAX: Final = 8
+"""Linux stacks no more interfaces than this (MAX_NEST_DEV)."""
 
 
-def is_wireless(host: str, root: Path = Path("/")) -> bool:
-    """Return whether a listener on `host` is reached over Wi-Fi or a mobile network. `root` holds `proc` and `sys`."""
+class Medium:
+    """The medium of one device. `interfaces` is the folder of network interfaces in sysfs."""
+
+    def __init__(self, interfaces: Path = Path("/sys/class/net")) -> None:
+        self._folder = interfaces
+        self._last: int | None = None
+        """What the last links to other machines have shown."""
+
+    def find(self, hosts: Collection[str]) -> int:
+        """Return WIRED, WIRELESS or NEUTRAL for a device whose neighbours have these IP addresses.
+
+        One link by radio makes it wireless. Links within the machine count as wired until there has been another.
+        """
+        own = interfaces_by_address()
+        remote = [each for each in map(_plain, hosts) if not _is_own(each, own)]
+        sources = addresses_towards(remote)
+        media = {self._of_interface(own[each]) if each in own else NEUTRAL for each in sources}
+        if WIRELESS in media:
+            self._last = WIRELESS
+        elif media:
+            self._last = self._of_machine(own.values()) if NEUTRAL in media else WIRED
+        if self._last is not None:
+            return self._last
+        return WIRED if hosts and not remote else self._of_machine(own.values())
+
+    def _of_machine(self, addressed: Collection[str]) -> int:
+        """Return the medium of a way that is not known: WIRELESS if only radios can carry it, or else NEUTRAL."""
+        media = {self._of_interface(name) for name in set(addressed)} - {NEUTRAL}
+        return WIRELESS if media == {WIRELESS} else NEUTRAL
+
+    def _of_interface(self, name: str, depth: int = 0) -> int:
+        folder = self._folder / name
+        try:
+            properties = (folder / "uevent").read_text(errors="replace").splitlines()
+            lower = [each.name.removeprefix("lower_") for each in folder.glob("lower_*")]
+            is_tunnel = (kind := folder / "type").exists() and kind.read_text().strip() != _ETHERNET
+        except OSError:
+            return NEUTRAL
+        if not _RADIOS.isdisjoint(properties) or (folder / "wireless").exists():
+            return WIRELESS
+        if lower and depth < _NESTING_MAX:
+            media = {self._of_interface(each, depth + 1) for each in lower}
+            return WIRELESS if WIRELESS in media else WIRED if WIRED in media else NEUTRAL
+        # A plain Ethernet card has no DEVTYPE.
+        has_type = any(each.startswith("DEVTYPE=") for each in properties)
+        return NEUTRAL if has_type or is_tunnel or "virtual" in folder.resolve().parts else WIRED
+
+
+def interfaces_by_address() -> dict[str, str]:
+    """Return the name of the interface for each address of this machine."""
+    import ifaddr  # noqa: PLC0415 - a node without an agent does not need it
+
     try:
-        names = _interfaces_with(host) or _routed_interfaces(root)
-        return bool(names) and all(_is_radio(root, name) for name in names)
-    except (OSError, ValueError, IndexError):
-        return False
-
-
-def _interfaces_with(host: str) -> list[str]:
-    """Return the interfaces that have an address; none if `host` is a name, or stands for all addresses."""
-    try:
-        address = ip_address(host)
-    except ValueError:
-        return ["lo"] if host == "localhost" else []
-    if address.is_loopback or address.is_unspecified:
-        return ["lo"] if address.is_loopback else []
-    import ifaddr  # noqa: PLC0415 - few devices listen on one address
-
-    return [
-        adapter.name.partition(":")[0]
-        for adapter in ifaddr.get_adapters()
+        adapters = ifaddr.get_adapters()
+    except OSError:
+        return {}
+    return {
+        each.ip if isinstance(each.ip, str) else each.ip[0]: adapter.name.partition(":")[0]
+        for adapter in adapters
         for each in adapter.ips
-        if ip_address(each.ip if isinstance(each.ip, str) else each.ip[0]) == address
-    ]
+    }
 
 
-def _routed_interfaces(root: Path) -> list[str]:
-    """Return the interface of the preferred default route, or else those of all routes."""
-    rows = [line.split() for line in (root / "proc/net/route").read_text().splitlines()[1:]]
-    defaults = sorted((int(row[6]), row[0]) for row in rows if row[7] == _DEFAULT_MASK)
-    return [defaults[0][1]] if defaults else [row[0] for row in rows]
+def _plain(host: str) -> str:
+    """Return an address without the prefix that a dual-stack listener gives to IPv4."""
+    return host.removeprefix("::ffff:") if "." in host else host
 
 
-def _is_radio(root: Path, interface: str) -> bool:
-    properties = (root / "sys/class/net" / interface / "uevent").read_text()
-    return not _RADIOS.isdisjoint(properties.splitlines())
+def _is_own(host: str, own: Collection[str]) -> bool:
+    return host.partition("%")[0] in own or host.startswith("127.") or host == "::1"

@@ -5,6 +5,9 @@ seeds and mDNS; the topology (`links/topology.py`), which chooses names; and the
 topology two further facts: a device is *away* once it was dialled without success for AWAY_S, and *on the mesh* if one
 of its messages was delivered within ON_MESH_S.
 
+A fleet of up to FLOODED_DEVICES_MAX devices has airtime to spare. There, only a device whose file says that it is
+wireless may become a leaf.
+
 Seeds are asked for their names (`introduction.py`). In a `nearest` topology, devices without a link are also asked, one
 after another, to measure their round trips; links measure their own. Errors are shown in the report, and everything is
 retried.
@@ -20,12 +23,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.leaves.link_role import SPARE, USE_NAMES, WIRED, WIRELESS
+from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
+from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
 from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
-from flockmq_broker.services.discovery.medium import is_wireless
+from flockmq_broker.services.discovery.medium import Medium
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -63,7 +67,9 @@ MEASURE_S: Final = 1.0
 MEASURE_AGAIN_S: Final = 300.0
 """How long a measured round trip is valid; measuring it costs a connection and about 1 KB."""
 MEDIUM_S: Final = 10.0
-"""How often the network interface is looked at again: a cable may be plugged in, or Wi-Fi come up after the start."""
+"""How often the interfaces are looked at while no link changes: a cable may be plugged in."""
+STRANDED_S: Final = 0.25
+"""How long a leaf's links may all be overdue before it dials others: one retransmission, or the rest of a roam."""
 
 
 class NeighbourhoodSettings(NamedTuple):
@@ -82,7 +88,7 @@ class NeighbourhoodSettings(NamedTuple):
     mqtt_name: str | None = None
     """See `ClientEndpoints.name`."""
     wireless: bool | None = None
-    """Whether this device is wireless; None: its network interface decides."""
+    """Whether this device is wireless; None: the interfaces of its links decide."""
 
 
 class Neighbourhood:
@@ -116,6 +122,14 @@ class Neighbourhood:
         self._seeds: dict[tuple[str, int], str] = {}
         """By seed: the name of its device, or why it does not answer."""
         self._mdns: Mdns | None = None
+        self._interfaces = Medium()
+        self._medium = self._mesh_medium = UNKNOWN
+        """The medium of this device's links, and what the mesh was told, which depends on the fleet's size."""
+        self._medium_due_s = 0.0
+        self._was_attached = False
+        """Whether this device was a leaf with a link to a chosen wired device, at the last choice."""
+        self._overdue_s = 0.0
+        """When an uplink last became overdue."""
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         for neighbour in settings.configured:
@@ -125,14 +139,14 @@ class Neighbourhood:
 
     async def start(self) -> None:
         """Dial the configured neighbours, and start looking for others."""
-        self._find_medium()
-        self._spawn(self._keep_finding_medium(), "medium")
+        self._follow_medium()
         self._choose()
+        self._node.watch_links(self._on_link)
+        self._spawn(self._keep_choosing(), "choice")
         if self._settings.kind == "static":
             return
-        self._node.watch_links(self._on_link)
+        self._node.links.watch_uplinks(self._on_overdue)
         self._node.subscribe(self._on_messages, takes_samples=True)
-        self._spawn(self._keep_choosing(), "choice")
         for seed in self._settings.seeds:
             self._spawn(self._keep_asking(seed), f"seed {seed[0]}")
         if self._settings.kind == "nearest":
@@ -150,13 +164,14 @@ class Neighbourhood:
         """Return the state for `flockmq status`."""
         settings = self._settings
         topology: dict[str, Any] = {"kind": settings.kind}
-        if self._topology.medium == WIRELESS:
+        if self._medium == WIRELESS:
             topology["wireless"] = True
         if settings.kind == "nearest":
             topology |= {"near": settings.near, "far": settings.far}
         mdns = self._mdns
         return {
             "topology": topology,
+            "black_holes": self._node.links.black_holes.neighbours(time.monotonic()),
             "known": {
                 entry.neighbour.name: {
                     "from": entry.source.name.lower(),
@@ -184,7 +199,14 @@ class Neighbourhood:
         if entry is not None and up:
             entry.answered = True
             entry.away_until_s = 0.0
+        if up:
+            self._medium_due_s = 0.0
         self._changed.set()
+
+    def _on_overdue(self) -> None:
+        self._overdue_s = time.monotonic()
+        # A timer may fire a moment early.
+        asyncio.get_running_loop().call_later(STRANDED_S + 0.01, self._changed.set)
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         """Record when a device's last message arrived. History that a neighbour replays from its log is ignored."""
@@ -215,26 +237,32 @@ class Neighbourhood:
 
     async def _keep_choosing(self) -> None:
         while True:
-            self._choose()
+            self._follow_medium()
+            if self._settings.kind != "static":
+                self._choose()
             await asyncio.sleep(CHOOSE_S_MIN)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHOOSE_S):
                     await self._changed.wait()
             self._changed.clear()
 
-    async def _keep_finding_medium(self) -> None:
-        while True:
-            await asyncio.sleep(MEDIUM_S)
-            self._find_medium()
-
-    def _find_medium(self) -> None:
-        chosen = self._settings.wireless
-        medium = WIRELESS if (is_wireless(self._host) if chosen is None else chosen) else WIRED
-        if medium != self._topology.medium:
-            self._topology.medium = medium
+    def _follow_medium(self) -> None:
+        """Tell mDNS this device's medium, and the topology and the mesh whether it counts."""
+        stated = self._settings.wireless
+        if stated is not None:
+            self._medium = WIRELESS if stated else WIRED
+        elif time.monotonic() >= self._medium_due_s:
+            self._medium_due_s = time.monotonic() + MEDIUM_S
+            self._medium = self._interfaces.find(self._node.links.hosts())
+        if self._mdns is not None:
+            self._mdns.set_medium(self._medium)
+        is_large = max(self._node.fleet_size, len(self._book) + 1) > FLOODED_DEVICES_MAX
+        self._topology.medium = self._medium if is_large or stated else NEUTRAL
+        # A wired device also serves the leaves of a small fleet, whose files have asked for it.
+        medium = WIRED if self._medium == WIRED else self._topology.medium
+        if medium != self._mesh_medium:
+            self._mesh_medium = medium
             self._node.set_medium(medium)
-            if self._mdns is not None:
-                self._mdns.medium = medium
 
     async def _keep_asking(self, seed: tuple[str, int]) -> None:
         host, port = seed
@@ -287,7 +315,7 @@ class Neighbourhood:
         A leaf does not measure, and a wired device measures no wireless one: their choices do not depend on it.
         """
         now_s, linked, medium = time.monotonic(), self._linked(), self._topology.medium
-        if medium == WIRELESS and any(peer.use for peer in linked.values()):
+        if self._was_attached:
             return None
         due = [
             entry
@@ -319,7 +347,8 @@ class Neighbourhood:
                 settings.clients_host, node.port, tls_port, settings.mqtt_name
             )
         self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
-        self._mdns.medium, self._mdns.on_medium = self._topology.medium, self._on_medium
+        self._mdns.on_medium = self._on_medium
+        self._mdns.set_medium(self._medium)
         await self._mdns.run()
 
     # Choosing links.
@@ -329,8 +358,10 @@ class Neighbourhood:
         for entry in self._book:
             if entry.gone and entry.neighbour.name not in links:
                 self._book.remove(entry.neighbour.name)
+        self._give_up_uplinks(links)
         candidates = [self._candidate(entry, links) for entry in self._book]
         chosen = self._topology.choose(candidates, links.keys(), time.monotonic_ns())
+        self._was_attached = self._topology.is_leaf and bool(self._topology.wired_names & {*links})
         for name in self._dialled.keys() - chosen:
             del self._dialled[name]
             self._node.links.stop_dialling(name)
@@ -343,16 +374,32 @@ class Neighbourhood:
             n: s for n, s in self._last_message_s.items() if self._book.get(n) is not None
         }
 
+    def _give_up_uplinks(self, links: dict[str, PeerStatistics]) -> None:
+        """Count a leaf's wired devices as away once none answers, without waiting for time-outs and AWAY_S."""
+        now_s, names = time.monotonic(), self._topology.wired_names
+        may_recover = now_s - self._overdue_s < STRANDED_S
+        if not self._was_attached or any(
+            name in links and (may_recover or not links[name].is_overdue) for name in names
+        ):
+            return
+        for entry in self._book:
+            if entry.neighbour.name in names:
+                entry.away_until_s = now_s + AWAY_FORGET_S
+
     def _candidate(self, entry: KnownDevice, links: dict[str, PeerStatistics]) -> Candidate:
         name = entry.neighbour.name
         now_s = time.monotonic()
-        if name in links:
-            if not self._node.links.is_steady(name):
-                entry.rtt_ms = links[name].rtt_ms or entry.rtt_ms
-            if links[name].established:
-                entry.medium = links[name].medium
-            is_spare = links[name].use == USE_NAMES[SPARE]
-            return Candidate(name, entry.rtt_ms, medium=entry.medium, is_spare=is_spare)
+        if (link := links.get(name)) is not None:
+            # A leaf must not take a queue on its radio for distance.
+            rtt_ms = link.least_rtt_ms if self._topology.medium == WIRELESS else link.rtt_ms
+            if rtt_ms is not None and not self._node.links.is_steady(name):
+                entry.rtt_ms = rtt_ms
+            if link.established:
+                entry.medium = link.medium
+            if not link.is_overdue:
+                entry.away_until_s = 0.0
+            is_away, is_spare = entry.away_until_s > now_s, link.use == USE_NAMES[SPARE]
+            return Candidate(name, entry.rtt_ms, is_away, medium=entry.medium, is_spare=is_spare)
         absent_s = self._node.links.absent_s(name)
         if absent_s >= AWAY_S:
             entry.away_until_s = now_s + AWAY_FORGET_S

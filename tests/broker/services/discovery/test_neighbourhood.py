@@ -104,7 +104,10 @@ async def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
 
 @pytest.mark.slow
 @needs_multicast
-async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(tmp_path):
+async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(neighbourhood, "FLOODED_DEVICES_MAX", 0)
     site = f"town-{uuid.uuid4().hex[:12]}"
     configs = [config(tmp_path, n, site=site, mdns=True, wireless=n == "r") for n in "abcr"]
     async with running(configs) as (*wired, robot):
@@ -281,7 +284,7 @@ def test_delay_of_a_steady_link_makes_no_device_seem_far(steady, rtt_ms):
     finding = Neighbourhood(node, settings, "127.0.0.1")
     finding._set_round_trip("b", 2)
     (entry,) = finding._book
-    link = SimpleNamespace(rtt_ms=300, established=False, use="")
+    link = SimpleNamespace(rtt_ms=300, established=False, use="", is_overdue=False)
     assert finding._candidate(entry, {"b": link}).rtt_ms == rtt_ms
 
 

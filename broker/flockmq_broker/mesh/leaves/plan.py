@@ -1,0 +1,128 @@
+"""The rule of leaves: a link rests only while the way over an uplink is about as quick, and has a second way.
+
+Wired devices that reach each other over short links form a *backbone*. It is named after its *root*, the smallest id,
+which they find by distance vector (RIP, RFC 2453). Each device tells its neighbours its *distance*, the round trip to
+that root. The sum of two devices' distances is an upper bound of the round trip between them over the backbone.
+
+All round trips are the least of the last 20 s, so that a queue or a retransmission changes no role. A link stays
+ordinary until it is measured, and if its neighbour names no distance.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.leaves.link_role import HOPS_MAX, SPARE, UPLINK
+from flockmq_broker.mesh.wire.control import DISTANCE_MS_MAX
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+
+__all__ = ["SHORT_MS", "Plan", "plan_wired", "plan_wireless"]
+
+DETOUR_MS: Final = 20
+"""How much a resting link may add to a round trip. One way, that is a tenth of the time between two scans."""
+HYSTERESIS_MS: Final = 5
+"""A link begins to rest only if its detour is this much below the limit. An estimate of the jitter of a radio."""
+SHORT_MS: Final = DETOUR_MS // 2
+"""The longest round trip of a link within one hall. The way between two leaves has at least two such links."""
+
+
+class Plan:
+    """A device's place in a backbone, and the uses that it wants for its links. By default it has neither."""
+
+    def __init__(self) -> None:
+        self.hops = HOPS_MAX
+        self.distance_ms: int | None = None
+        self.roots: dict[str, str] = {}
+        """By neighbour that may let its link rest: the root of the backbone over which it reaches this device."""
+        self.uses: dict[str, int] = {}
+        """By neighbour: UPLINK or SPARE."""
+        self.uplinks: list[Peer] = []
+
+
+def plan_wired(device: str, peers: list[Peer]) -> Plan:
+    """Find a wired device's root, and offer that backbone to all neighbours."""
+    best = (device, 0, 0)
+    for peer in _measured(peers):
+        offer = peer.role.received
+        if offer.hops + 1 < HOPS_MAX and offer.root != device and _rtt_ms(peer) <= SHORT_MS:
+            best = min(best, (offer.root, offer.hops + 1, _distance_over_ms(peer)))
+    plan = Plan()
+    root, plan.hops, plan.distance_ms = best
+    plan.roots = {peer.name: root for peer in peers}
+    return plan
+
+
+def plan_wireless(peers: list[Peer]) -> Plan:
+    """Choose a wireless device's uplink into each backbone, and the links that can rest beside it."""
+    plan, measured = Plan(), _measured(peers)
+    for members in _backbones(peers):
+        uplink = _best_uplink(members)
+        distance_ms = _distance_over_ms(uplink)
+        spares = [each for each in members if each is not uplink and _may_rest(each, distance_ms)]
+        if not spares and len(peers) > 1:
+            continue
+        plan.uplinks.append(uplink)
+        plan.uses.update({each.name: SPARE for each in spares})
+        plan.uses[uplink.name] = UPLINK
+        # The uplink answers if any member does, so a spare that answers is a second way.
+        if plan.distance_ms is None and any(not each.role.is_overdue for each in spares):
+            plan.distance_ms = distance_ms
+            _rest_links_to_leaves(plan, measured, uplink)
+    return plan
+
+
+def _rest_links_to_leaves(plan: Plan, peers: list[Peer], uplink: Peer) -> None:
+    """Offer the way over the uplinks to the leaves for which it is quick. A link rests once both ends offer it."""
+    root, distance_ms = uplink.role.received.root, _distance_over_ms(uplink)
+    for peer in peers:
+        if peer.role.received.hops >= HOPS_MAX and _may_rest(peer, distance_ms):
+            plan.roots[peer.name] = root
+            if peer.role.received.root == root:
+                plan.uses[peer.name] = SPARE
+
+
+def _backbones(peers: list[Peer]) -> list[list[Peer]]:
+    """Group the wired neighbours by backbone, the largest first. Leave out those far beyond the nearest neighbour."""
+    nearest_ms = min([_rtt_ms(each) for each in peers if each.role.rtt_ms is not None], default=0)
+    by_root: dict[str, list[Peer]] = {}
+    for peer in _measured(peers):
+        if peer.role.received.hops < HOPS_MAX and _rtt_ms(peer) <= nearest_ms + DETOUR_MS:
+            by_root.setdefault(peer.role.received.root, []).append(peer)
+    by_size = sorted([(-len(members), root) for root, members in by_root.items()])
+    return [by_root[root] for _, root in by_size]
+
+
+def _best_uplink(members: list[Peer]) -> Peer:
+    """Return the link into a backbone that answers; among several the present uplink, or else the shortest way."""
+    ranks = [
+        (peer.role.is_overdue, peer.role.sent.use != UPLINK, _distance_over_ms(peer))
+        for peer in members
+    ]
+    return members[ranks.index(min(ranks))]
+
+
+def _may_rest(peer: Peer, distance_ms: int) -> bool:
+    """Return whether the backbone reaches a neighbour about as quickly as its link, given this device's distance."""
+    detour_ms = distance_ms + (peer.role.received.distance_ms or 0) - _rtt_ms(peer)
+    return detour_ms <= DETOUR_MS - (0 if peer.role.use else HYSTERESIS_MS)
+
+
+def _measured(peers: list[Peer]) -> list[Peer]:
+    """Return the neighbours whose round trip and distance are known. Hubs and steady links distort round trips."""
+    return [
+        peer
+        for peer in peers
+        if peer.window.is_paced
+        and peer.role.rtt_ms is not None
+        and peer.role.received.distance_ms is not None
+    ]
+
+
+def _rtt_ms(peer: Peer) -> int:
+    return peer.role.rtt_ms or 0
+
+
+def _distance_over_ms(peer: Peer) -> int:
+    return min(_rtt_ms(peer) + (peer.role.received.distance_ms or 0), DISTANCE_MS_MAX)
