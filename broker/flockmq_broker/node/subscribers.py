@@ -56,12 +56,12 @@ class Subscribers:
     def deliver_early(self, event: DeliveryEvent, site: str) -> bool:
         """Pass on the messages of an event ahead of its commit. Return whether a callback got any."""
         batch = _batch_for(site, event)
-        topics = [each.topic for each in batch]
+        waiting = self._uncommitted_topics
         is_latest = event.header is not None and is_timely(event.header)
-        if is_latest and self._uncommitted_topics.isdisjoint(topics):
+        if is_latest and not (waiting and any(each.topic in waiting for each in batch)):
             return self._call(batch, batch)
         self._uncommitted.append(batch)
-        self._uncommitted_topics.update(topics)
+        waiting.update([each.topic for each in batch])
         return self._call(batch, [])
 
     def deliver(self, event: DeliveryEvent, site: str) -> None:

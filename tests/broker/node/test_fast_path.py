@@ -79,7 +79,7 @@ async def test_own_report_is_delivered_before_the_commit_too(row):
 
 async def test_idle_node_needs_no_tick(row):
     await relay(row, UNREAD)
-    assert row.steps[:2] == [UNREAD, "commit"]
+    assert row.steps[:2] == ["commit", UNREAD]
     assert not row.b._turn.tick.due_ns
 
 
@@ -91,7 +91,7 @@ async def test_busy_relay_forwards_at_once_and_keeps_its_books_with_the_tick(bus
     await relay(busy, topic, KINDS[topic])
     assert (len(arrived), busy.steps) == (2, [])
     await asyncio.sleep(TICK_NS / 1e9)
-    assert sorted(busy.steps[:3]) == ["commit", topic, topic]
+    assert busy.steps[:3] == ["commit", topic, topic]
 
 
 async def test_relayed_heartbeats_share_a_frame_at_the_tick(busy):
