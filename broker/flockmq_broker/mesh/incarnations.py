@@ -6,7 +6,9 @@ restarted. So if the first neighbour knows a later incarnation, that was a lost 
 to an incarnation above it. Each stream continues where the lost start has left it, so that devices which were away
 still fetch that start's messages from the others.
 
-If only a later neighbour knows a higher incarnation, the bundles that no neighbour has yet are moved.
+The first neighbour may have missed the lost starts. If another one knows a higher incarnation while history is still
+fetched, the same bundles move, and devices that have them recognise them (`spread/repeats.py`). Later, there may be
+more of them than other logs hold, so only those move that no neighbour has yet.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import Hello
 
-__all__ = ["check_incarnation", "held_positions", "raise_incarnation"]
+__all__ = ["check_incarnation", "held_positions", "on_lost_start"]
 
 _CONTINUED_LANES: Final = tuple(range(CONTROL_LANES | KEPT, 2 * PRIORITIES, 2))
 """The lanes that continue a lost start. The control lane has only retained values, and a replaced board has signed them
@@ -39,44 +41,43 @@ def held_positions(state: MeshState, origin: str) -> list[tuple[int, int, int]]:
 
 def check_incarnation(state: MeshState, hello: Hello) -> None:
     """Compare this device's incarnation with what a new neighbour knows, before anything is sent to it."""
-    if state.provisional_after is not None:
-        _end_provisional_starts(state, hello, state.provisional_after)
-        state.provisional_after = None
-        state.changes.incarnation, state.changes.is_linked = state.origin.incarnation, True
-    elif hello.known > state.origin.incarnation:
-        raise_incarnation(state, hello.known)
+    if hello.known > (state.origin.incarnation if state.has_linked else state.provisional_after):
+        positions = {lane: (number, sequence) for lane, number, sequence in hello.positions}
+        on_lost_start(state, hello.known, positions)
+    if not state.has_linked:
+        state.has_linked = state.changes.is_linked = True
+        state.changes.incarnation = state.origin.incarnation
 
 
-def _end_provisional_starts(state: MeshState, hello: Hello, linked: int) -> None:
-    if hello.known <= linked:
+def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) -> None:
+    """Continue after a lost start, of which a neighbour knows the incarnation and the position in some lanes."""
+    present, after = state.origin.incarnation, state.provisional_after
+    if not state.rebuilding:
+        _move(state, {each: _not_held(state, each) for each in _own_streams(state)}, known + 1)
         return
-    present = state.origin.incarnation
-    unsent = {
-        stream: state.log.between(stream, (linked + 1, 0), (present + 1, 0))
+    provisional = {
+        stream: state.log.between(stream, (after + 1, 0), (present + 1, 0))
         for stream in _own_streams(state)
     }
-    first = min([present, *(bundles[0].position[0] for bundles in unsent.values() if bundles)])
-    must_move = hello.known >= first
-    for lane, incarnation, sequence in hello.positions:
-        if lane in _CONTINUED_LANES and linked < incarnation <= hello.known:
-            stream, last = (state.device, lane), (incarnation, sequence)
+    first = min([present, *(rows[0].position[0] for rows in provisional.values() if rows)])
+    must_move = known >= first
+    for lane, last in positions.items():
+        if lane in _CONTINUED_LANES and after < last[0] <= known:
+            stream = (state.device, lane)
             state.start_stream(stream, last)
             state.tallies.forget(stream)
-            if bundles := unsent.get(stream):
+            if bundles := provisional.get(stream):
                 must_move = True
                 bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
+    state.provisional_after = max(known, present) if must_move else known
     if must_move:
-        _move(state, unsent, max(hello.known, present) + 1)
+        _move(state, provisional, state.provisional_after + 1)
 
 
-def raise_incarnation(state: MeshState, known: int) -> None:
-    """Continue above an incarnation that a neighbour knows. Bundles that any neighbour has keep their positions."""
+def _not_held(state: MeshState, stream: Stream) -> list[EncodedBundle]:
+    """Return the bundles of the present incarnation that no neighbour is known to have."""
     start = (state.origin.incarnation, 0)
-    not_held = {
-        stream: bundles_after(state.log, stream, max(_held_by_neighbours(state, stream), start))
-        for stream in _own_streams(state)
-    }
-    _move(state, not_held, known + 1)
+    return bundles_after(state.log, stream, max(_held_by_neighbours(state, stream), start))
 
 
 def _own_streams(state: MeshState) -> list[Stream]:

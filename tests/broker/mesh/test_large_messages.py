@@ -103,7 +103,8 @@ def test_large_message_survives_a_device_that_restarts_in_between(crashing):
     assert not network.devices["c"].gaps
 
 
-def test_large_message_survives_a_new_incarnation_in_its_middle():
+@pytest.mark.parametrize("is_first_minute", [True, False])
+def test_large_message_survives_a_new_incarnation_in_its_middle(is_first_minute):
     """A device that has lost its disk takes one as soon as a neighbour's digest shows that it must."""
     network = row()
     a, b = (network.devices[name].running for name in "ab")
@@ -113,7 +114,8 @@ def test_large_message_survives_a_new_incarnation_in_its_middle():
         b._state.peers["a"].digest_due = True
         network.run(0.1)
     assert incarnations._held_by_neighbours(a._state, stream)[1] < PIECES_MAX
-    incarnations.raise_incarnation(a._state, a.incarnation)
+    a._state.rebuilding = is_first_minute
+    incarnations.on_lost_start(a._state, a.incarnation, {})
     network.publish("a", "t", b"after", qos=1)
     network.run(5_000)
     for name in "abc":

@@ -55,6 +55,38 @@ def test_all_starts_reach_a_neighbour_and_a_device_that_was_away(
         assert network.payloads(name, rebuild=False) == [b"first", *lost, *alone]
 
 
+def test_first_neighbour_that_has_missed_the_lost_starts_costs_no_message():
+    network = fleet()
+    backup = deepcopy(network.devices["a"].disk)
+    network.partition([("a", "c"), ("b", "c")])
+    start_and_publish(network, [b"lost 1", b"lost 2"])
+    network.kill("a")
+    network.devices["a"].disk = backup
+    network.partition([("a", "b")])
+    network.cut.discard(("a", "c"))
+    start_and_publish(network, [b"restored"])
+    network.run(3_000)
+    assert network.payloads("c") == [b"first", b"restored"]
+    network.heal()
+    network.run(3_000)
+    network.publish("a", "t", b"last", qos=1)
+    network.run(3_000)
+    assert network.payloads("b") == [b"first", b"lost 1", b"lost 2", b"restored", b"last"]
+    assert network.payloads("c").count(b"restored") == network.payloads("c").count(b"last") == 1
+
+
+def test_backup_with_an_unsent_message_does_not_repeat_it():
+    network = fleet()
+    network.partition(LINKS_OF_A)
+    start_and_publish(network, [b"unsent"])
+    backup = deepcopy(network.devices["a"].disk)
+    network.heal()
+    start_and_publish(network, [b"lost"])
+    network.devices["a"].disk = backup
+    start_and_publish(network, [b"new"])
+    assert network.payloads("b") == [b"first", b"unsent", b"lost", b"new"]
+
+
 def test_power_cut_right_after_the_first_link_repeats_nothing():
     network = fleet()
     network.partition(LINKS_OF_A)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.incarnations import check_incarnation, held_positions, raise_incarnation
+from flockmq_broker.mesh.incarnations import check_incarnation, held_positions, on_lost_start
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     INCARNATION_KNOWN_MAX,
@@ -343,7 +343,7 @@ class ControlHandler:
         if position[0] >= state.origin.incarnation and (mine is None or position > mine.position):
             if not peer.raised_incarnation and position[0] <= INCARNATION_KNOWN_MAX:
                 peer.raised_incarnation = True
-                raise_incarnation(state, position[0])
+                on_lost_start(state, position[0], {stream[1]: position})
         elif mine is not None:
             tail_start = state.log.tail_start(stream, OWN_STORED_BYTES, OWN_STORED_BUNDLES)
             if (upto := min(position, mine.position, tail_start)) > START:

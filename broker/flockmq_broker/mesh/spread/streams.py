@@ -25,6 +25,7 @@ from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.spread.repeats import RepeatFilter
     from flockmq_broker.mesh.wire.bundle import Position
 
 __all__ = ["AcceptResult", "BestEffortStream", "ReliableStream", "SequenceWindow"]
@@ -49,6 +50,7 @@ class ReliableStream:
         "large",
         "position",
         "rebuild_upto",
+        "repeats",
         "waiting",
         "waiting_bytes",
     )
@@ -60,6 +62,8 @@ class ReliableStream:
         self.large = (START, START)
         """For the large message in progress: the position before its first piece, and the position of its last."""
         self.rebuild_upto = position if rebuild else START
+        self.repeats: RepeatFilter | None = None
+        """Set from the start of an incarnation until its first bundle that is no repetition."""
         self._rebuilt: set[Position] = set()
 
     @property

@@ -38,7 +38,7 @@ SOURCES: Final = {"configured": "configuration", "seed": "a seed", "mdns": "mDNS
 ROUTINE: Final = frozenset({
     "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
     "log_bytes", "optimised", "prunes", "rebuilt", "reconciled", "reconciliations", "restamped", "resumed",
-    "retained_asserted", "superseded", "syncs", "tags_waiting", "unicast_acked", "unicast_duplicates",
+    "retained_too_old", "superseded", "syncs", "tags_waiting", "unicast_acked", "unicast_duplicates",
     "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
 })  # fmt: skip
 """Counters of the mesh's normal operation. They appear only in `--json` and in the metrics."""

@@ -1,0 +1,36 @@
+"""Recognises bundles that their origin has moved to a new incarnation, although this device has delivered them.
+
+An origin that finds out about a lost start cannot know which devices have its latest bundles, so it moves them all
+(`mesh/incarnations.py`). They open the new incarnation, with unchanged bodies. A body has the stamps of its messages,
+so one that the log holds at an earlier position is a repetition. If the log no longer has it, it is delivered again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.wire.bundle import START
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+    from flockmq_broker.mesh.wire.bundle import Position
+
+__all__ = ["RepeatFilter"]
+
+
+class RepeatFilter:
+    """Checks the first bundles of one incarnation of a stream, which had come as far as `upto` before it."""
+
+    __slots__ = ("_hashes", "_upto")
+
+    def __init__(self, upto: Position) -> None:
+        self._upto = upto
+        self._hashes: set[int] | None = None
+        """Those of the earlier bodies. They are computed only after a repetition, which few incarnations begin with."""
+
+    def is_repeat(self, stored: EncodedBundle, log: BundleLog) -> bool:
+        """Return whether an unexpired bundle was delivered before. If not, none that follows was either."""
+        if self._hashes is None:
+            bodies = [body for _, body in log.encoded(stored.stream, START, self._upto)]
+            self._hashes = {hash(body) for body in bodies} if stored.body in bodies else set()
+        return hash(stored.body) in self._hashes
