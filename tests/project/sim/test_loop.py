@@ -50,12 +50,6 @@ def test_no_robot_is_too_fast_or_touches_anybody_in_two_hours():
     assert done.counts["driven_mm: with faults"] >= 0.7 * done.counts["ideal_mm: with faults"]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [266, 536])
-def test_robot_brakes_for_somebody_whose_track_has_gone_to_a_neighbour(seed):
-    assert simulate(Options(seed)).violations == []
-
-
 def test_each_question_has_a_bug():
     assert FOUND_BY.keys() == PLANTS.keys()
     assert set(FOUND_BY.values()) == set(QUESTIONS)

@@ -150,7 +150,7 @@ def ambiguous_in(
                 if (more_ms := read_age_ms({name: value}) - age_ms) > 0:
                     yield AmbiguousKey(key, age_ms=more_ms)
             elif name == "frame" or (plain in _RELATIVE and value is True):
-                is_image = counts_images and plain == "frameid" and isinstance(value, int)
+                is_image = counts_images and plain == "frameid" and isinstance(value, int | float)
                 named = "" if is_image else read_text({key: value}, key) if name else OWN_FRAME
                 if named and named.removeprefix("/") != frame.removeprefix("/"):
                     yield AmbiguousKey(key, frame=named)

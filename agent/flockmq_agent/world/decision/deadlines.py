@@ -249,7 +249,7 @@ def _lost_places(
         for ground in grounds if not kinds or doubt.kind in kinds else ():
             if (way_m := moment.way_to(doubt.place, ground)) is not None:
                 why = f"{doubt.observer} has lost sight of a {doubt.kind} nearby"
-                edge_m = way_m - moment.floor.bodies.largest_m(doubt.kind)
+                edge_m = way_m - moment.floor.bodies.widest_m([doubt.kind])
                 yield _Gap(edge_m, why, is_remembered=True)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.decision.coverage import is_within
@@ -24,20 +23,17 @@ CHECKED_M: Final = 5.0
 class Checked(NamedTuple):
     """The ground within a way on foot from a robot. The next aisle is not in sight, however near it is."""
 
-    device: str
     frame: str
     hall: Hall
     centre: Point
     range_m: float
 
     def has(self, lost: LostTrack) -> bool:
-        """Return whether a lost object is on this ground. No wall hides one that the robot's own sensor has lost."""
+        """Return whether a lost object is on this ground."""
         place = detected_place(lost.track)
-        if lost.frame != self.frame or math.dist(self.centre, place) > self.range_m:
-            return False
         return (
-            lost.device == self.device
-            or way_m(self.hall, self.centre, place, self.range_m) <= self.range_m
+            lost.frame == self.frame
+            and way_m(self.hall, self.centre, place, self.range_m) <= self.range_m
         )
 
     def touches(self, failed: Observing) -> bool:

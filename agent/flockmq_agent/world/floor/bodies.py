@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from flockmq_agent.contract.payloads.floor import Track
     from flockmq_agent.world.floor.cautious import CautiousObject
@@ -43,7 +43,6 @@ class Bodies:
 
     def __init__(self, by_id: Mapping[str, tuple[str, float]] = MappingProxyType({})) -> None:
         self._by_id, self._largest_m = by_id, dict(sorted(by_id.values()))
-        self.radius_m_max = max(self._largest_m.values(), default=0.0)
 
     def with_body(self, object_id: str, kind: str, radius_m: float) -> Bodies:
         """Return these bodies and one more. The oldest makes room. A person who carries a device stays a point."""
@@ -52,14 +51,16 @@ class Bodies:
         known = {**self._by_id, object_id: (kind, radius_m)}
         return Bodies(dict(list(known.items())[-TRACK_REPORTS_MAX:]))
 
-    def largest_m(self, kind: str) -> float:
-        """Return the radius of the largest body of a kind; 0 if there is none."""
-        return self._largest_m.get(kind, 0.0)
+    def widest_m(self, kinds: Collection[str]) -> float:
+        """Return the radius of the largest body of these kinds, or of all; 0 if there is none."""
+        return max(
+            (self._largest_m.get(each, 0.0) for each in kinds or self._largest_m), default=0.0
+        )
 
     def radius_m(self, found: CautiousObject) -> float:
         """Return an object's radius. One that only sensors detect may be any body of its kind."""
         known = self._by_id.get(found.members[0].track.object) if found.members else None
-        return known[1] if known else self.largest_m(found.object.kind)
+        return known[1] if known else self._largest_m.get(found.object.kind, 0.0)
 
 
 NO_BODIES: Final = Bodies()

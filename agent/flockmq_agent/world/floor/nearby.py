@@ -59,7 +59,7 @@ class NearbySearch:
         self.range_m, self._now_ns, self._floor, self._device = range_m, now_ns, floor, device
         self._pose = pose[0], pose[1], math.cos(pose[2]), math.sin(pose[2])
         self._bodies = bodies
-        self._widest_m = max(map(bodies.largest_m, kinds), default=bodies.radius_m_max)
+        self._widest_m = bodies.widest_m(kinds)
         self._steps = floor.outward(Circle(pose[:2], range_m + self._widest_m), kinds)
         self._found: list[Nearby] = []
         self._clear_m = -math.inf

@@ -10,6 +10,7 @@ from flockmq.testing import LocalFleet, until
 from flockmq_agent.actions.release.payloads import asks_for_release
 from flockmq_agent.http.part import HttpPart
 from flockmq_broker.security.acl.topic_rules import Access, Acl
+from tests.agent.actions.commands.vehicles import Vehicle, add_camera
 from tests.agent.actions.release.robots import add_robot, speed_of
 from tests.support.program import assert_one_line, output_of, run_cli
 
@@ -125,3 +126,21 @@ async def test_only_an_operator_releases_by_name_and_the_log_names_the_user(
         assert "released by" not in caplog.text
         await asyncio.to_thread(output_of, *release, "admin")
         assert "r1: released by user admin (operator) at r1" in caplog.text
+
+
+@pytest.mark.slow
+async def test_command_names_what_the_robot_has_kept_and_clears_it_on_request():
+    async with LocalFleet() as fleet:
+        await add_camera(fleet, [{"kind": "robot", "x": 25, "y": 0}])
+        robot = (await Vehicle("r1").start(fleet)).device
+        await until(lambda: robot.world.floor("map").observer("camera", "top"), "the camera")
+        await fleet.kill("camera")
+        await until(robot.world.floor_state.lasting_lost, "the lost object")
+        words = "release", "r1", "-p", robot.port
+        said = (await asyncio.to_thread(run_cli, *words)).out
+        assert (
+            "a robot at (25.0, 0.0); once you have checked each place, run `flockmq release r1 --all`"
+            in said
+        )
+        assert "kept" not in (await asyncio.to_thread(run_cli, *words, "--all")).out
+        assert robot.world.floor_state.lasting_lost() == []
