@@ -57,6 +57,7 @@ class Board:
         self.backup: Image | None = None
         self.is_running = False
         self.started_s = 0.0
+        self.lost_state_s = -inf
         self.joined_s = inf
         """When the device was first seen to hear another one, since its disk was empty."""
         self._fleet = fleet
@@ -79,7 +80,7 @@ class Board:
         self.is_running = True
 
     async def end(self, how: str) -> None:
-        """End the process in a way of UNSTORED_S, if there is one."""
+        """End the process in a way of UNSTORED_S, if there is one. Only their origin stores readings."""
         if not self.is_running:
             return
         self.observe()
@@ -91,7 +92,11 @@ class Board:
         self._fleet.network.end_process(self.process)
         self.disk.leave(self.machine.random if how == "power" else None)
         stored_s = max(self.started_s, self._fleet.ledger.now() - UNSTORED_S[how])
-        self.holdings = {each: at_s for each, at_s in self.holdings.items() if at_s <= stored_s}
+        self.holdings = {
+            each: at_s
+            for each, at_s in self.holdings.items()
+            if at_s <= stored_s and (each.key.kind != "reading" or each.device == self.name)
+        }
 
     def read(self, reader: Callable[[Device], T]) -> T:
         """Read from the device in its own process."""
@@ -124,6 +129,7 @@ class Board:
             shutil.rmtree(self.disk.folder)
             shutil.copytree(image.folder, self.disk.folder)
         self.holdings = {} if image is None else dict(image.holdings)
+        self.lost_state_s = self._fleet.ledger.now()
         self.joined_s = inf if image is None else image.joined_s
         self.reader = self._new_reader()
 

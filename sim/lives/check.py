@@ -22,8 +22,6 @@ LIMIT: Final = "limit: "
 POLL_S: Final = 1.0
 QUIET_S: Final = 2.0
 """How long all must have been well, so that a passing agreement does not count."""
-LIMIT_S: Final = 10.0
-"""How long a finding within a limit must last to be counted."""
 SETTLE_S: Final = 75.0
 """The time by which all must be well. The longest timeout of a device is a minute."""
 
@@ -62,17 +60,14 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
             for each in Judge(fleet).findings()
             if each.key.kind in kinds
         ]
-        uncounted = {
-            LIMIT + limit: each for each, limit in findings if not ledger.counts[LIMIT + limit]
-        }
         if violations := [each for each, limit in findings if not limit]:
             unwell_s = ledger.now()
             if unwell_s > began_s + SETTLE_S:
                 return violations
         elif not is_final:
             return []
-        elif round(ledger.now() - unwell_s) >= (LIMIT_S if uncounted else QUIET_S):
-            for limit, each in uncounted.items():
-                ledger.tell(f"{limit}: {each.key}: {each.text}")
-                ledger.counts[limit] = 1
+        elif round(ledger.now() - unwell_s) >= QUIET_S:
+            for each, limit in findings:
+                ledger.tell(f"{LIMIT}{limit}: {each.key}: {each.text}")
+                ledger.counts[LIMIT + limit] = 1
             return []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.lives.view import Key, reading_ages_s, whole_view
+from sim.lives.view import Key, disagreements, reading_ages_s, whole_view
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -47,6 +47,7 @@ class Judge:
 
     def findings(self) -> Iterator[Finding]:
         """Yield all that is wrong."""
+        differing = []
         for key in sorted(set(self._history.writes).union(*self._views.values())):
             sides: dict[object, list[Board]] = defaultdict(list)
             for board, view in self._views.items():
@@ -63,8 +64,11 @@ class Judge:
                 if (verdict := self._verdict(key, value, owed))
             ]
             yield from wrong
-            if len(sides) > 1 and not wrong:
-                yield Finding("differs", key, list(self._views), shown)
+            if len(sides) > 1:
+                differing.append(key)
+                if not wrong:
+                    yield Finding("differs", key, list(self._views), shown)
+        yield from self._wrong_statuses(differing)
         yield from self._wrong_ages()
         yield from self._missing_orders()
 
@@ -83,7 +87,7 @@ class Judge:
             return "" if value is None else "of-retired"
         if key not in self._history.writes:
             return ""
-        shown, revoked = self._history.write_of(key, value), self._fleet.office.revoked
+        shown, revoked = self._history.write_of(key, value), self._fleet.office.revoked_s
         if shown is None and value is not None:
             return "invented"
         if shown is not None and shown.operator in revoked and key.kind != "hall":
@@ -98,6 +102,16 @@ class Judge:
         if is_void and (key.kind != "hall" or (shown is not None and shown.at_s > owed.at_s)):
             return ""
         return "back" if owed.value is None else "lost"
+
+    def _wrong_statuses(self, differing: list[Key]) -> Iterator[Finding]:
+        """Yield a finding unless a status reports a disagreement exactly if there is one."""
+        key = Key("status", "problems")
+        reported = {each: said for each in self._views if (said := each.read(disagreements))}
+        if differing and not reported:
+            yield Finding("silent", key, list(self._views), f"no device reports {differing[0]}")
+        elif not differing:
+            for board, said in reported.items():
+                yield Finding("false", key, [board], f"{board.name}: {said[0]}")
 
     def _wrong_ages(self) -> Iterator[Finding]:
         for board, view in self._views.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import TYPE_CHECKING, Final
 
@@ -31,8 +32,8 @@ class Office:
     def __init__(self, folder: Path, *, has_identities: bool) -> None:
         self._folder, self._has_identities = folder, has_identities
         self.operators = list(OPERATORS)
-        self.revoked: set[str] = set()
-        """The names of all devices and operators that were ever revoked."""
+        self.revoked_s: dict[str, float] = {}
+        """By the name of a device or an operator: when it was last revoked."""
         self.messenger: Board | None = None
         """The device through which the authority has last published."""
         if has_identities:
@@ -50,7 +51,7 @@ class Office:
         """Do what `flockmq fleet revoke` does."""
         with Authority.at(self._folder, wall_ms()) as authority:
             authority.revoke(name, wall_ms())
-        self.revoked.add(name)
+        self.revoked_s[name] = asyncio.get_running_loop().time()
         await self.publish(via)
 
     async def replace_operator(self, name: str, successor: str, via: Board) -> None:

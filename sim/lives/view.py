@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from flockmq_agent.contract.local_topics import STATUS_TOPIC
 from sim.lives.programs import COUNTER
 
 if TYPE_CHECKING:
@@ -17,6 +19,7 @@ __all__ = [
     "SITE",
     "Key",
     "View",
+    "disagreements",
     "reading_ages_s",
     "whole_view",
     "written_values",
@@ -35,6 +38,7 @@ KINDS: Final = (
     "state",
     "zones",
     "topic",
+    "status",
 )
 """The kinds of keys."""
 COUNT_BASE: Final = 4
@@ -82,6 +86,16 @@ def whole_view(device: Device) -> View:
         if not topic.startswith(f"{PREFIX}/link/"):  # round-trip times never come to rest
             view[Key("topic", topic.removeprefix(f"{PREFIX}/"))] = payload
     return view
+
+
+def disagreements(device: Device) -> list[str]:
+    """Return the problems by which a device's status says that devices differ."""
+    return [
+        problem["what"]
+        for _, report, _ in device.node.retained_matching(STATUS_TOPIC)
+        for problem in json.loads(report)["problems"]
+        if problem["kind"] == "agreement"
+    ]
 
 
 def reading_ages_s(device: Device) -> dict[Key, float]:
