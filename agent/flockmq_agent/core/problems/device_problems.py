@@ -56,13 +56,21 @@ class DeviceProblems:
         named = [each._replace(device=each.device or world.device) for each in found]
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
-        self.now = self._list.update(list(findings), now_ns / 1e9)
+        explained = [_blame_path(each, fields.black_holes) for each in findings]
+        self.now = self._list.update(explained, now_ns / 1e9)
         return self.now
 
     def to_publish(self) -> tuple[Problem, ...]:
         """Return the problems that other devices cannot detect, for this device's resources message."""
         own = (each for each in self.now if (each.kind, each.device, each.about) in self._own)
         return tuple(own)[:PROBLEMS_SENT_MAX]
+
+
+def _blame_path(finding: ProblemFinding, black_holes: list[str]) -> ProblemFinding:
+    """Correct the advice for a device that seems lost because its path drops large packets."""
+    if finding.kind == "device" and finding.device in black_holes:
+        return finding._replace(do="correct the MTU of the path to it")
+    return finding
 
 
 def free_share(folder: str) -> float | None:

@@ -72,6 +72,7 @@ LIVED_S_MIN: Final = 1.0
 """Minimum lifetime of a stable link. A shorter one is a failure, so that a neighbour that rejects links is not dialled
 in a tight loop."""
 
+_STALLS: Final = "no answer in the TLS handshake; it is busy, or the path drops large packets (MTU)"
 _DISCONNECTS: Final = f"it disconnects during the TLS handshake; {PORTS_MIXED_UP_HINT}"
 
 
@@ -244,6 +245,9 @@ class Dialler:
             pipe.abandon()
             if answered and isinstance(error, TimeoutError):
                 self._double_timeout()
+                if context is not None:
+                    self._record_failure(OSError(_STALLS))
+                    return
             disconnects = context is not None and isinstance(error, ConnectionResetError)
             self._record_failure(OSError(_DISCONNECTS) if disconnects else error)
         except BaseException:

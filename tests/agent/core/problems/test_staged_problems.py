@@ -86,6 +86,11 @@ STAGED = [
         "a: no link to any other device", "timed out", "check this device's network",
         {"dial_failures": {"b": "timed out"}},
     ),
+    Staged("a: the path to b drops large packets", "small packets pass", "lower the MTU", {"black_holes": ["b"]}),
+    Staged(
+        "b is lost", "no route", "correct the MTU",
+        {"dial_failures": {"b": "no route"}, "black_holes": ["b"]}, (status("b"),),
+    ),
     Staged(
         "a: the link to b is slow", "takes 500 ms", "check the network",
         {"links": [{"name": "b", "established": True, "rtt_ms": 500}]},
