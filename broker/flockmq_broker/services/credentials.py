@@ -130,6 +130,9 @@ class CredentialUpdater:
         """The last payload that was handled, by topic."""
         self._republish_needed = asyncio.Event()
         """Set when a topic may lack revocations or a key notice that this device knows."""
+        if seals is not None:
+            # Waking `run` stores the certificate. Without it, stored values of that device convince no neighbour.
+            seals.signers.on_added = self._republish_needed.set
         self._republish_delay_s = crc32(node.device.encode()) % 1_000 / 1_000 * REPUBLISH_S
         self._warned: set[tuple[int, str]] = set()
         """The expiry warnings already logged, as (day since 1970, subject)."""
@@ -164,6 +167,8 @@ class CredentialUpdater:
             await self._keep_checking()
         finally:
             await self._writes.finish()
+            if self._authenticator is not None:
+                await self._save_signers(self._authenticator.signers)
 
     async def _keep_checking(self) -> None:
         while True:

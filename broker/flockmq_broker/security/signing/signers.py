@@ -32,7 +32,7 @@ from flockmq_broker.security.identity.pem import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator
     from pathlib import Path
 
     from flockmq_broker.security.identity.certificates import PublicKey
@@ -77,6 +77,8 @@ class Signers:
         self._requested_newer: set[int] = set()
         """Keys whose certificates have expired, and for which a newer one was requested."""
         self._unsaved = False
+        self.on_added: Callable[[], None] = lambda: None
+        """Called when there is a new certificate to save."""
         self._own: Certificate | None = None
         certificate = read_pem(directory / CERTIFICATE_FILE, CERTIFICATE)
         self.own_number = self.add(_first_der(certificate))
@@ -142,6 +144,7 @@ class Signers:
             return number
         self._requested_newer.discard(number)
         self._unsaved = True
+        self.on_added()
         self._known[number] = Signer(name, member.serial, public_key, until, certificate)
         if len(self._known) > SIGNERS_MAX:
             oldest = next(other for other in self._known if other != self.own_number)
