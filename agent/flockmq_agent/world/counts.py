@@ -68,7 +68,7 @@ class Counts:
         return self._shares[key].joined if key in self._shares else Share()
 
     def set_newest(self, key: Key, message: Count | None, clock: int) -> None:
-        """Apply the newest message on a device's topic; None for a deletion."""
+        """Apply the newest message on a device's topic; None for a deletion, or with `clock` 0 for an eviction."""
         known = self._shares.setdefault(key, KnownShares())
         known.message = message
         known.newest = Share(clock) if message is None else share_of(message, clock)
@@ -100,11 +100,10 @@ class Counts:
             self.unsettled.pop(key, None)
         else:
             self.unsettled[key] = known
+        replica = None if known.message is None else counter_of(device, known.message)
         if not is_whole:
             replica = PnCounter.of({replica_name(device, 0): known.joined.sums})
-            self._counters.put(name, device, replica)
-        else:
-            self._counters.put(name, device, known.message and counter_of(device, known.message))
+        self._counters.put(name, device, replica)
         if known.message is None and not (known.outdone or known.newest.folded_until):
             del self._shares[key]
         joined = self._counters.get(name)

@@ -2,7 +2,7 @@
 
 The mesh compares retained values, and `fleet/readings/` readings. This part compares what devices derive from them: the
 world's digest and the settings in force, both in `Resources`. If a digest of another device has not matched for
-`CHECK_S`, the two compare fingerprints by topic. A topic that differs in two such checks in a row is a problem.
+`LASTING_S`, the two compare fingerprints by topic. A topic that differs in two such checks in a row is a problem.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -37,8 +37,10 @@ if TYPE_CHECKING:
 __all__ = ["AgreementPart"]
 
 SERVICE: Final = "flockmq-agreement"
-CHECK_S: Final = 30.0
-"""Interval of checks, and of the digest of settings: longer than repairs take. An estimate."""
+LASTING_S: Final = 30.0
+"""Longer than repairs take; also the interval of the digest of settings. An estimate."""
+CHECK_S: Final = 10.0
+"""Interval of checks: the lifetime of messages in flight."""
 RECENT_DIGESTS: Final = 3
 """How many of this device's last digests count as a match, since messages may be in flight."""
 BUCKETS: Final = 64
@@ -50,7 +52,7 @@ class AgreementPart(Part):
     """Compares this device's world and settings with those of the others."""
 
     def __init__(self, context: PartContext) -> None:
-        self._world, self._calls, self._node = context.world, context.calls, context.node
+        self._world, self._calls = context.world, context.calls
         self._settings = context.parts.require(SettingsPart)
         self._recent: deque[str] = deque(maxlen=RECENT_DIGESTS)
         self._settings_due_s = 0.0
@@ -72,7 +74,7 @@ class AgreementPart(Part):
         self._recent.append(resources.digest)
         if time.monotonic() < self._settings_due_s:
             return resources
-        self._settings_due_s = time.monotonic() + CHECK_S
+        self._settings_due_s = time.monotonic() + LASTING_S
         return msgspec.structs.replace(resources, settings=self._settings_digest())
 
     def problems(self) -> Iterator[ProblemFinding]:
@@ -99,8 +101,8 @@ class AgreementPart(Part):
             self._mismatches.setdefault(key, time.monotonic())
 
     def _suspects(self) -> list[str]:
-        """Return the devices that have not matched for `CHECK_S`, the longest first."""
-        before_s = time.monotonic() - CHECK_S
+        """Return the devices that have not matched for `LASTING_S`, the longest first."""
+        before_s = time.monotonic() - LASTING_S
         return list({key[0]: None for key, at_s in self._mismatches.items() if at_s <= before_s})
 
     async def _keep_checking(self) -> None:

@@ -68,7 +68,7 @@ class ReadingsFile:
         neighbour to follow.
         """
         node = self._here.node
-        if self._unrestored.readings:
+        if self._unrestored.readings and (not node.clock_may_lag or node.progress().neighbours):
             for each in self._aged():
                 if each.device == node.device and each.version[0] < node.incarnation:
                     self._replica.merge_own(each, time.monotonic_ns())

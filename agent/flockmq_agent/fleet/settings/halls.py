@@ -12,10 +12,12 @@ from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.world.floor.geometry import opened
 from flockmq_agent.world.floor.hall import NO_HALL, Hall, Shelf
 from flockmq_broker.api.security import ManifestSignatureError
+from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from flockmq_agent.core.signed_documents.selection import Document
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
 
@@ -51,6 +53,8 @@ class Halls:
         self._world, self._floor = world, floor or FloorConfig()
         self._plans = {hall_setting(self._floor.frame): HallPlan(self._floor.frame)}
         """By the name of a setting: its last plan."""
+        self._heard: dict[str, dict[str, Document]] = {}
+        """By the name of a setting, and then by retained topic: the documents that `hear` has got."""
 
     def put(self, name: str, plan: HallPlan | None, *, is_confirmed: bool = True) -> None:
         """Apply the setting of this name; None if it has no value."""
@@ -64,20 +68,32 @@ class Halls:
     def hear(self, messages: Iterable[Delivered]) -> None:
         """Take the halls among messages, for a world that is no device's. The devices have checked their signatures."""
         for message in messages:
-            if f"/setting/{HALL_PREFIX}" in message.topic:
+            if f"/{HALL_PREFIX}" in message.topic:
                 self._hear(message.topic, message.payload)
 
     def _hear(self, topic: str, payload: bytes) -> None:
         from flockmq_agent.core.signed_documents.selection import read_document  # noqa: PLC0415 - few worlds have a hall
         from flockmq_agent.fleet.settings.hall_checks import checked_hall  # noqa: PLC0415 - few worlds have a hall
         from flockmq_agent.fleet.settings.setting import read_setting  # noqa: PLC0415 - few worlds have a hall
+        from flockmq_agent.fleet.settings.unconfirmed import without_successor  # noqa: PLC0415 - few worlds have a hall
 
-        name = topic.rpartition("/")[2]
-        if topic != f"flock/v1/{self._world.site}/setting/{name}":
+        site, name = self._world.site, topic.rpartition("/")[2]
+        is_setting = classify(topic).name in {"setting", "unconfirmed"}
+        if not (is_setting and name.startswith(HALL_PREFIX) and parse(topic)["site"] == site):
             return
-        if not payload:  # the mesh has dropped a revoked operator's setting
-            self.put(name, self._plans.get(name), is_confirmed=False)
-            return
+        heard = self._heard.setdefault(name, {})
         with suppress(SettingError, ManifestSignatureError):  # devices keep the old hall, too
-            value = read_setting(read_document(None, topic, payload).data).read()
-            self.put(name, None if value is None else checked_hall(name, value))
+            if payload:
+                heard[topic] = read_document(None, topic, payload)
+            else:
+                heard.pop(topic, None)
+            signed = heard.get(f"flock/v1/{site}/setting/{name}")
+            work = [each for each in heard.values() if each != signed]
+            confirmed = None if signed is None else signed.version
+            shown = without_successor(work, confirmed, (each.version for each in work)) or signed
+            if shown is None:  # the mesh has dropped a revoked operator's setting
+                self.put(name, self._plans.get(name), is_confirmed=False)
+                return
+            value = read_setting(shown.data).read()
+            plan = None if value is None else checked_hall(name, value)
+            self.put(name, plan, is_confirmed=shown is signed)

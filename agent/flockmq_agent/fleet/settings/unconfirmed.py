@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.selection import Document
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["UnconfirmedWork"]
+__all__ = ["UnconfirmedWork", "without_successor"]
 
 ID_CHARACTERS: Final = 16
 """How much of a document's digest its topic has."""
@@ -100,16 +100,19 @@ class UnconfirmedWork:
         """
         ordered = sorted(self.of_revoked(key).values(), key=lambda each: each.version.order)
         last = {each.signature.serial: each for each in ordered if each.signature is not None}
-        versions = (
-            confirmed,
-            *past,
-            *(each.version for each in self.documents.get(key, {}).values()),
-        )
-        replaced = {each.replaces for each in versions if each is not None}
-        counter = 0 if confirmed is None else confirmed.counter
-        waiting = (
-            each
-            for each in last.values()
-            if each.version.sha256 not in replaced and each.version.counter >= counter
-        )
-        return max(waiting, key=lambda each: each.version.order, default=None)
+        shared = (each.version for each in self.documents.get(key, {}).values())
+        return without_successor(last.values(), confirmed, (*past, *shared))
+
+
+def without_successor(
+    work: Iterable[Document], confirmed: PastVersion | None, known: Iterable[PastVersion]
+) -> Document | None:
+    """Return the last of these documents that `confirmed` does not exceed, and that no setting names as replaced."""
+    replaced = {each.replaces for each in (confirmed, *known) if each is not None}
+    counter = 0 if confirmed is None else confirmed.counter
+    waiting = (
+        each
+        for each in work
+        if each.version.sha256 not in replaced and each.version.counter >= counter
+    )
+    return max(waiting, key=lambda each: each.version.order, default=None)

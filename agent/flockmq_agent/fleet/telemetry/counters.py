@@ -6,12 +6,14 @@ device then adds the difference. The total is retained on `local/flockmq/count/{
 
 A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
 replace a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
-share as soon as it knows it; until then, the devices that know it retain it on `outdone-count/`.
+share as soon as it knows it; until then, the devices that know it retain it on `outdone-count/`. Plain brokers and
+earlier releases do not, so the device also recalls its shares from each new neighbour (`Node.recall`).
 """
 
 from __future__ import annotations
 
 import secrets
+import time
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
@@ -23,14 +25,13 @@ from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.replicas import to_count
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import topic_names
+from flockmq_broker.api.topics import Delivered, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["OBSTACLES_COUNT", "FleetCounters"]
 
@@ -70,6 +71,7 @@ class FleetCounters:
     def __init__(self, here: LocalDevice, world: World) -> None:
         self._here = here
         self._world = world
+        here.node.recall.prefix = f"flock/v1/{here.site}/count/{here.device}/"
         self._pending: dict[str, _PendingCount] = {}
         self._own: dict[str, tuple[int, Sums]] = {}
         """By counter: the id under which this start counts, and what it has published under it."""
@@ -121,6 +123,11 @@ class FleetCounters:
     def publish(self) -> None:
         """Publish this device's changed counters, and the shares that the retained values lack."""
         here = self._here
+        for topic, old in here.node.recall.take():
+            message = Delivered(
+                old.origin, 0, old.clock, old.rank, topic, old.payload, retained=True, rebuild=True
+            )
+            self._world.apply(message, time.monotonic_ns())
         for name, pending in list(self._pending.items()):
             correction = (
                 0 if pending.total is None else pending.total - self._world.counter(name).value

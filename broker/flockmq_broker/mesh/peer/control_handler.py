@@ -258,6 +258,8 @@ class ControlHandler:
             self._request_missing(peer, ahead, now_ns, at_once=True)
         if not hello.heard:
             self.send_hello(peer, now_ns)
+        for request in self._reconciler.recall.requests(state.retained):
+            peer.send(request)
         state.hole_search.on_new_neighbour(peer)
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:

@@ -37,6 +37,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
+from flockmq_broker.mesh.retained.recall import Recall
 from flockmq_broker.mesh.retained.retained_map import (
     Proof,
     RetainedEntry,
@@ -86,7 +87,15 @@ _WORK: Final = "ranges and retained values"
 class Reconciler:
     """Reconciles this device's retained map with those of its neighbours."""
 
-    __slots__ = ("_graves_quiet_ns", "_guard", "_intake", "_policy", "_state", "fetches_graves")
+    __slots__ = (
+        "_graves_quiet_ns",
+        "_guard",
+        "_intake",
+        "_policy",
+        "_state",
+        "fetches_graves",
+        "recall",
+    )
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._guard = guard
@@ -94,6 +103,7 @@ class Reconciler:
         self._intake = intake
         self._policy = state.authenticator.policy if state.authenticator is not None else None
         self.fetches_graves = True
+        self.recall = Recall()
         self._graves_quiet_ns = 0
         """Until when no graves are requested, because a neighbour is sending some."""
 
@@ -280,7 +290,8 @@ class Reconciler:
         message, origin, guard = matching[-1], header.origin, self._guard
         version = (message.rank, message.clock, origin)
         held, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
-        if held is not None and (held.version, proof is not None) >= (version, True):
+        is_known = held is not None and (held.version, proof is not None) >= (version, True)
+        if is_known and not self.recall.covers(topic):
             # Nothing would change, so skip verifying the tag, which costs more than everything else here.
             self._dequeue(peer, topic, version)
             return
@@ -325,6 +336,8 @@ class Reconciler:
             self._forward(peer, topic, clock)
         elif self._guard.is_deleted(topic, entry_of(origin, message)):
             peer.exchange.graves.answer(text_hash(topic))
+        elif before is not None and before.clock > clock:
+            self.recall.on_older(peer.name, topic, entry_of(origin, message))
         self._dequeue(peer, topic, (message.rank, clock, origin))
 
     def _dequeue(self, peer: Peer, topic: str, version: Version) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -16,11 +17,13 @@ from flockmq_agent.core.signed_documents.past_values import within_limit
 from flockmq_agent.core.signed_documents.selection import DocumentValidator, read_document
 from flockmq_agent.core.signed_documents.signer import Signer, trust_of
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.inference.models.manifest import encode_manifest
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+from flockmq_agent.world.reducer import World
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.services.credentials import pem_payload
@@ -237,6 +240,20 @@ async def test_revoked_device_is_gone_for_a_late_joiner_until_its_name_is_issued
             await until(lambda: a.node.retained_value(record) != first, "the new certificate")
         async with running(fleet, "new", a) as new:
             await until(lambda: not retired(new), "the name in use")
+
+
+def test_program_that_joins_the_fleet_prefers_unconfirmed_work_to_an_earlier_hall(fleet):
+    topic, world = SPEED.replace("speed", "flockmq-hall-map"), World("town", "program")
+    halls = Halls(world)
+
+    def hear(at, who, counter):
+        payload = signed(fleet, who, topic, counter, {"zones": {who: [[0, 0], [1, 0], [0, 1]]}})
+        halls.hear([SimpleNamespace(topic=at, payload=payload)])
+        return [*world.floor("map").hall.zones], world.floor("map").hall.is_confirmed
+
+    assert hear(topic.replace("setting", "unconfirmed/7f"), "bert", 2) == (["bert"], False)
+    assert hear(topic, "anna", 1) == (["bert"], False)
+    assert hear(topic, "anna", 3) == (["anna"], True)
 
 
 def test_large_past_values_do_not_displace_small_ones():

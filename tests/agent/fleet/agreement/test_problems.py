@@ -8,6 +8,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.world.agreement import AgreementCheck
+from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
@@ -31,6 +32,19 @@ async def test_missing_zones_are_named_until_they_are_back():
         await fleet.restart("a")
         await asyncio.sleep(20)
         assert not reasons(b)
+
+
+@pytest.mark.interpreted
+async def test_retained_value_that_a_neighbour_does_not_take_is_named(monkeypatch):
+    async with LocalFleet() as fleet:
+        a, b = [await fleet.add_device({"device": name}) for name in "ab"]
+        merge, refused = RetainedMap.merge, (b.node._mesh.retained, "orders/7")
+        monkeypatch.setattr(
+            RetainedMap, "merge", lambda *call: call[:2] != refused and merge(*call)
+        )
+        await a.publish("orders/7", "open", qos=1, retain=True)
+        await asyncio.sleep(120)
+        assert reasons(a) == reasons(b) == {"they differ on orders/7"}
 
 
 async def test_devices_with_other_settings_in_force_do_not_agree():

@@ -151,6 +151,19 @@ async def test_devices_agree_on_what_a_full_origin_has_evicted(fleet):
     assert dict(fleet.device("cellar").readings) == dict(fleet.device("office").readings)
 
 
+@pytest.mark.interpreted
+async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch):
+    monkeypatch.setattr(type(fleet.device("cellar").node), "clock_may_lag", True)
+    fleet.cut("cellar")
+    await sense(fleet, {"open": True})
+    for number in range(2):
+        await fleet.restart("cellar")
+        await sense(fleet, {"ppm": number}, "gas")
+        assert doors(fleet, "cellar") == {None}
+    await heal(fleet)
+    assert doors(fleet, "cellar", "office") == {True}
+
+
 async def test_damaged_file_is_replaced_by_what_others_return(fleet):
     await fleet.kill("cellar")
     (fleet._state("cellar") / FILE).write_bytes(b"\xc1")

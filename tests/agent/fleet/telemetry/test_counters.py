@@ -7,6 +7,7 @@ import pytest
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.fleet.telemetry.counters import COUNTERS_MAX, FleetCounters
 from flockmq_agent.world.reducer import World
+from flockmq_broker.mesh.retained.recall import Recall
 from tests.agent.world.world_inputs import SITE, clock, delivered
 
 
@@ -19,6 +20,7 @@ class CounterView:
         self.node = SimpleNamespace(
             device="shop",
             incarnation=7,
+            recall=Recall(),
             publish_nowait=self._retain,
             clock=lambda: clock(self.at),
             has_neighbours=lambda: True,

@@ -86,6 +86,22 @@ async def test_first_neighbour_need_not_know_the_share_nor_the_device_return(fle
     assert totals(fleet, "office", "spare", "new") == {501}
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_share_returns_from_a_neighbour_that_joins_no_shares(fleet, tmp_path, is_restored):
+    await fleet.add("broker")
+    await copy_disk(fleet, "door", tmp_path / "image")
+    await fleet.device("door").publish(
+        SHARE, {"replicas": {"1": [500, 0]}}
+    )  # as release 0.7.0 does
+    await fleet.agreed()
+    await replace_disk(fleet, "door", tmp_path / "image" if is_restored else None)
+    await count(fleet, 1)
+    await fleet.restart("door")
+    await fleet.heal()
+    await quiet()
+    assert published(fleet["broker"]) == 501
+
+
 async def test_share_stays_small_and_an_old_image_doubles_nothing(fleet, tmp_path):
     office = await fleet.add_device({"device": "office"})
     await count(fleet, 1)

@@ -34,6 +34,9 @@ NEEDED = {
     f"{SITE}/call/b/flockmq-release/a/1": None,
     f"{SITE}/alert/gas/b/x": Right.ALERTS,
     f"{SITE}/landmark/1-x": Right.ALERTS,
+    f"{SITE}/outdone-count/x/y/1": Right.ALERTS,
+    f"{SITE}/unconfirmed/1/x": Right.SIGNED,
+    f"{SITE}/retired/x": Right.SIGNED,
     f"{SITE}/outdone/model/x": Right.ALERTS,
     f"{SITE}/model/x": Right.SIGNED,  # the device here checks no signatures
     f"{SITE}/setting/x": Right.SIGNED,
