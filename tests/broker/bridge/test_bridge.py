@@ -363,3 +363,22 @@ async def test_bridge_gets_each_command_that_its_filters_name_and_then_the_fallb
             assert (motor.payloads("speed"), gateway.muted_topics) == ([*sent, b"stop"], 1)
     finally:
         await plant.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", MOSQUITTOS[:1])
+async def test_standby_without_keep_repeats_nothing_that_a_gateway_with_keep_has_sent(
+    tmp_path, kind
+):
+    with_keep = (Filter("out/#", 1, keep_s=3_600),)
+    async with (
+        foreign(kind, tmp_path) as broker,
+        pair(tmp_path, at(broker, outward=with_keep), at(broker)) as (a, b),
+        outside_client(broker) as outside,
+    ):
+        await until(lambda: state(a) == "active" and state(b) == "standby", "one active device")
+        for number in range(COUNT):
+            await b.publish("out/x", b"%d" % number, qos=1)
+        await until(lambda: len(outside.counts) == COUNT, "all messages at the broker")
+        await until(lambda: not b.statistics().bridges[0].waiting, "a's report")
+        assert outside.counts == expected("out/x", COUNT)

@@ -46,7 +46,7 @@ def test_full_buckets_keep_the_newest_graves_in_any_order():
     assert one.fingerprint == other.fingerprint == Graveyard(other._buckets).fingerprint
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_year_of_a_thousand_deletions_a_day_fits_into_ten_megabytes():
     graves = [(1 + n * DAY // 1_000, text_hash(f"orders/{n}"), 0) for n in range(365_000)]
     yard = graveyard(graves)
