@@ -12,11 +12,11 @@
 #
 #     mosquitto_sub -t '#' -v       and the page at http://127.0.0.1:8080
 #
-# Each device also runs amqtt's broker, inside its container:
+# Each device runs amqtt's broker. That of j-1-1 also takes this device's readings and obstacles from this machine:
 #
-#     docker compose exec j-1-1 mosquitto_sub -p 1884 -t '#' -v
+#     mosquitto_sub -p 1884 -t 'flock/v1/#' -v
 #
-# If the host's ports are taken, set MQTT_PORT and PAGE_PORT. docs/features/compose.md has more.
+# If the host's ports are taken, set MQTT_PORT, AMQTT_PORT and PAGE_PORT. docs/features/compose.md has more.
 
 name: flockmq
 
@@ -54,6 +54,10 @@ services:
       - ./deploy/compose/j-1-1.toml:/etc/flockmq/device.toml:ro
       - j-1-1:/var/lib/flockmq
       - ./agent/flockmq_agent/apps/traffic/city.png:/etc/flockmq/city.png:ro   # the roads on the page's map
+      - ./deploy/compose/amqtt.yaml:/etc/flockmq/amqtt.yaml:ro
+      - ./deploy/compose/relay_socket.py:/etc/flockmq/relay_socket.py:ro
+      - ./deploy/compose/relay.py:/etc/flockmq/relay.py:ro
+      - amqtt-socket:/run/amqtt
   j-0-1:
     <<: *device
     volumes: ["./deploy/compose/j-0-1.toml:/etc/flockmq/device.toml:ro", "j-0-1:/var/lib/flockmq"]
@@ -122,12 +126,15 @@ services:
         Kill one, and its junction becomes unwatched.",
         "command": "docker compose kill j-1-0; sleep 15; docker compose start j-1-0"}
 
-  # Forwards two ports of this machine's loopback to j-1-1, and adds the TLS and the certificate that a device requires.
+  # Forwards three ports of this machine's loopback to j-1-1, and adds the TLS and the certificate that a device requires.
   relay:
     <<: *device
     networks: [mesh, published]
-    ports: ["127.0.0.1:${MQTT_PORT:-1883}:1883", "127.0.0.1:${PAGE_PORT:-8080}:8080"]
-    volumes: ["./deploy/compose/relay.py:/relay.py:ro", "relay:/var/lib/flockmq"]
+    ports:
+      - "127.0.0.1:${MQTT_PORT:-1883}:1883"
+      - "127.0.0.1:${AMQTT_PORT:-1884}:1884"
+      - "127.0.0.1:${PAGE_PORT:-8080}:8080"
+    volumes: ["./deploy/compose/relay.py:/relay.py:ro", "relay:/var/lib/flockmq", "amqtt-socket:/run/amqtt"]
     healthcheck: {disable: true}
     entrypoint: ["python3", "/relay.py"]
     command: ["j-1-1"]
@@ -190,4 +197,15 @@ networks:
   monitoring: {}                # not internal, so that a browser on this machine reaches Grafana
 
 volumes:
-  {j-1-1: {}, j-0-1: {}, j-1-0: {}, j-1-2: {}, j-2-1: {}, ca: {}, operator: {}, relay: {}, prometheus: {}, mosquitto: {}}
+  j-1-1: {}
+  j-0-1: {}
+  j-1-0: {}
+  j-1-2: {}
+  j-2-1: {}
+  ca: {}
+  operator: {}
+  relay: {}
+  prometheus: {}
+  mosquitto: {}
+  amqtt-socket:                 # whoever mounts it can use j-1-1's amqtt
+    driver_opts: {type: tmpfs, device: tmpfs, o: "size=64k,uid=10001,mode=700"}

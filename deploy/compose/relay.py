@@ -1,7 +1,8 @@
 """`relay.py DEVICE`: lets programs on the Docker host use a device of the Compose fleet without a certificate.
 
 A device admits other machines only with mutual TLS, and for a container the host is another machine. This program
-accepts plain connections, and forwards each over TLS with a certificate of its own.
+accepts plain connections, and forwards each over TLS with a certificate of its own. It reaches the device's amqtt
+through a Unix socket instead (`relay_socket.py`).
 
 Compose publishes the ports on the host's loopback only. That is not enough: other containers can reach the ports, and
 before Docker Engine 28 so can machines in the host's network segment. The relay therefore checks each peer's address.
@@ -12,6 +13,7 @@ import logging
 import socket
 import ssl
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -19,6 +21,8 @@ from typing import Final
 
 PORTS: Final = {1883: 8883, 8080: 8080}
 """Maps each port of the relay to the device's port: MQTT, and the page."""
+AMQTT_PORT: Final = 1884
+AMQTT_SOCKET: Final = "/run/amqtt/socket"
 IDENTITY: Final = Path("/var/lib/flockmq/identity")
 DOCKER_DESKTOP_HOST: Final = "192.168.65.1"
 """The address from which Docker Desktop forwards connections. Docker Engine uses the container's default gateway."""
@@ -26,6 +30,9 @@ CONNECT_S: Final = 30.0
 """How long a client waits for a device that is starting. A start takes 5 s on two cores (measured)."""
 RETRY_S: Final = 0.5
 READ_BYTES: Final = 65_536
+
+Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+Dial = Callable[[], Awaitable[Stream]]
 
 logger = logging.getLogger("relay")
 
@@ -40,9 +47,7 @@ def default_gateways(routes: str) -> set[str]:
     }
 
 
-async def connect(
-    device: str, port: int, tls: ssl.SSLContext
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def connect(dial: Dial) -> Stream:
     """Connect to the device, and wait for it if it does not listen yet.
 
     Raises:
@@ -50,8 +55,8 @@ async def connect(
     """
     async with asyncio.timeout(CONNECT_S):
         while True:
-            with suppress(ConnectionRefusedError, socket.gaierror):
-                return await asyncio.open_connection(device, port, ssl=tls)
+            with suppress(ConnectionRefusedError, FileNotFoundError, socket.gaierror):
+                return await dial()
             await asyncio.sleep(RETRY_S)
 
 
@@ -63,13 +68,17 @@ async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> No
             await target.drain()
 
 
+async def join(one: Stream, other: Stream) -> None:
+    """Copy both directions between two connections until they end."""
+    await asyncio.gather(copy(one[0], other[1]), copy(other[0], one[1]))
+
+
 async def forward(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     *,
-    device: str,
-    port: int,
-    tls: ssl.SSLContext,
+    target: str,
+    dial: Dial,
     hosts: set[str],
 ) -> None:
     """Forward one connection to the device, if it comes from one of the addresses in `hosts`."""
@@ -79,11 +88,11 @@ async def forward(
             logger.warning("refused a connection from %s, which is not the Docker host", peer)
             return
         try:
-            device_reader, device_writer = await connect(device, port, tls)
+            device = await connect(dial)
         except OSError as error:
-            logger.warning("cannot connect to %s:%d: %s", device, port, str(error) or "no answer")
+            logger.warning("cannot connect to %s: %s", target, str(error) or "no answer")
             return
-        await asyncio.gather(copy(reader, device_writer), copy(device_reader, writer))
+        await join((reader, writer), device)
 
 
 async def serve(device: str) -> None:
@@ -92,12 +101,17 @@ async def serve(device: str) -> None:
     tls.load_cert_chain(IDENTITY / "own.pem", IDENTITY / "own.key")
     routes = await asyncio.to_thread(Path("/proc/net/route").read_text)
     hosts = default_gateways(routes) | {DOCKER_DESKTOP_HOST}
+    targets = {
+        own_port: (f"{device}:{port}", partial(asyncio.open_connection, device, port, ssl=tls))
+        for own_port, port in PORTS.items()
+    }
+    targets[AMQTT_PORT] = AMQTT_SOCKET, partial(asyncio.open_unix_connection, AMQTT_SOCKET)
     async with asyncio.TaskGroup() as servers:
-        for own_port, port in PORTS.items():
-            handler = partial(forward, device=device, port=port, tls=tls, hosts=hosts)
+        for own_port, (target, dial) in targets.items():
+            handler = partial(forward, target=target, dial=dial, hosts=hosts)
             server = await asyncio.start_server(handler, "0.0.0.0", own_port)  # noqa: S104 - `forward` checks the peer
             servers.create_task(server.serve_forever())
-            logger.info("forwards port %d to %s:%d", own_port, device, port)
+            logger.info("forwards port %d to %s", own_port, target)
 
 
 if __name__ == "__main__":

@@ -42,7 +42,9 @@ class ComposeFleet:
     def run(self, line, *, check=True):
         """Run a `docker` command or an MQTT client of the host as documented, and return its output."""
         words = shlex.split(line)
-        if words[0] != "docker":
+        if words[1:3] == ["-p", "1884"]:
+            words[2] = str(self.published_port(1884))
+        elif words[0] != "docker":
             words += ["-p", str(self.published_port(1883))]
         elif words[1] == "compose":
             # Tests have no terminal.
@@ -127,6 +129,7 @@ def started(override):
         patch.setenv("COMPOSE_PROJECT_NAME", project)
         patch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
         patch.setenv("MQTT_PORT", "0")  # the engine chooses free ports
+        patch.setenv("AMQTT_PORT", "0")
         patch.setenv("PAGE_PORT", "0")
         compose = DockerCompose(ROOT, "docker-compose.yml", build=True, wait=False)
         everything = DockerCompose(ROOT, ["docker-compose.yml", str(override)])

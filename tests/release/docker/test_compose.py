@@ -153,6 +153,35 @@ def test_heartbeats_obstacles_and_the_model_version_arrive_through_amqtt(fleet):
     assert "flock/v1/city/status/j-2-1 " in fleet.run(f"{watch} -C 100")
 
 
+def test_host_publishes_readings_and_obstacles_of_one_device_through_amqtt(fleet):
+    reading = """mosquitto_pub -p 1884 -t flock/v1/city/sensor/j-1-1/air -m '{"ppm": 410}'"""
+    obstacle = (
+        "mosquitto_pub -p 1884 -q 1 -t flock/v1/city/obstacle/j-1-1/cone -m "
+        """'{"kind": "cone", "state": "present", "approach": "", """
+        """"distance_m": 0, "version": 1, "at_ms": 0, "ttl_ms": 60000}'"""
+    )
+    fleet.run("docker compose restart j-1-1")  # the relay must find the new socket
+    assert (
+        fleet.run("mosquitto_sub -p 1884 -v -C 5 -t 'flock/v1/+/heartbeat/+'").count("heartbeat")
+        == 5
+    )
+    fleet.run(obstacle.replace("j-1-1", "j-0-1"))
+    fleet.run(obstacle)
+
+    def world():
+        fleet.run(reading)
+        return fleet.run("docker compose exec j-1-2 mosquitto_sub -C 1 -t local/flockmq/world")
+
+    fleet.until(world, lambda text: '"ppm"' in text and '"cone"' in text, "j-1-2 has both")
+    assert devices_of(fleet.receive("j-1-2", "flock/v1/city/obstacle/+/cone", count=2)) == {"j-1-1"}
+
+
+@pytest.mark.parametrize("host", ["relay", "j-1-1"])
+def test_other_machines_cannot_reach_amqtt(fleet, host):
+    with pytest.raises(AssertionError, match=r"lost|refused|reset"):
+        fleet.run(f"docker compose exec j-0-1 mosquitto_pub -h {host} -p 1884 -q 1 -t notes/x -m x")
+
+
 def test_page_opens_on_the_host_without_a_certificate(fleet):
     address = f"http://127.0.0.1:{fleet.published_port(8080)}"
     request = urllib.request.Request(f"{address}/metrics", headers={"Origin": address})

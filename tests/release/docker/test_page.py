@@ -143,9 +143,18 @@ def test_revoked_operator_does_not_stop_the_script(tmp_path, made, call):
 def test_ports_are_published_on_loopback_only():
     ports = {name: service["ports"] for name, service in SERVICES.items() if "ports" in service}
     assert ports == {
-        "relay": ["127.0.0.1:${MQTT_PORT:-1883}:1883", "127.0.0.1:${PAGE_PORT:-8080}:8080"],
+        "relay": [
+            "127.0.0.1:${MQTT_PORT:-1883}:1883",
+            "127.0.0.1:${AMQTT_PORT:-1884}:1884",
+            "127.0.0.1:${PAGE_PORT:-8080}:8080",
+        ],
         "grafana": ["127.0.0.1:3000:3000"],
     }
+
+
+def test_only_the_relay_shares_the_socket_of_amqtt():
+    mounted = [name for name, one in SERVICES.items() if "amqtt-socket" in str(one.get("volumes"))]
+    assert mounted == [*SERVICES["relay"]["command"], "relay"]
 
 
 def test_images_of_others_are_pinned_and_their_files_exist():
