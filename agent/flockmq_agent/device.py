@@ -123,6 +123,11 @@ PARTS: Final = (
     _PartSpec("interest", "fleet.interest:InterestPart"),
     _PartSpec("sensors", "sensors:SensorsPart"),
     _PartSpec(
+        "model pictures",
+        "sensors.model_pictures:ModelPicturesPart",
+        lambda context: context.config.model and context.config.model.takes_pictures,
+    ),
+    _PartSpec(
         "calibration",
         "sensors.calibration:CalibrationPart",
         lambda context: any(isinstance(each, SeesBoxes) for each in context.sensors.values()),

@@ -6,6 +6,7 @@
     options = { directory = "photos" }
 
 The model takes float32 of shape (1, 3, height, width), and runs when a reading names a new file: {"photo": "hall.jpg"}.
+A camera or pictures on a topic need no features; see docs/guide/published-models.md.
 """
 
 from collections.abc import Mapping
@@ -43,6 +44,8 @@ class PhotoFeatures:
 
     def fill(self, into: FloatArray) -> None:
         """Overwrite all of the model's input, just before the model runs."""
+        if into.shape[:2] != (1, 3):
+            raise ValueError(f"these features give (1, 3, height, width), not {into.shape}")
         photo = cv2.imread(str(self._path))
         if photo is None:
             raise ValueError(f"{self._path} is not an image that OpenCV can read")

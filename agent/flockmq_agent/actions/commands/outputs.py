@@ -62,8 +62,8 @@ def _position(selector: str, tensor: TensorInfo) -> int | None:
     size = math.prod(tensor.shape)
     if not selector:
         return 0 if size == 1 else None
-    if selector in tensor.labels:
-        return tensor.labels.index(selector)
+    if selector in (names := tensor.labels or tensor.classes):
+        return names.index(selector)
     return int(selector) if selector.isdecimal() and int(selector) < size else None
 
 

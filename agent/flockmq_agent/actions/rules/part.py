@@ -213,6 +213,8 @@ class RulesPart(Part):
                 problem = problem or moment.explain(rule.floor_field)
         elif not values:
             problem = problem or self._explain_missing(rule)
+        elif rule.path.kind == "inference":
+            problem = problem or self._explain_lost_output(rule)
         if webhook is not None and webhook.problem:
             problem = f"webhook: {webhook.problem}"
         return RuleStatus(
@@ -231,6 +233,17 @@ class RulesPart(Part):
                 if path.matches(device, name):
                     return f"{device}/{name} {missing_field_text(path.field, message)}"
         return f"there is no value {path} yet"
+
+    def _explain_lost_output(self, rule: Rule) -> str:
+        """Name a device whose results lack what a rule reads, as after a new version; empty if there is none."""
+        path = rule.path
+        if path.name != "+" and path.field.startswith(
+            ("outputs.", "forecast.", "classes.", "best")
+        ):
+            for each in entries(self._world.snapshot(), path.kind):
+                if path.matches(each.device, each.name) and each.value(path.field) in (None, ""):
+                    return f"version {each.message.version} of {each.device}/{each.name} gives no {path.field}"
+        return ""
 
     def _evaluate(self) -> None:
         now_ns = time.monotonic_ns()

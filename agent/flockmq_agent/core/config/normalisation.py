@@ -22,7 +22,7 @@ from flockmq_agent.contract.text.typed_values import (
 )
 from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.addresses import AddressError, asks_for_tls, parse_address
-from flockmq_agent.core.config.short_forms import MQTT_FACTORY, expand_short_form
+from flockmq_agent.core.config.short_forms import MQTT_FACTORY, SHORT_FORMS, expand_short_form
 from flockmq_agent.core.config.tables import amqtt
 
 if TYPE_CHECKING:
@@ -47,9 +47,10 @@ _PATH_OPTIONS: Final = {
         "labels",
         "lens",
     ),
+    SHORT_FORMS["model"]["inputs"]: ("inputs.*.camera",),
     MQTT_FACTORY: ("scan.camera.lens",),
 }
-"""The options of each factory that are paths of files or folders, with dots for nested tables."""
+"""The options of each factory that are paths of files or folders, with dots for nested tables and * for any key."""
 _NOT_A_PATH: Final = re.compile(r".*://|picamera(:|$)|\s*\d{1,3}\s*$")
 """Matches camera sources that are not paths: a URL, a Raspberry Pi camera module, or a camera number."""
 _DEFAULTS: Final = {
@@ -172,6 +173,8 @@ def _with_paths(name: str, entry: dict[str, Any], options: Any, folder: Path) ->
 
 
 def _with_path(value: Any, keys: list[str], folder: Path) -> Any:
+    if keys[:1] == ["*"] and isinstance(value, dict):
+        return {key: _with_path(each, keys[1:], folder) for key, each in value.items()}
     if keys and isinstance(value, dict) and keys[0] in value:
         return value | {keys[0]: _with_path(value[keys[0]], keys[1:], folder)}
     if not keys and isinstance(value, str) and value and not _NOT_A_PATH.match(value):

@@ -16,6 +16,8 @@ Both the device and the worker import this module, so it imports nothing heavy e
 from __future__ import annotations
 
 import math
+from enum import StrEnum
+from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -37,8 +39,10 @@ __all__ = [
     "OutputNotFinite",
     "Runtime",
     "RuntimeUnavailable",
+    "StateKind",
     "TensorInfo",
     "UnknownCategoryError",
+    "dequantise",
     "distinct_names",
     "first_line",
     "flatten_outputs",
@@ -106,6 +110,16 @@ class RuntimeUnavailable(InferenceError):
     """No runtime could be imported and used. `reason` lists the runtimes that were tried."""
 
 
+class StateKind(StrEnum):
+    """What becomes of the state that an inference leaves in a model."""
+
+    NONE = "none"
+    CLEARED = "cleared"
+    """The model takes a whole sequence at once, and must begin each one from its initial state."""
+    KEPT = "kept"
+    """The model is a streaming one: each inference continues the last."""
+
+
 class TensorInfo(NamedTuple):
     """A tensor as declared in the model file.
 
@@ -127,6 +141,10 @@ class TensorInfo(NamedTuple):
     """For a categorical input: one valid category per column, used to build sample inputs. None allows any value."""
     graph_name: str = ""
     """The tensor's name in the graph of a TFLite file, if `name` is another one from the file's signature."""
+    classes: tuple[str, ...] = ()
+    """For an output with scores: the class names from the model's package."""
+    pixels: tuple[tuple[float, ...], ...] = ()
+    """For an input that takes a picture: the means and the deviations from the model's package."""
 
     @property
     def float_bytes(self) -> int:
@@ -166,6 +184,8 @@ class Backend(Protocol):
     """The outputs. Their shapes are known after the first inference."""
     plain: bool
     """Whether the model is plain: one input and one output, both float32 for callers, and a fixed output size."""
+    state: StateKind = StateKind.NONE
+    """Whether the model has state. `invoke` and `run` begin from the initial state; only `step` continues."""
 
     @property
     def input(self) -> TensorInfo:
@@ -196,6 +216,10 @@ class Backend(Protocol):
         The caller may keep the results. Raises InvokeFailed.
         """
 
+    def step(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference like `run`, but from the state that the last inference has left."""
+        return self.run(arrays)
+
 
 class Runtime(NamedTuple):
     """A working runtime: its name, and the function that loads a model.
@@ -215,13 +239,27 @@ def quantise(
     `steps` (float32) and `into` (the tensor's integer type) are reusable buffers, and are overwritten. With newly
     allocated arrays, an image of 224 x 224 took 2.4 ms instead of 0.4 ms (measured).
     """
-    bounds = np.iinfo(into.dtype)
+    low, high = _bounds(into.dtype)
     np.divide(values, np.float32(tensor.scale), out=steps)
     np.rint(steps, out=steps)
     np.add(steps, np.float32(tensor.zero_point), out=steps)
-    np.clip(steps, bounds.min, bounds.max, out=steps)
+    steps.clip(low, high, out=steps)
     np.copyto(into, steps, casting="unsafe")
     return into
+
+
+@cache
+def _bounds(dtype: np.dtype[Any]) -> tuple[np.float32, np.float32]:
+    bounds = np.iinfo(dtype)
+    return np.float32(bounds.min), np.float32(bounds.max)
+
+
+def dequantise(integers: Array, tensor: TensorInfo) -> FloatArray:
+    """Return the real numbers for which the integers of a quantised tensor stand."""
+    values = np.array(integers, np.float32)
+    values -= np.float32(tensor.zero_point)
+    values *= np.float32(tensor.scale)
+    return values
 
 
 def flattened_info(tensors: Sequence[TensorInfo]) -> TensorInfo:
@@ -243,19 +281,25 @@ def split_flattened(values: InputArray, tensors: Sequence[TensorInfo]) -> list[A
         end = start + math.prod(tensor.shape)
         part = row[start:end].reshape(tensor.shape)
         if not tensor.is_float and part.dtype != tensor.dtype:
-            part = np.rint(part).astype(tensor.dtype)
+            is_real = np.dtype(tensor.dtype).kind == "f"
+            part = np.asarray(part if is_real else np.rint(part), tensor.dtype)
         arrays.append(part)
         start = end
     return arrays
 
 
 def with_categories(values: InputArray, tensors: Sequence[TensorInfo]) -> InputArray:
-    """Return a flattened sample input with a valid category in each column that accepts no other values."""
-    if not any(tensor.known and not tensor.is_text for tensor in tensors):
+    """Return a flattened sample input with a valid category in each column that accepts no other values.
+
+    Inputs of all types but float32 get whole numbers, as the samples of all releases expect.
+    """
+    if all(tensor.is_text or (tensor.is_float and not tensor.known) for tensor in tensors):
         return values
     row, start = values.flatten(), 0
     for tensor in tensors:
         size = 0 if tensor.is_text else math.prod(tensor.shape)
+        if not tensor.is_float:
+            row[start : start + size] = np.rint(row[start : start + size])
         if size and tensor.known:
             part = row[start : start + size].reshape(-1, len(tensor.known))
             for at, category in enumerate(tensor.known):

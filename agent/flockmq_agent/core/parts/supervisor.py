@@ -126,6 +126,8 @@ class PartSupervisor:
         self._backlog = ReportBacklog(self._apply, self.reads)
         self._by_type: dict[object, Part] = {}
         self._readers: list[_Guard] = []
+        self.ends_batch: Callable[[str], bool] | None = None
+        """Returns whether parts must see the world after a message on a topic, before the next one changes it."""
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
 
     def add(self, name: str, part: Part) -> None:
@@ -194,6 +196,13 @@ class PartSupervisor:
         if age_ns > READING_MS * 1_000_000:
             # Readings buffered during an outage are only for subscribers: rules and models must not treat them as new.
             batch = [message for message in batch if classify(message.topic).name != "sensor"]
+        if self.ends_batch is not None and len(batch) > 1:
+            start = 0
+            for end, message in enumerate(batch, 1):
+                if self.ends_batch(message.topic):
+                    self._apply(batch[start:end])
+                    start = end
+            batch = batch[start:]
         if batch:
             self._apply(batch)
 

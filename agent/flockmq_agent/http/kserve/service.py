@@ -12,6 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.version import version
+from flockmq_agent.core.interfaces.backend import StateKind
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX
 from flockmq_agent.http.kserve.tensors import FLOAT, datatype_of
@@ -96,7 +97,10 @@ class OpenInference:
             self.describe(name, version)
         except InferenceRefusedError:
             return False
-        if not self._manifest(name, version).plain:
+        manifest = self._manifest(name, version)
+        if manifest.usage.state is StateKind.KEPT:
+            return False
+        if not manifest.plain:
             return self._local_model(name) is not None
         served = self._runner.served(name, own=False)
         return served is not None or bool(self._runner.ranked(name, 0))
@@ -144,6 +148,8 @@ class OpenInference:
             InferenceRefusedError: The request is invalid, or no device answered.
         """
         manifest = self._manifest(name, version)
+        if manifest.usage.state is StateKind.KEPT:
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, manifest.why_not_shared)
         if manifest.tensors is not None:
             return await self._infer_named(manifest, inputs, outputs, _timeout_s(timeout_us))
         given = _only_input(manifest, inputs)
@@ -154,7 +160,7 @@ class OpenInference:
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         output = outputs[0] if outputs else names[given.name]
         form = WireTensorInfo.of(manifest.inputs[0])
-        packed = PackedTensor(form, values=given.values())
+        packed = PackedTensor(form, values=given.values(manifest.inputs[0].info))
         now_s = time.monotonic()
         job = InferenceJob(
             packed, now_s + _timeout_s(timeout_us), now_s, model=name, own=False, caller=PROGRAMS

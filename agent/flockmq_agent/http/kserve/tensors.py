@@ -16,16 +16,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
-from flockmq_agent.core.interfaces.backend import is_finite
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import NUMBER_CHARACTERS_MAX, NUMBERS_MAX
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import array_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     import numpy.typing as npt
 
-    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
 
 __all__ = ["AS_BYTES", "DATATYPES", "FLOAT", "TEXT", "RequestTensor", "as_bytes", "datatype_of"]
 
@@ -83,8 +84,8 @@ class RequestTensor(NamedTuple):
     data: bytes | msgspec.Raw | Sequence[float] | Sequence[bytes]
     """Binary data, undecoded JSON (flat or nested), or a flat sequence of values."""
 
-    def values(self) -> FloatArray:
-        """Return the values as float32.
+    def values(self, tensor: TensorInfo) -> FloatArray:
+        """Return the values for the input of a plain model, as float32.
 
         Raises:
             InferenceRefusedError: The data does not match the datatype and shape, is text, or contains NaN or infinity.
@@ -92,15 +93,10 @@ class RequestTensor(NamedTuple):
         if self.datatype == TEXT:
             text = f"input {self.name} is {TEXT}, and the model takes numbers; send {FLOAT}"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
-        floats = self.array()
-        if floats.dtype != np.float32:
-            with np.errstate(over="ignore"):
-                floats = floats.astype(np.float32)
-        if not is_finite(floats):
-            raise InferenceRefusedError(
-                InferenceErrorCode.INVALID, f"input {self.name} contains NaN or infinity"
-            )
-        return floats
+        try:
+            return array_for(self.array(), tensor, f"input {self.name}")
+        except InputRefused as refused:
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, refused.reason) from None
 
     def array(self) -> npt.NDArray[Any]:
         """Return the values as an array, without converting them to float32.
@@ -121,6 +117,8 @@ class RequestTensor(NamedTuple):
         data: Any = self.data
         from_data = self._from_bytes if isinstance(data, bytes) else self._from_numbers
         values = from_data(data, kind)
+        if kind.itemsize == 1:  # the type tells a quantised input's integers from real numbers
+            values = values.astype(np.int16 if self.datatype == "BOOL" else kind, copy=False)
         return values.reshape(self.shape)
 
     def _texts(self) -> list[str]:

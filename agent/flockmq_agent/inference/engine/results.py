@@ -8,7 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from flockmq_agent.core.interfaces.backend import Array, FloatArray, InferenceError, TensorInfo
+from flockmq_agent.core.interfaces.backend import (
+    Array,
+    FloatArray,
+    InferenceError,
+    StateKind,
+    TensorInfo,
+)
 from flockmq_agent.inference.engine.model_kinds import Kind
 
 if TYPE_CHECKING:
@@ -23,6 +29,7 @@ __all__ = [
     "ModelInfo",
     "NoModel",
     "Provenance",
+    "Stream",
     "WorkerLost",
 ]
 
@@ -60,11 +67,41 @@ class ModelInfo(NamedTuple):
     inputs: tuple[TensorInfo, ...] = ()
     outputs: tuple[TensorInfo, ...] = ()
     plain: bool = True
+    state: StateKind = StateKind.NONE
+    joined: tuple[str, ...] = ()
+    """See `Usage.joined`."""
+
+    @property
+    def streams(self) -> bool:
+        """Whether each inference continues the last one, so that the model needs every reading."""
+        return self.state is StateKind.KEPT
+
+    def without_joined(self) -> ModelInfo:
+        """Return the model as the device with its first stage fills it."""
+        if not self.joined:
+            return self
+        inputs = tuple(each for each in self.inputs if each.name not in self.joined)
+        return self._replace(input=inputs[0], inputs=inputs)
 
     @property
     def takes_text(self) -> bool:
         """Whether the model has a text input, which a flattened array cannot hold."""
         return not self.plain and any(tensor.is_text for tensor in self.inputs)
+
+
+class Stream:
+    """A sequence of inferences that continue each other. The state itself stays in the worker.
+
+    Each step gives the stream and its client the same new mark. If their marks differ, the worker lacks the stream's
+    state, and the stream begins anew.
+    """
+
+    def __init__(self) -> None:
+        self.mark = object()
+
+    def restart(self) -> None:
+        """Let the next inference begin from the model's initial state."""
+        self.mark = object()
 
 
 class WorkerLost(InferenceError):

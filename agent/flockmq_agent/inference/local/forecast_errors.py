@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import Judge
+from flockmq_agent.inference.engine.results import Stream
 from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_input, restore_input
 
 if TYPE_CHECKING:
@@ -34,6 +35,8 @@ class _Version:
     def __init__(self, horizon_s: float) -> None:
         self.files: Sequence[Variant] = ()
         self.judge = Judge(horizon_s)
+        self.stream = Stream()
+        """The shadow runs, if the version is a streaming model."""
         self.error = 0.0
         self.values = 0
 
@@ -142,6 +145,9 @@ class VersionErrors:
                 if client is None:
                     continue  # another version was published
                 infer: Any = client.infer_named if self._by_name else client.infer_filled
+                entry = self._versions.get(version)
+                if entry is not None and client.streams:
+                    infer = partial(infer, stream=entry.stream)
                 try:
                     _, result = await infer(partial(restore_input, pending.given))
                 except InferenceError:

@@ -11,8 +11,12 @@ import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import numpy as np
+
 from flockmq_agent.core.interfaces.features import FitsModel, HearsMessages
 from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import topic_names
@@ -47,6 +51,8 @@ class Trigger(NamedTuple):
     """The ground truth: measured values of the quantities that the model forecasts, if the features provide them."""
     travelled_ns: int = 0
     """The age of the message that triggered the model. It counts for commands, but not for the inference's deadline."""
+    saved: tuple[Any, FilledInput] | InputRefused | None = None
+    """For a queued reading: the model's inputs when it arrived, or why there were none."""
 
     @property
     def tick_s(self) -> float:
@@ -76,6 +82,10 @@ class AdapterContext(NamedTuple):
     """Requests a run of the model."""
     refuse: Callable[[str], None]
     """Records that a run is left out, with the reason."""
+    note_readings: Callable[[int], None]
+    """Records that readings have arrived, given the number of those that newer ones have replaced already."""
+    note_invalid: Callable[[str], None]
+    """Records that a message on this topic was no valid reading."""
 
 
 class InputAdapter(ABC):
@@ -91,6 +101,8 @@ class InputAdapter(ABC):
     """Whether `fill` takes a dictionary of named inputs, rather than one array."""
     follows_world = True
     """Whether changes of the world trigger the model, rather than this device's sensor."""
+    has_step = False
+    """Whether windows with a step trigger the model, each of which must give a result."""
     drives_commands = False
     """Whether commands take the model's results."""
 
@@ -98,6 +110,7 @@ class InputAdapter(ABC):
         self, context: AdapterContext, features: object, paths: Sequence[ValuePath]
     ) -> None:
         self._context = context
+        self.paths = paths
         self._fitting = features if isinstance(features, FitsModel) else None
         self._hearing = features if isinstance(features, HearsMessages) else None
         filters = dict.fromkeys(path.topic_filter(context.here.site) for path in paths)
@@ -117,6 +130,22 @@ class InputAdapter(ABC):
     def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
         """Overwrite all inputs of the model `running`. Raises InputRefused, or whatever the features raise."""
 
+    def save(self, trigger: Trigger, running: ModelInfo) -> tuple[Trigger, int]:
+        """Return a trigger with a copy of the present inputs, for a queue, and the size of that copy in bytes."""
+        tensors = running.inputs
+        into = NamedInputs(tensors) if self.by_name else np.zeros(running.input.shape, np.float32)
+        try:
+            filled = self.fill(trigger, into, running)
+            if not isinstance(into, dict):
+                return trigger._replace(saved=(into, filled)), into.nbytes
+            arrays = zip(tensors, arrays_of(into, tensors), strict=True)
+            given = {tensor.name: array.copy() for tensor, array in arrays}
+        except InputRefused as refused:
+            return trigger._replace(saved=refused.with_traceback(None)), 0
+        except Exception as error:  # noqa: BLE001 - users' features may raise or return anything
+            return trigger._replace(saved=InputRefused(reason_of(error))), 0
+        return trigger._replace(saved=(given, filled)), sum(each.nbytes for each in given.values())
+
     async def run(self) -> None:  # noqa: B027 - optional
         """Trigger the model as time passes, if the inputs need that."""
 
@@ -125,18 +154,22 @@ class InputAdapter(ABC):
 
     def reads(self, topic: str) -> bool:
         """See `Part.reads`."""
+        return self.is_triggered_by(topic)
+
+    def is_triggered_by(self, topic: str) -> bool:
+        """Return whether a topic carries one of the model's values."""
         return any(matches(topic) for matches in self._matchers)
 
     def hear(self, batch: BatchEvent) -> None:
         """Trigger the model if a batch that the world has applied changes one of its values."""
         if not self._matchers:
             return
-        messages = [
-            message
-            for message, outcome in zip(batch.messages, batch.outcomes, strict=True)
-            if outcome is Outcome.APPLIED
-            and any(matches(message.topic) for matches in self._matchers)
-        ]
+        messages = []
+        for message, outcome in zip(batch.messages, batch.outcomes, strict=True):
+            if outcome is Outcome.APPLIED and self.is_triggered_by(message.topic):
+                messages.append(message)
+            elif outcome is Outcome.INVALID and self.is_triggered_by(message.topic):
+                self._context.note_invalid(message.topic)
         if not messages:
             return
         # The model's own results must not trigger it, or it would run in an endless loop.
@@ -147,8 +180,15 @@ class InputAdapter(ABC):
             except Exception as error:  # noqa: BLE001 - users' features may raise anything
                 self._context.refuse(self._record_error(error))
                 return
-        if runs:
+        replaced = len(messages) - len({each.topic for each in messages}) if runs else 0
+        self._context.note_readings(replaced)
+        while runs:
             self._trigger(self._made_ns(messages[0]))
+            runs = self.has_step and self._advance()
+
+    def _advance(self) -> bool:
+        """Move on to further inputs that the last message has completed. Return whether there were any."""
+        return False
 
     def latency_from_ns(self, filled: FilledInput) -> int:
         """Return where a decision's measured latency starts. It serves statistics only, and limits nothing."""

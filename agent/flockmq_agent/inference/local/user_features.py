@@ -65,6 +65,7 @@ class UserFeatures(InputAdapter):
         except Exception as error:  # noqa: BLE001 - a failure must not stop the sensor
             self._context.refuse(self._record_error(error))
             return
+        self._context.note_readings(0)
         self._context.submit(Trigger(observation, outcome))
 
     @property

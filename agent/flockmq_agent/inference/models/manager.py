@@ -88,9 +88,8 @@ def find_holders(
     return list(dict.fromkeys(found or [device for device, state in same if state in BAD]))
 
 
-def _fits(info: ModelInfo) -> str:
+def _fits(*_: ModelInfo | None) -> str:
     """Accept any model."""
-    del info
     return ""
 
 
@@ -143,6 +142,7 @@ class DeviceModels:
         stage: str = "",
         *,
         describe_misfit: Callable[[ModelInfo], str] = _fits,
+        describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = _fits,
         main: bool = False,
     ) -> ModelFollower:
         """Return a follower of a model or of one of its stages. The caller runs it.
@@ -152,6 +152,7 @@ class DeviceModels:
             model: The model's name.
             stage: The stage's name; empty for the whole model.
             describe_misfit: Returns why the device's features do not fit a model.
+            describe_silenced: See `FollowerContext`.
             main: Whether it is the model of `[model]`.
         """
         topic = topic_names.model_topic(site=self._here.site, name=model)
@@ -174,6 +175,7 @@ class DeviceModels:
             describe_misfit,
             partial(self._documents.restore, topic),
             protect,
+            describe_silenced,
         )
         follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
         self._followers.setdefault(topic, []).append(follower)

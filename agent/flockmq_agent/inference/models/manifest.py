@@ -14,6 +14,9 @@ other number types, or text), `inputs` and `outputs` are empty, and `tensors` de
 0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they failed
 to load the model instead, they would stop the rollout.
 
+A version may declare its **usage** (`engine/usage.py`). Releases up to 0.7.0 would ignore that and run the model
+wrongly, so the encoding of such a version begins its variants with `GUARD`. They refuse it as unreadable, and quote it.
+
 Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
 no variant has, or a stage whose input differs from the preceding stage's output. Every field has a limit, so a reader
 knows the cost before it fetches a file. `flockmq_broker/security/signing/model_signature.py` decides who may sign a
@@ -25,7 +28,7 @@ Source: TUF for counter and expiry; SUIT for a manifest that is signed separatel
 import math
 from collections.abc import Sequence
 from hashlib import shake_256
-from typing import Annotated, Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, Literal, Self, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -33,8 +36,10 @@ from msgspec import Meta
 from flockmq_agent.contract.limits import AT_MS_MAX
 from flockmq_agent.contract.payloads.base import Id, Sha256, Version
 from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.core.interfaces.backend import StateKind, TensorInfo
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.cases import CASES_MAX, Case
 from flockmq_agent.inference.models.content import Content
 from flockmq_agent.inference.models.limits import DELTAS_MAX
@@ -48,6 +53,7 @@ __all__ = [
     "MANIFEST_BYTES_MAX",
     "NOT_SHARED",
     "STAGES_MAX",
+    "STREAM_NOT_SHARED",
     "TENSOR_NAMES_MAX",
     "TENSOR_NAME_MAX",
     "Delta",
@@ -64,11 +70,13 @@ __all__ = [
     "Tensors",
     "Variant",
     "encode_manifest",
+    "guarded",
     "manifest_from_draft",
     "manifest_of_stage",
     "needs_of",
     "read_manifest",
     "status_name",
+    "unguarded",
 ]
 
 MANIFEST_BYTES_MAX: Final = 224 * 1024
@@ -107,6 +115,12 @@ Dimension: TypeAlias = Annotated[int, Meta(ge=1, le=VALUES_MAX)]
 
 NOT_SHARED: Final = "devices share only models with one input and one output of float32 or 8 bits"
 """The reason why a model that is not plain cannot be offloaded to other devices."""
+STREAM_NOT_SHARED: Final = (
+    "a streaming model runs only in [model], on the device that has its state"
+)
+"""The reason why such a model is neither offloaded nor served to programs."""
+
+GUARD: Final = {"kind": "this version needs flockmq 0.8.0"}
 
 
 class InvalidManifestError(ValueError):
@@ -127,6 +141,11 @@ class Tensor(msgspec.Struct, frozen=True, kw_only=True):
     def values(self) -> int:
         """The number of values."""
         return math.prod(self.shape)
+
+    @property
+    def info(self) -> TensorInfo:
+        """The tensor as a runtime describes it."""
+        return TensorInfo(self.shape, self.dtype, self.scale, self.zero_point, self.name)
 
     def fits(self, other: "Tensor") -> bool:
         """Return whether both tensors have the same shape, type and quantisation. Their names may differ."""
@@ -171,6 +190,8 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     The input has one byte for each value of all inputs, concatenated: 0 stands for `low`, 255 for `high`. It is in
     `data`; if that is empty, it is generated from `seed` with SHAKE-256. Outputs are compared as floats, within
     `tolerance`, since runtimes differ by up to three steps of an 8-bit output.
+
+    A model with state gets zeros first, and the sample from the state that they leave.
     """
 
     low: Value
@@ -213,6 +234,9 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     is_urgent: bool = False
     """Whether devices of 0.7.0 or earlier skip the random delay before their trial, as in a rollback."""
 
+    ignores_readers: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether the version may lack or renumber what rules, commands and inputs read."""
+
     @property
     def is_watched(self) -> bool:
         """Whether a version counts as healthy only after inferences."""
@@ -249,11 +273,15 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     """At most one variant of each kind."""
     sample: Sample
     needs: StageRequirements = StageRequirements()
+    tensors: Tensors | msgspec.UnsetType = msgspec.UNSET
+    """For the last stage of a model that is not plain: `input`, then the inputs that the stage's own device fills, and
+    all outputs. `output` then describes the flattened outputs."""
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""
         _check_kinds(self.variants)
-        _check_sample(self.sample, (self.input,), (self.output,))
+        inputs = self.tensors.inputs if self.tensors else (self.input,)
+        _check_sample(self.sample, inputs, (self.output,))
 
     @property
     def id(self) -> str:
@@ -308,6 +336,8 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """See `labels`."""
     cases: Annotated[tuple[Case, ...], Meta(max_length=CASES_MAX)] = ()
     """The test cases that the version must pass, including those that the manifest inherits from its predecessor."""
+    declared: Usage | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="usage")
+    """See `usage`."""
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""
@@ -328,6 +358,29 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     def plain(self) -> bool:
         """Whether the model has one input and one output of float32 or 8 bits, as offloading requires."""
         return self.tensors is None
+
+    @property
+    def usage(self) -> Usage:
+        """How the model is meant to be run."""
+        return self.declared or AS_DECLARED
+
+    @property
+    def why_not_shared(self) -> str:
+        """Why other devices and `fleet.infer` cannot ask for the whole model; empty if they can."""
+        if self.usage.state is StateKind.KEPT:
+            return STREAM_NOT_SHARED
+        return "" if self.plain else NOT_SHARED
+
+    def runs_like(self, other: "Draft") -> bool:
+        """Return whether a worker that has loaded one of the versions also runs the other."""
+        return (self.variants, self.usage) == (other.variants, other.usage)
+
+    def with_usage(self, **changes: Any) -> Self:
+        """Return the version with changed fields of its usage."""
+        usage = msgspec.structs.replace(self.usage, **changes)
+        return msgspec.structs.replace(
+            self, declared=msgspec.UNSET if usage == AS_DECLARED else usage
+        )
 
     @property
     def labels(self) -> Content | None:
@@ -397,10 +450,13 @@ AnyDraft = TypeVar("AnyDraft", bound=Draft)
 
 def manifest_of_stage(manifest: AnyDraft, stage: Stage) -> AnyDraft:
     """Return a manifest or draft that describes a single stage as a model of its own."""
+    is_last = stage in manifest.stages[-1:]
     return msgspec.structs.replace(
         manifest,
-        inputs=(stage.input,),
-        outputs=(stage.output,),
+        inputs=() if stage.tensors else (stage.input,),
+        outputs=() if stage.tensors else (stage.output,),
+        tensors=stage.tensors or None,
+        declared=manifest.declared if is_last else msgspec.UNSET,
         variants=stage.variants,
         sample=stage.sample,
         deltas=(),
@@ -475,10 +531,11 @@ def _check_stages(draft: Draft) -> None:
             raise ValueError(
                 f"the names of model {draft.name} and stage {name} together have more than {ID_MAX - 1} characters"
             )
-    if not draft.plain:
-        raise ValueError("a model in stages has one input and one output")
-    given = (*draft.inputs, *(stage.output for stage in draft.stages))
-    taken = (*(stage.input for stage in draft.stages), *draft.outputs)
+    first, last = draft.stages[0], draft.stages[-1]
+    if any(stage.tensors for stage in draft.stages[:-1]) or bool(last.tensors) == draft.plain:
+        raise ValueError("only the last stage has tensors, and only if the model has")
+    given = (*(draft.inputs or (first.input,)), *(stage.output for stage in draft.stages))
+    taken = (*(stage.input for stage in draft.stages), *(draft.outputs or (last.output,)))
     for number, (before, after) in enumerate(zip(given, taken, strict=True)):
         if not before.fits(after):
             raise ValueError(
@@ -498,6 +555,23 @@ def _values(tensors: Sequence[Tensor | TensorForm]) -> int:
 _read: Final = msgspec.json.Decoder(Manifest).decode
 
 
+def guarded(draft: Draft) -> Any:
+    """Return a version for encoding, in a form that earlier releases refuse if they would run it wrongly."""
+    if not draft.declared:
+        return draft
+    fields = msgspec.to_builtins(draft)
+    return fields | {"variants": [GUARD, *fields["variants"]]}
+
+
+def unguarded(data: bytes) -> bytes:
+    """Return the JSON of a version without `GUARD`. Raises ValueError."""
+    if GUARD["kind"].encode() not in data:
+        return data
+    fields = msgspec.json.decode(data, type=dict[str, Any])
+    variants = msgspec.convert(fields.get("variants"), list[Any])
+    return msgspec.json.encode(fields | {"variants": [each for each in variants if each != GUARD]})
+
+
 def read_manifest(data: bytes) -> Manifest:
     """Decode and check a manifest from JSON.
 
@@ -508,7 +582,7 @@ def read_manifest(data: bytes) -> Manifest:
         raise InvalidManifestError(f"{len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}")
     try:
         data.decode()  # msgspec does not check the text of fields that it skips
-        return _read(data)
+        return _read(unguarded(data))
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise InvalidManifestError(one_line(error)[:200]) from None
 
@@ -519,6 +593,6 @@ def encode_manifest(manifest: Manifest) -> bytes:
     Raises:
         InvalidManifestError: The manifest is too large, or a field is outside its limits.
     """
-    data = msgspec.json.encode(manifest)
+    data = msgspec.json.encode(guarded(manifest))
     read_manifest(data)
     return data

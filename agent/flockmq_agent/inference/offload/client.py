@@ -70,9 +70,9 @@ class OffloadingClient:
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
         """See `InferenceClient.infer_filled`."""
         manifest, info = self._manifest(), self._own.in_use
-        if manifest is None or info is None:
+        if manifest is None or info is None or info.streams:
             return await self._own.infer_filled(fill)
-        values = np.empty(info.input.shape, np.float32)
+        values = np.empty(info.without_joined().input.shape, np.float32)
         filled = fill(values)
         if not is_finite(values):
             raise InputRefused("the features contain NaN or infinity")
@@ -96,7 +96,7 @@ class OffloadingClient:
             now_s + self._deadline_s,
             purpose,
         )
-        too_slow = query.own_ms > self._deadline_s * 1000
+        too_slow = not info.joined and query.own_ms > self._deadline_s * 1000
         probing = self._probe is not None and not self._probe.done()
         if too_slow and self._usual.is_old(now_s) and not probing:
             self._probe = query.own()  # a slow model rarely runs otherwise, and may have recovered
@@ -105,13 +105,14 @@ class OffloadingClient:
     async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
         """See `InferenceClient.infer_named`. Batches cannot be offloaded."""
         info = self._own.in_use
-        if self._manifest() is None or info is None:
+        if self._manifest() is None or info is None or info.streams:
             return await self._own.infer_named(fill)
+        tensors = info.without_joined().inputs
 
         def fill_row(into: InputArray) -> M:
-            given = NamedInputs(info.inputs)
+            given = NamedInputs(tensors)
             filled = fill(given)
-            (array,) = arrays_of(given, info.inputs)
+            (array,) = arrays_of(given, tensors)
             if array.shape != into.shape:
                 raise InputRefused(
                     "other devices take one row at a time; give one, or remove [ask]"

@@ -6,11 +6,9 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import numpy as np
-
 from flockmq_agent.contract.errors import NoAnswer
-from flockmq_agent.core.interfaces.backend import is_finite
-from flockmq_agent.inference.models.manifest import NOT_SHARED
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import array_for
 from flockmq_agent.inference.offload.runner import InferenceJob
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
@@ -75,24 +73,16 @@ class SharedModels:
         if manifest is None:
             self.asked.pop(name, None)
             raise NoAnswer(f"no version of {name} is published; use `flockmq model publish`")
-        if not manifest.plain:
-            raise NoAnswer(f"{name} cannot be asked: {NOT_SHARED}")
+        if manifest.why_not_shared:
+            raise NoAnswer(f"{name} cannot be asked: {manifest.why_not_shared}")
         self.asked[name] = None
-        form = WireTensorInfo.of(manifest.inputs[0])
+        tensor = manifest.inputs[0]
         try:
-            given = np.asarray(values)
-            with np.errstate(over="ignore"):
-                numbers = given.astype(np.float32)
-        except (TypeError, ValueError, OverflowError) as error:
-            raise NoAnswer(f"the input for {name} is not an array of numbers: {error}") from None
-        if given.shape != form.shape:
-            raise NoAnswer(f"{name} takes a tensor of shape {form.shape}, not {given.shape}")
-        if form.dtype != "float32" and given.dtype == form.dtype:
-            packed = PackedTensor(form, given.tobytes())
-        else:
-            if not is_finite(numbers):
-                raise NoAnswer(f"the input for {name} contains NaN or infinity")
-            packed = PackedTensor(form, values=numbers)
+            array = array_for(values, tensor.info, f"the input for {name}")
+        except InputRefused as refused:
+            raise NoAnswer(refused.reason) from None
+        # The caller may reuse its array while the job waits.
+        packed = PackedTensor(WireTensorInfo.of(tensor), values=array.copy())
         job = InferenceJob(packed, due_s, time.monotonic(), model=name)
         try:
             result = await self._runner.run(job)
@@ -123,4 +113,4 @@ class SharedModels:
         if manifest is None:
             return not self._published.joining
         runs_here = served is not None and bool(served.id)
-        return runs_here or not manifest.plain or bool(self._runner.ranked(name, 0))
+        return runs_here or bool(manifest.why_not_shared or self._runner.ranked(name, 0))

@@ -13,8 +13,6 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.messages import Inference
-from flockmq_agent.inference.engine.tensors.outputs import published_outputs
 from flockmq_agent.inference.offload.limits import REFRESH_S, REMOTE_WORKERS_MAX
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
 from flockmq_agent.inference.offload.wire.messages import (
@@ -32,7 +30,6 @@ from flockmq_agent.inference.offload.wire.tensors import (
 )
 from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
 from flockmq_broker.api.node import UNICAST_LIFETIME_MAX_MS
-from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -132,7 +129,6 @@ class JobRunner:
         served: Sequence[ServedModel],
         privacy: Privacy | None = None,
     ) -> None:
-        self._here = here
         self._device = here.device
         self._calls = calls
         self._world = world
@@ -206,7 +202,8 @@ class JobRunner:
             kind = "cached" if cached else kind
             if len(job.stages) < 2:
                 if job.purpose is not None and job.purpose.at == self._device:
-                    self._publish(job, job.purpose, served.model, packed, step)
+                    latency_ms = (time.monotonic() - job.captured_s) * 1000
+                    served.publish(packed, step.version, job.purpose, latency_ms)
                 return JobResult(packed, steps, kind)
             here = max(0, job.here - 1)
             job = job._replace(packed=packed, stages=job.stages[1:], here=here)
@@ -412,28 +409,6 @@ class JobRunner:
         self.helped[call.sender] = self.helped.get(call.sender, 0) + 1
         answer = InferenceAnswer(result.packed.form, result.steps, result.kind, served.waiting)
         return join(answer, result.packed.data)
-
-    def _publish(
-        self,
-        job: InferenceJob,
-        purpose: DelegatedDecision,
-        name: str,
-        packed: PackedTensor,
-        step: StageReport,
-    ) -> None:
-        """Publish a delegated decision for which this device has run the last stage."""
-        message = Inference(
-            name=name,
-            version=step.version,
-            tick_s=purpose.tick_s,
-            horizon_s=purpose.horizon_s,
-            forecast=published_outputs(packed.values()),
-            latency_ms=(time.monotonic() - job.captured_s) * 1000,
-            state_age_ms=purpose.state_age_ms,
-            at_ms=self._here.now_ms(),
-        )
-        topic = topic_names.inference_topic(site=self._here.site, device=self._device, name=name)
-        self._here.publish(topic, message)
 
 
 def _checked(packed: PackedTensor, shape: tuple[int, ...] | None) -> PackedTensor:

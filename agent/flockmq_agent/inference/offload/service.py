@@ -44,20 +44,25 @@ from flockmq_agent.inference.offload.scheduling.worker_selection import (
 )
 from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
 from flockmq_agent.inference.offload.serving.served_model import ServedModel
+from flockmq_agent.inference.offload.serving.stage_inputs import StageInputs, describe_misfit
 from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
 from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLatencyPlan
 from flockmq_agent.inference.offload.strategies.staged import StagedPlan
 from flockmq_agent.inference.offload.strategies.student_first import StudentFirstPlan, margin_doubt
 from flockmq_agent.inference.offload.strategies.voting import VotingPlan
+from flockmq_agent.inference.readers import Readers
+from flockmq_agent.inference.result_topic import ResultTopic
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
     from flockmq_agent.core.interfaces.features import Features, InputOrigin
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.models.manager import DeviceModels
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
@@ -99,6 +104,12 @@ class OffloadManager:
     ) -> None:
         self._device = config.device
         self._models = models
+        self._config = config
+        self._here = here
+        share = config.share
+        self.stage_inputs = (
+            StageInputs(share, world) if share is not None and share.inputs else None
+        )
         self._main = main
         self._main_name = config.model.name if config.model is not None else ""
         self._ask = config.ask
@@ -131,6 +142,13 @@ class OffloadManager:
     async def stop(self) -> None:
         """Stop the workers."""
         await asyncio.gather(*(client.stop() for client in self._clients))
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield what is wrong with the inputs and the results of last stages."""
+        if self.stage_inputs is not None:
+            yield from self.stage_inputs.problems()
+        for served in self._served:
+            yield from served.problems()
 
     def offered(self) -> frozenset[str]:
         """Return the ids of the models and stages that this device offers to other devices."""
@@ -223,7 +241,10 @@ class OffloadManager:
     def _manifest(self) -> Manifest | None:
         """Return the manifest of the version that `[model]` runs; None if none runs or it cannot be offloaded."""
         active = self._active(self._main)
-        return active.manifest if active is not None and active.manifest.plain else None
+        if active is None:
+            return None
+        in_stages = self._ask is not None and self._ask.stages and active.manifest.stages
+        return active.manifest if active.manifest.plain or in_stages else None
 
     def _dtype(self, name: str) -> str:
         """Return the type of a published model's input; empty if there is no such model."""
@@ -270,6 +291,13 @@ class OffloadManager:
         shared: bool,
     ) -> None:
         nice = NICE if shared else 0
+        readers = Readers(self._config, model)
+        for path in self.stage_inputs.fields.paths if self.stage_inputs else ():
+            readers.add("an input of [share]", path)
+
+        def describe_silenced(info: ModelInfo, running: ModelInfo | None) -> str:
+            return readers.describe_silenced(running.outputs, info.outputs) if running else ""
+
         if self._main is not None and model == self._main_name and not stage:
             client = FailoverClient(InferenceLimits(), num_threads=threads, nice=nice)
             second = SecondWorker(client, self._models.library, lambda: self._active(self._main))
@@ -282,10 +310,26 @@ class OffloadManager:
                 nice=nice,
                 foreign_inputs=shared,
             )
-            follower = self._models.follow(client, model, stage)
+            follower = self._models.follow(
+                client,
+                model,
+                stage,
+                describe_misfit=lambda info: (
+                    describe_misfit(self.stage_inputs, info) if stage else ""
+                ),
+                describe_silenced=describe_silenced,
+            )
             running, run = (lambda: self._active(follower)), follower.run
         served = ServedModel(
-            self._device, model, stage, client, running, waiting_max, shared=shared
+            self._device,
+            model,
+            stage,
+            client,
+            running,
+            waiting_max,
+            shared=shared,
+            inputs=self.stage_inputs,
+            results=ResultTopic(self._here, model, readers),
         )
         self._clients.append(client)
         self._served.append(served)

@@ -17,18 +17,18 @@ obstacles after `ttl_ms`. Frames alone do not prove health: the state is also `a
 from __future__ import annotations
 
 import asyncio
-import importlib
 import time
 from collections import Counter
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
+from flockmq_agent.sensors.camera.capture.libraries import opener_for
 from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
 from flockmq_agent.sensors.camera.capture.rotation import RotatedSource
 from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
@@ -49,18 +49,17 @@ from flockmq_agent.sensors.images.limits import WHOLE_SIDE_MAX
 from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+    from collections.abc import AsyncIterator, Iterator, Mapping
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
     from flockmq_agent.sensors.camera.best_images import CameraImages
-    from flockmq_agent.sensors.camera.capture.reader import Opened
+    from flockmq_agent.sensors.camera.capture.libraries import Open
     from flockmq_agent.sensors.camera.detection.detections import Detection
     from flockmq_agent.sensors.camera.detection.local_detector import Detector
 
-    Open = Callable[..., Opened]
 
 __all__ = ["CameraSensor", "Options", "make"]
 
@@ -83,48 +82,8 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
     if chosen.resolution and kind is not SourceKind.DEVICE:
         raise SensorError("resolution in [sensor] is only for USB cameras; remove it")
     if chosen.pictures != "off":
-        _opener(OPENCV)  # OpenCV also encodes the images
-    return CameraSensor(chosen, _opener(PICAMERA2 if kind is SourceKind.PI_CAMERA else OPENCV))
-
-
-class _Library(NamedTuple):
-    """A library that opens some kinds of source. It is imported only if needed, since it takes tens of MB."""
-
-    name: str
-    module: str
-    opener: str
-    if_missing: str
-    if_broken: str
-
-
-OPENCV: Final = _Library(
-    "OpenCV",
-    "flockmq_agent.sensors.camera.capture.opencv",
-    "OpenCvSource",
-    "pip install opencv-python-headless",
-    "install what it lacks, or opencv-python-headless",
-)
-PICAMERA2: Final = _Library(
-    "picamera2",
-    "flockmq_agent.sensors.camera.capture.picamera",
-    "PiCameraSource",
-    "apt install python3-picamera2, and use an environment made with --system-site-packages",
-    "on Raspberry Pi OS 12 it needs an older numpy: pip install 'numpy<2'",
-)
-
-
-def _opener(library: _Library) -> Open:
-    """Import a library and return its function that opens a source. Raises SensorError."""
-    try:
-        return cast("Open", getattr(importlib.import_module(library.module), library.opener))
-    except ModuleNotFoundError as error:
-        raise SensorError(
-            f"this camera needs {library.name}, which is not installed ({error}); {library.if_missing}"
-        ) from None
-    except (ImportError, ValueError) as error:  # ValueError: built for another numpy
-        raise SensorError(
-            f"{library.name} is installed but cannot be loaded ({error}); {library.if_broken}"
-        ) from None
+        opener_for(SourceKind.FILE)  # OpenCV also encodes the images
+    return CameraSensor(chosen, opener_for(kind))
 
 
 class CameraSensor:

@@ -6,6 +6,7 @@ A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested
     sensor/+/+/zones.till.person          `+` matches any device or name
     status/+/state                        the state of each device
     inference/+/vibration/forecast.0      a number after a dot is an array index, from 0
+    inference/+/birds/classes.owl         the score of a class; 0 while it is not among the best
     hourly/shop/visitors/count            a device's count for its last hour, with noise
     count/entry                           the total of the fleet, without device and field
     floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
@@ -22,14 +23,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from flockmq_agent.contract.messages import CLASSES
+from flockmq_agent.contract.messages import CLASSES, Inference
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from flockmq_agent.contract.messages import Inference
     from flockmq_agent.world.snapshot import Snapshot
 
 __all__ = [
@@ -331,6 +331,9 @@ def value_at(value: Any, place: str, missing: Any = None) -> Any:
             end = place.rfind(".", 0, end)
         return missing
     name, _, rest = place.partition(".")
+    if name == "classes" and rest and isinstance(value, Inference) and value.classes:
+        # Without a value, an alert on a class would never end. Logits may be below 0.
+        return value.classes.get(rest, min(0.0, *value.classes.values()))
     if isinstance(value, msgspec.Struct):
         is_there = name in value.__struct_fields__
         return value_at(getattr(value, name), rest, missing) if is_there else missing

@@ -9,6 +9,7 @@ from collections import Counter
 import numpy as np
 import pytest
 
+from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.http.kserve.service import InferenceResponse
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
@@ -44,7 +45,12 @@ class Doubles:
         if name != "double":
             raise InferenceRefusedError(InferenceErrorCode.UNKNOWN, f"no model {name}")
         parameters = {"device": "a", "ran_ms": 0.5}
-        return InferenceResponse(name, "1", {"y": 2 * inputs[0].values()}, parameters)
+        return InferenceResponse(
+            name,
+            "1",
+            {"y": 2 * inputs[0].values(TensorInfo(inputs[0].shape, "float32"))},
+            parameters,
+        )
 
 
 class Anybody:

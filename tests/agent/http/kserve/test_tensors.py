@@ -7,6 +7,7 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
+from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.part import KServePart
 from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
@@ -165,7 +166,7 @@ def test_texts_are_read_in_each_form():
     with pytest.raises(
         InferenceRefusedError, match="is BYTES, and the model takes numbers; send FP32"
     ):
-        RequestTensor("x", "BYTES", (1, 2), sent).values()
+        RequestTensor("x", "BYTES", (1, 2), sent).values(TensorInfo((1, 2), "float32"))
 
 
 def test_types_have_the_names_of_the_protocol():

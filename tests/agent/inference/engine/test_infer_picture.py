@@ -5,7 +5,7 @@ import asyncio
 import numpy as np
 import pytest
 
-from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
@@ -38,7 +38,7 @@ def test_picture_gives_the_same_result_as_its_float32_values(name):
 def test_each_pixel_value_maps_to_the_nearest_integer_without_overflow(dtype):
     """This holds within and beyond the tensor's range. (No value is half way between two steps, since 61 is odd.)"""
 
-    class Seeing:
+    class Seeing(Backend):
         inputs = outputs = (TensorInfo((1, 16, 16, 1), dtype, 1 / 200, 3),)
         plain = True
 

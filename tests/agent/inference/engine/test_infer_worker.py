@@ -10,7 +10,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.engine.worker import protocol as wire
-from flockmq_agent.inference.engine.worker.main import ModelWorker
+from flockmq_agent.inference.engine.worker.main import ModelWorker, _read_model
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
 MODEL = b"a model"
@@ -47,7 +47,9 @@ def tried(backend):
             loaded.append((model, threads))
             return backend
 
-        found = worker._load_and_run(Runtime("recording", load), [file.fileno()], len(MODEL))
+        found = worker._load_and_run(
+            Runtime("recording", load), *_read_model([file.fileno()], len(MODEL))
+        )
         assert loaded == [(MODEL, 1)]
         assert os.fstat(file.fileno()).st_size == len(MODEL)
         return found

@@ -7,6 +7,7 @@ import time
 from types import SimpleNamespace
 
 import numpy as np
+import orjson
 import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable, NoAnswer
@@ -17,7 +18,7 @@ from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
-from flockmq_agent.inference.engine.tensors.outputs import named_outputs
+from flockmq_agent.inference.engine.tensors.outputs import result_fields
 from flockmq_agent.inference.models.cutting.stages import open_file
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
@@ -285,7 +286,9 @@ def test_packages_describe_tensors_and_compare_a_sample(tmp_path):
 
 
 def test_file_without_the_length_of_a_row_cannot_be_packed(tmp_path):
-    with pytest.raises(ModelUnusable, match=r"leaves open how many values a row of X has; export"):
+    with pytest.raises(
+        ModelUnusable, match=r"leaves open how many values a row of X has; add --length"
+    ):
         packed(tmp_path, onnx_models.outlier_detector([None, None]))
 
 
@@ -325,6 +328,12 @@ async def test_others_are_told_why_they_cannot_ask(tmp_path):
         await each.node.publish(f"flock/v1/{SITE}/model/own", payload(draft, 1))
         with pytest.raises(NoAnswer, match="own cannot be asked: devices share only models"):
             await each.infer("own", [[1, 2, 3, 4]])
+
+
+def named_outputs(outputs, tensors):
+    tensors = tensors or [TensorInfo(each.shape, each.dtype.name) for each in outputs.values()]
+    fields = result_fields(np.zeros(1), outputs, tensors)
+    return orjson.loads(orjson.dumps(fields.outputs)), fields.too_large
 
 
 def test_outputs_are_published_completely_or_not_at_all():

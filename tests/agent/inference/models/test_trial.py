@@ -82,6 +82,7 @@ def loaded(random, threads, compute_ms):
         input=SimpleNamespace(shape=(1, 4)),
         output=SimpleNamespace(shape=(1, 3)),
         plain=True,
+        state=trial.StateKind.NONE,
         inputs=(),
     )
     return SimpleNamespace(client=Client(), info=info)

@@ -21,7 +21,7 @@ def filled(inputs, *heard):
     world = World(SITE, "a")
     world.apply_batch(heard, time.monotonic_ns())
     fields.note(None, world.snapshot())
-    return fields.inputs()
+    return {name: list(values) for name, values in fields.inputs().items()}
 
 
 def test_inputs_have_the_values_at_their_paths_in_order():
@@ -42,7 +42,7 @@ def test_inputs_have_the_values_at_their_paths_in_order():
         ({"rms": None}, f"there is no value at {RMS}"),
         ({"rms": "on"}, f'{RMS} is text, "on", but the model takes numbers; publish a'),
         ({"rms": {"left": 1}}, f"{RMS} is an object"),
-        ({"rms": [[1], [2]]}, f"{RMS} is an array"),
+        ({"rms": [[1], [2, 3]]}, f"{RMS} is an array"),
         ({"rms": [1, "2 mm"]}, f"{RMS} is text"),
         ({"rms": [1, None]}, f"{RMS} is null"),
     ],

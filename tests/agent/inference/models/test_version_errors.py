@@ -195,6 +195,8 @@ async def test_odd_inputs_do_not_end_inference_while_versions_are_compared(tmp_p
 class Client:
     """Always gives the same output."""
 
+    streams = False
+
     def __init__(self, output):
         self.output = np.array([output])
 

@@ -42,14 +42,20 @@ def test_reason_is_given(ask, offers, why_not):
 @pytest.mark.parametrize(
     ("stages", "changes", "why_not"),
     [
-        ((), {"plain": False}, NOT_SHARED),
+        ((), {"why_not_shared": NOT_SHARED}, NOT_SHARED),
         (("see",), {"stages": ()}, "this version has no stages; pack it with --cut"),
         (("sea",), {}, "stages in [ask] must name see, the first stage of this version"),
     ],
     ids=["several outputs", "no stages", "another stage"],
 )
 def test_model_that_others_can_never_help_with_is_explained(stages, changes, why_not):
-    known = {"name": "forecaster", "plain": True, "inputs": DRAFT.inputs, "stages": DRAFT.stages}
+    known = {
+        "name": "forecaster",
+        "plain": True,
+        "why_not_shared": "",
+        "inputs": DRAFT.inputs,
+        "stages": DRAFT.stages,
+    }
     (wanted,) = offload_targets(AskConfig(stages=stages), SimpleNamespace(**known | changes), 5.0)
     assert describe(wanted, helpers({"": "a"})) == OffloadedModelStatus(devices={}, why_not=why_not)
 

@@ -35,12 +35,12 @@ from tests.support.waiting import until
     ],
 )
 async def test_extreme_input_of_others_does_not_roll_a_version_back(guests, error, failures):
-    async def infer_filled(fill):
+    async def infer_filled(fill, stream):
         raise error
 
     client, counted = FailoverClient(foreign_inputs=guests), []
-    worker = SimpleNamespace(infer_filled=infer_filled)
-    client.use(SimpleNamespace(client=worker, compiled=None, info=None))
+    worker = SimpleNamespace(infer_filled=infer_filled, streams=False)
+    client.use(SimpleNamespace(client=worker, compiled=None, info=worker))
     client.watcher = SimpleNamespace(add_failure=counted.append)
     with pytest.raises(InvokeFailed):
         await client.infer_filled(None)
@@ -52,7 +52,7 @@ async def test_second_worker_follows_new_manifests_and_survives_a_lack_of_resour
     monkeypatch.setattr(second_worker, "RETRY_S", 0)
 
     def accepted(variant, version):
-        manifest = SimpleNamespace(name="m", version=version, deltas=())
+        manifest = SimpleNamespace(name="m", version=version, deltas=(), runs_like=lambda _: True)
         return SimpleNamespace(variant=variant, manifest=manifest)
 
     problems, main = [OSError("no processes left")], [accepted("file", "1")]

@@ -17,7 +17,7 @@ def served(needs, kind=Kind.TFLITE, runtime="LiteRT", *, shared=True):
     running = SimpleNamespace(
         manifest=manifest_of_stage(manifest(stages=(STAGES[0], stage)), stage)
     )
-    client = SimpleNamespace(in_use=SimpleNamespace(kind=kind, runtime=runtime))
+    client = SimpleNamespace(in_use=SimpleNamespace(kind=kind, runtime=runtime, streams=False))
     return ServedModel("a", "forecast", "decide", client, lambda: running, 1, shared=shared)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.contract.messages import Offer
+from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.inference.offload.fleet_models import SharedModels
 from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
 from flockmq_agent.inference.offload.scheduling.worker_selection import (
@@ -90,6 +91,10 @@ class Model:
     def __init__(self, name, why_not=""):
         self.id = self.name = self.model = name
         self.why_not = why_not
+        self.latencies_ms = []
+
+    def publish(self, answer, version, purpose, latency_ms):
+        self.latencies_ms.append(latency_ms)
 
     def offer(self):
         return None if self.why_not else OFFER
@@ -102,17 +107,6 @@ class Model:
 
 class LocalDevice:
     device, site = "a", "site"
-
-    def __init__(self):
-        self.published = []
-        self.messages = []
-
-    def publish(self, topic, message):
-        self.published.append(topic)
-        self.messages.append(message)
-
-    def now_ms(self):
-        return 0
 
 
 @pytest.fixture
@@ -190,11 +184,11 @@ async def test_stage_that_is_not_shared_does_not_run_for_others(device):
 
 
 async def test_only_the_device_that_needs_the_decision_publishes_it(device):
-    for at, topics in (("light", []), ("a", ["flock/v1/site/inference/a/decide"])):
+    for at, results in (("light", 0), ("a", 1)):
         made = device(Model("decide"), others=())
         purpose = DelegatedDecision(at=at, tick_s=0.0, horizon_s=0.0, state_age_ms=0.0)
         await made.runner.run(job("decide", purpose=purpose))
-        assert made.here.published == topics
+        assert len(made.runner.served("decide").latencies_ms) == results
 
 
 async def test_latency_counts_the_way_to_a_device_that_only_shares(device):
@@ -213,7 +207,7 @@ async def test_latency_counts_the_way_to_a_device_that_only_shares(device):
     )
     call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
     await made.calls.handler(call)
-    assert [each.latency_ms for each in made.here.messages] == [pytest.approx(120.0)]
+    assert last.latencies_ms == [pytest.approx(120.0)]
 
 
 async def test_refused_input_leaves_no_request_open(device):
@@ -305,8 +299,10 @@ async def test_noise_protects_what_programs_send_through_the_device_too(device):
 )
 async def test_input_that_does_not_fit_is_refused_here(device, values):
     made = device()
-    tensor = SimpleNamespace(shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
-    published = SimpleNamespace(manifest=lambda _: SimpleNamespace(plain=True, inputs=[tensor]))
+    tensor = Tensor(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
+    published = SimpleNamespace(
+        manifest=lambda _: SimpleNamespace(why_not_shared="", inputs=[tensor])
+    )
     with pytest.raises(NoAnswer):
         await SharedModels(published, made.runner).infer("m", values, deadline_ms=1_000)
     assert made.calls.asked == []

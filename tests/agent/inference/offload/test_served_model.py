@@ -10,6 +10,7 @@ import pytest
 from flockmq_agent.core.interfaces.backend import OutputNotFinite, TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, WorkerLost
+from flockmq_agent.inference.engine.usage import AS_DECLARED
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo, unpack
 from tests.support.waiting import DEADLINE_S, until
@@ -53,6 +54,7 @@ class Worker:
         variant = SimpleNamespace(content=SimpleNamespace(sha256=self.in_use.sha256))
         manifest = SimpleNamespace(
             plain=True,
+            usage=AS_DECLARED,
             inputs=[tensor],
             outputs=[tensor],
             variants=[variant],

@@ -13,17 +13,21 @@ from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefuse
 from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX, NUMBERS_MAX, TEXT_MAX
 from flockmq_agent.http.kserve.service import OpenInference
 from flockmq_agent.http.kserve.tensors import RequestTensor
+from flockmq_agent.inference.engine.usage import AS_DECLARED
+from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.inference.offload.fleet_models import SharedModels
 from flockmq_agent.inference.offload.runner import JobResult
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.messages import StageReport
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
-TENSOR = SimpleNamespace(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
+TENSOR = Tensor(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
 MANIFEST = SimpleNamespace(
     name="m",
     version="2",
     plain=True,
+    usage=AS_DECLARED,
+    why_not_shared="",
     tensors=None,
     inputs=[TENSOR],
     outputs=[TENSOR],
@@ -126,9 +130,9 @@ def test_numbers_are_read_flat_or_nested(data):
 
 def test_nested_numbers_have_the_shape_of_the_tensor():
     rows = msgspec.Raw(b"[[1, 2], [3, 4], [5, 6]]")
-    assert given(rows, (3, 2)).values().tolist() == [[1, 2], [3, 4], [5, 6]]
+    assert given(rows, (3, 2)).array().tolist() == [[1, 2], [3, 4], [5, 6]]
     with pytest.raises(InferenceRefusedError, match=r"data of shape \[3, 2\], not \[2, 3\]"):
-        given(rows, (2, 3)).values()
+        given(rows, (2, 3)).array()
 
 
 def test_only_small_tensors_are_read_as_numbers():
@@ -136,9 +140,9 @@ def test_only_small_tensors_are_read_as_numbers():
     count = NUMBERS_MAX + 1
     for data in ([0] * count, msgspec.Raw(b"[" + b"0," * NUMBERS_MAX + b"0]")):
         with pytest.raises(InferenceRefusedError, match="binary_data_size"):
-            given(data, (1, count)).values()
-    assert given(bytes(4 * count), (1, count)).values().size == count
-    assert given([0] * NUMBERS_MAX, (1, NUMBERS_MAX)).values().size == NUMBERS_MAX
+            given(data, (1, count)).array()
+    assert given(bytes(4 * count), (1, count)).array().size == count
+    assert given([0] * NUMBERS_MAX, (1, NUMBERS_MAX)).array().size == NUMBERS_MAX
 
 
 @pytest.mark.parametrize(

@@ -115,7 +115,7 @@ async def test_slow_own_model_runs_once_a_minute_to_show_whether_it_is_quick_aga
     ran = []
 
     class Own:
-        in_use = SimpleNamespace(input=SimpleNamespace(shape=(1, 2)))
+        in_use = ModelInfo("a", 1, TensorInfo((1, 2), "float32"), None)
 
         async def infer_filled(self, fill):
             ran.append(clock.now_s)

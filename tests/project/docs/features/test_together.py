@@ -46,7 +46,7 @@ async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path
         assert helpers(helper, "occupancy") == set()
         answer = await caller.infer("occupancy", [[0.1, 0.5, 0.2, 0.9]])
         assert answer.device == "gateway"
-        with pytest.raises(NoAnswer, match="takes a tensor of shape"):
+        with pytest.raises(NoAnswer, match="has 2 values, but the model takes 4"):
             await caller.infer("occupancy", [0.1, 0.5])
         with pytest.raises(NoAnswer, match="NaN"):
             await caller.infer("occupancy", [[math.nan] * 4])

@@ -18,15 +18,21 @@ from flockmq_agent.cli.arguments import (
 )
 from flockmq_agent.cli.commands.model.options import (
     Bases,
+    Constants,
     Days,
     DetectorFormat,
+    Deviation,
     Examples,
     FeaturesOutput,
+    IgnoreReaders,
     ImageSizeOption,
     Labels,
     LegacyWaitOption,
+    Length,
+    Mean,
     Name,
     PackageName,
+    States,
     Wait,
     Within,
 )
@@ -123,6 +129,11 @@ def pack(
     format: DetectorFormat = "",  # noqa: A002 - typer names the option after the parameter
     labels: Labels = None,
     size: ImageSizeOption = None,
+    mean: Mean = "",
+    deviation: Deviation = "",
+    length: Length = None,
+    state: States = None,
+    constant: Constants = None,
     examples: Examples = None,
     features: FeaturesOutput = "",
     cases: Annotated[
@@ -141,6 +152,7 @@ def pack(
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.commands.model.detectors import DetectorOptions
     from flockmq_agent.cli.commands.model.labels import ExampleOptions
+    from flockmq_agent.cli.commands.model.usage import parse_usage
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.inference.models.manifest import RolloutPolicy
     from flockmq_agent.inference.models.packing.builder import VersionDescription
@@ -154,15 +166,18 @@ def pack(
         error_factor_max=error_factor,
     )
     own_cases = () if cases is None else read_cases(cases)
+    usage = parse_usage(state or (), constant or (), mean, deviation)
     description = VersionDescription(
-        name, version, task, rollout, low, high, seed, tolerance, own_cases
+        name, version, task, rollout, low, high, seed, tolerance, own_cases, usage
     )
     folder = out or Path(f"{name}-{version}")
     detector_options = DetectorOptions(format, labels, size)
     lists = base or (), cut or (), stage or ()
     example_options = ExampleOptions(examples, features)
     print_result(
-        lambda: model.pack(files, description, folder, *lists, detector_options, example_options),
+        lambda: model.pack(
+            files, description, folder, *lists, detector_options, example_options, length
+        ),
         as_json=json,
     )
 
@@ -266,6 +281,7 @@ def publish(
             help="Drop the cases of earlier versions; only this version's cases apply.",
         ),
     ] = False,
+    ignore_readers: IgnoreReaders = False,
     site: Annotated[
         list[str] | None,
         typer.Option(
@@ -294,6 +310,7 @@ def publish(
         "error_share_max": error_share,
         "latency_factor_max": latency_factor,
         "error_factor_max": error_factor,
+        "ignores_readers": ignore_readers or None,
     }
     settings = model_publish.PublishSettings(
         days,

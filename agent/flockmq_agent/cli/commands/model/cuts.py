@@ -15,7 +15,7 @@ from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.cutting.model_file import suggest_cut
-from flockmq_agent.inference.models.cutting.stages import StagePlan, open_file
+from flockmq_agent.inference.models.cutting.stages import StagePlan, open_sources
 from flockmq_agent.inference.models.manifest import StageRequirements
 from flockmq_agent.inference.models.packing.builder import read_models
 
@@ -76,15 +76,15 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     """
     ((_, data),) = read_models([path])
     with without_info_lines() as errors, waiting(f"reading {path}", errors):
-        file = open_file(data, str(path))
-        cuts = file.cuts()
+        files = open_sources(data, str(path))
+        cuts = [cut for file in files for cut in file.cuts()]
     best = suggest_cut(cuts)
     if as_json:
         rows = [cut._asdict() | {"suggested": cut is best} for cut in cuts]
         sys.stdout.write(msgspec.json.encode({"cuts": rows}).decode() + "\n")
         return
     if not cuts:
-        print_line(f"{path} cannot be cut: {file.explain_no_cuts()}")
+        print_line(f"{path} cannot be cut: {files[0].explain_no_cuts()}")
         return
     table = Table("tensor", "bytes that cross", "shape", "computation before", box=None)
     for cut in cuts:

@@ -52,8 +52,6 @@ def prepare_detector(
         ModelUnusable: A file does not match the given format.
     """
     if not options.format:
-        if options.labels:
-            raise ModelUnusable("--labels needs --format, such as --format yolo")
         return [(name, _with_fixed_size(name, data, options.size)) for name, data in files]
     if options.format not in set(Format):
         raise ModelUnusable(f"--format {options.format} is unknown; use one of {', '.join(Format)}")

@@ -98,7 +98,7 @@ def add_labels(
             "--examples is for models that give features, not for those with --format"
         )
     kind = next(kind for kind in REFERENCES if kind in files)
-    backend = load(files[kind], f"the {kind} file", kind)
+    backend = load(files[kind], f"the {kind} file", kind, draft.usage)
     at = _output(backend, options.output)
     features = {
         label: np.array(

@@ -12,15 +12,21 @@ from flockmq_agent.cli.arguments import (
 
 __all__ = [
     "Bases",
+    "Constants",
     "Days",
     "DetectorFormat",
+    "Deviation",
     "Examples",
     "FeaturesOutput",
+    "IgnoreReaders",
     "ImageSizeOption",
     "Labels",
     "LegacyWaitOption",
+    "Length",
+    "Mean",
     "Name",
     "PackageName",
+    "States",
     "Wait",
     "Within",
 ]
@@ -54,7 +60,8 @@ DetectorFormat = Annotated[
     str, typer.Option(help="Output format of a detection model: ssd, yolo, yolox, detr, ...")
 ]
 Labels = Annotated[
-    Path | None, path_option(help="File with the model's class names, for --format.")
+    Path | None,
+    path_option(help="File with the class names of a classifier, or of a detector with --format."),
 ]
 ImageSizeOption = Annotated[
     tuple[int, int] | None,
@@ -74,5 +81,46 @@ FeaturesOutput = Annotated[
     str,
     typer.Option(
         help="For --examples: the output with the embedding, if the model has several outputs."
+    ),
+]
+
+
+Length = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=4 * 1024 * 1024,
+        help="Number of samples or steps in one input, if the model file does not fix it.",
+    ),
+]
+States = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="OUTPUT=INPUT",
+        help="Feed this output back into that input, beginning with zeros; may be repeated. "
+        "`keep` keeps the state inside a TFLite LSTM that was trained as stateful.",
+    ),
+]
+Constants = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="INPUT=VALUE",
+        help="Give an input a fixed value, such as a sample rate; may be repeated.",
+    ),
+]
+Mean = Annotated[
+    str,
+    typer.Option(
+        metavar="NUMBER[,G,B]",
+        help="A picture's input is (pixel - mean) / deviation, with pixels from 0 to 255. "
+        "Without both options, only an input of uint8 takes pictures, as they are.",
+    ),
+]
+Deviation = Annotated[str, typer.Option(metavar="NUMBER[,G,B]", help="See --mean.")]
+IgnoreReaders = Annotated[
+    bool,
+    typer.Option(
+        "--ignore-readers",
+        help="Let the version run even if it lacks or renumbers what a rule, command or input reads.",
     ),
 ]

@@ -25,6 +25,7 @@ from flockmq_agent.cli.commands.model.labels import (
     print_labels,
 )
 from flockmq_agent.cli.commands.model.package_names import find_package
+from flockmq_agent.cli.commands.model.usage import check_pixels, describe_usage, read_classes
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
@@ -39,9 +40,16 @@ from flockmq_agent.inference.engine.runtimes.onnx_categories import (
 from flockmq_agent.inference.models.cutting.stages import cut, split_compiled
 from flockmq_agent.inference.models.manifest import Draft, InvalidManifestError, manifest_of_stage
 from flockmq_agent.inference.models.packages.package import read_package, write_package
-from flockmq_agent.inference.models.packing.builder import check_sample, kind_of, read_models
+from flockmq_agent.inference.models.packing.builder import (
+    REFERENCES,
+    check_sample,
+    kind_of,
+    load,
+    read_models,
+)
 from flockmq_agent.inference.models.packing.builder import pack as pack_files
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
+from flockmq_agent.inference.models.packing.open_lengths import with_length
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import ManifestSignatureError, ModelKey
@@ -67,6 +75,7 @@ def pack(
     stages: Sequence[str] = (),
     detector: DetectorOptions | None = None,
     examples: ExampleOptions | None = None,
+    length: int | None = None,
 ) -> dict[str, Any]:
     """Create a package, and return a description of its contents.
 
@@ -86,10 +95,20 @@ def pack(
         raise ModelUnusable("--stage needs --cut; `flockmq model cuts FILE` lists where to cut")
     detector = detector or DetectorOptions()
     models, parts, labels = prepare_detector(read_models(files), detector), None, None
+    if length is not None:
+        fed = described.usage.feedback
+        models = [
+            (name, with_length(name, data, kind_of(data), length, fed)) for name, data in models
+        ]
     with without_info_lines() as errors, waiting("testing the model", errors):
         models, compiled = split_compiled(models) if cuts else (models, [])
         draft, contents = pack_files(described, models)
         draft = describe_detector(draft, detector, models)
+        reference = next(kind for kind in REFERENCES if kind in contents)
+        backend = load(contents[reference], f"the {reference} file", reference, draft.usage)
+        check_pixels(draft.usage, backend.inputs)
+        if detector.labels and not detector.format:
+            draft = draft.with_usage(classes=read_classes(detector.labels, backend.outputs))
         trials = {
             kind: check_sample(draft, kind, data, f"the {kind} file")
             for kind, data in contents.items()
@@ -117,7 +136,7 @@ def pack(
         print_stages(parts)
     if labels is not None:
         print_labels(labels)
-    _print_created(draft, out, contents.get(Kind.ONNX, b""))
+    _print_created(draft, out, contents.get(Kind.ONNX, b""), describe_usage(draft, backend))
     if replaced is not None:
         print_line(
             f"{out} had version {replaced.version} of {replaced.name}, so a rollback cannot upload its files any more; "
@@ -161,7 +180,7 @@ def _described_files(variants: Iterable[Variant]) -> list[dict[str, Any]]:
     ]
 
 
-def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
+def _print_created(draft: Draft, out: Path, onnx: bytes, notes: Iterable[str]) -> None:
     names = draft.tensor_names[0] if draft.tensor_names else ("", "")
     for what, name, tensor in zip(
         ("input", "output"), names, (*draft.inputs, *draft.outputs), strict=False
@@ -175,6 +194,8 @@ def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
                 kind = "text" if each.dtype == "str" else each.dtype
                 known = _categories_text(each.name, each.shape, onnx) if what == "input" else ""
                 print_line(f"{what} {each.name}: ({', '.join(shape)}) {kind}{known}")
+    for note in notes:
+        print_line(note)
     described = draft.tensors or draft
     both = (*described.inputs, *described.outputs)
     rows = {each.shape[0] for each in both if len(each.shape) > 1}
@@ -261,7 +282,7 @@ def _verify_published(draft: Draft, target: Target) -> dict[str, Any]:
         manifest, signer = read_signed_manifest(payload, topic, target.identity)
     except (ManifestSignatureError, InvalidManifestError) as error:
         raise ModelUnusable(f"the version published on {topic} is invalid: {error}") from None
-    if manifest.variants != draft.variants:
+    if not manifest.runs_like(draft):
         raise ModelUnusable(
             f"this package is not the published version, which is {manifest.version}"
         )

@@ -17,7 +17,7 @@ import numpy as np
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.floor import FloorConfig
-from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
+from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite, StateKind
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
@@ -94,6 +94,12 @@ class RecordedDevice:
             for name, backend in backends
         ]
         fields = self._versions[0][0]
+        streams = any(each and each.state is StateKind.KEPT for _, each in backends)
+        self._in_order = bool(streams or fields.has_step or config.model.queue)
+        """Whether each reading runs the model, even if several have the same time."""
+        self._continued: set[ValueFields] = set()
+        """The inputs of the streaming versions whose next inference continues their last."""
+        self._heard_ns = 0
         self._uses_floor = fields.floor is not None
         self._matchers = [
             topic_names.topic_matcher(path.topic_filter(site)) for path in fields.paths
@@ -126,8 +132,13 @@ class RecordedDevice:
             while self._uses_floor and self._run_ns + FLOOR_PERIOD_NS < until_ns:
                 yield self._decide(self._run_ns + FLOOR_PERIOD_NS)
             self._now_ns, self._run_ns = at_ns, max(self._run_ns, at_ns - FLOOR_PERIOD_NS)
-            if self._hear([self._delivered(line) for line in batch]):
-                yield self._decide(at_ns)
+            messages = [self._delivered(line) for line in batch]
+            for together in [[each] for each in messages] if self._in_order else [messages]:
+                runs = self._hear(together)
+                while runs:
+                    yield self._decide(at_ns)
+                    advanced = [fields.advance() for fields, _ in self._versions]
+                    runs = any(advanced)
 
     def _delivered(self, line: MessageLine) -> Delivered:
         """Return a message with a clock that orders it after all earlier ones, as the device has passed them on."""
@@ -154,6 +165,10 @@ class RecordedDevice:
         for message in applied:
             self._take_pose(message)
         values = [each for each in applied if any(match(each.topic) for match in self._matchers)]
+        if values:
+            if self._now_ns - self._heard_ns > self._model.state_age_max_ms * 1_000_000:
+                self._continued.clear()
+            self._heard_ns = self._now_ns
         runs = any(each.topic != self._results_topic for each in values)
         for fields, _ in self._versions:
             if values and isinstance(fields, WindowFields):
@@ -179,6 +194,7 @@ class RecordedDevice:
             try:
                 decisions.append(self._infer(fields, backend))
             except InferenceError as error:
+                self._continued.discard(fields)
                 decisions.append(Decision({}, {}, error.reason))
         self._run_ns, self._floors = now_ns, self._world.floors()
         return Moment((now_ns - self._start_ns) / 1e9, decisions, now_ns // 1_000_000)
@@ -192,7 +208,9 @@ class RecordedDevice:
         if backend is None:
             return Decision({name: np.ravel(each) for name, each in inputs.items()}, {})
         arrays = arrays_of(inputs, backend.inputs)
-        outputs = backend.run(arrays)
+        outputs = backend.step(arrays) if fields in self._continued else backend.run(arrays)
+        if backend.state is StateKind.KEPT:
+            self._continued.add(fields)
         if not all(np.isfinite(each).all() for each in outputs if each.dtype.kind == "f"):
             raise OutputNotFinite("the output contains NaN or infinity")
         return Decision(
@@ -204,6 +222,9 @@ class RecordedDevice:
 def _fields_for(model: ModelConfig, device: str, name: str, backend: Backend | None) -> ValueFields:
     """Return the inputs of `[model]`, fitted to one version. Raises ConfigError."""
     fields = make(device, model.options)
+    fields.limit_pauses(model.state_age_max_ms)
+    if fields.picture is not None:
+        raise ConfigError(f"{fields.picture.setting} takes pictures, which needs a running device")
     if backend is None:
         return fields
     try:

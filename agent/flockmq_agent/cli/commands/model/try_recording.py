@@ -139,7 +139,10 @@ def _load(package: Package) -> Backend:
     kind = next((kind for kind in REFERENCES if kind in package.paths), None)
     if kind is None:
         raise ModelUnusable(f"{package.folder} has no file that runs on the CPU")
-    return load(package.read(kind), str(package.paths[kind]), kind)
+    usage = package.draft.usage
+    backend = load(package.read(kind), str(package.paths[kind]), kind, usage)
+    backend.state = usage.state_of(backend.state)
+    return backend
 
 
 @contextlib.contextmanager

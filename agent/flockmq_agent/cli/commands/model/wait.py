@@ -1,8 +1,9 @@
 """Waits until devices run the published version, for `--wait-for` of `flockmq model status` and `publish`.
 
-A device is counted if its status is `active` with the currently published manifest. Manifest and statuses are retained,
-so none is missed. If another version is published meanwhile, the wait continues for the new version. The wait ends
-early if a device has rejected the version and no device is still adopting it.
+A device is counted if the model, or each stage of it that the device runs, is `active` with the currently published
+manifest. Manifest and statuses are retained, so none is missed. If another version is published meanwhile, the wait
+continues for the new version. The wait ends early if a device has rejected the version and no device is still adopting
+it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.inference.models.content import sha256_of
-from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
 from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
@@ -42,11 +43,13 @@ ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "test
 class _Rollout:
     """Collects the published manifest of a model, and the status of each device."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        self._name = name
         self.manifest: Manifest | None = None
         self.digest = ""
         """Digest of the encoded manifest."""
-        self.statuses: dict[str, ModelStatus] = {}
+        self._statuses: dict[tuple[str, str], ModelStatus] = {}
+        """The statuses of all models and stages, by device and name."""
 
     def update(self, topic: str, payload: bytes) -> None:
         """Store a received value; invalid ones are ignored."""
@@ -58,9 +61,22 @@ class _Rollout:
             elif kind == "model-status":
                 status = decode(kind, payload)
                 if isinstance(status, ModelStatus):
-                    self.statuses[parse(topic)["device"]] = status
+                    ids = parse(topic)
+                    self._statuses[ids["device"], ids["name"]] = status
         except (ManifestSignatureError, InvalidManifestError, PayloadInvalid):
             pass
+
+    @property
+    def statuses(self) -> dict[str, ModelStatus]:
+        """The status of each device. Of one with several stages, it is that of a stage which is not running yet."""
+        stages = self.manifest.stages if self.manifest is not None else ()
+        names = {self._name, *(status_name(self._name, stage.name) for stage in stages)}
+        found: dict[str, ModelStatus] = {}
+        for (device, name), status in list(self._statuses.items()):
+            runs = (status.state, status.manifest) == ("active", self.digest)
+            if name in names and not (runs and device in found):
+                found[device] = status
+        return found
 
     def running(self) -> set[str]:
         """Return the devices that run the published version."""
@@ -89,9 +105,7 @@ class _Rollout:
     def _current_statuses(self) -> list[tuple[str, ModelStatus]]:
         """Return the statuses that refer to the published manifest."""
         statuses = self.statuses.items()
-        return [
-            (device, status) for device, status in list(statuses) if status.manifest == self.digest
-        ]
+        return [(device, status) for device, status in statuses if status.manifest == self.digest]
 
     def describe_others(self) -> str:
         """Return the statuses of all devices that do not run the published version, as text."""
@@ -122,9 +136,9 @@ async def wait_for_version(
         ModelUnusable: Too few devices run the version in time, or they run another version.
         NoDevice: No device answers, or the connection breaks.
     """
-    rollout = _Rollout()
+    rollout = _Rollout(name)
     async with connect(target) as client:
-        await client.subscribe(f"flock/v1/+/model/{name}", f"flock/v1/+/model-status/+/{name}")
+        await client.subscribe(f"flock/v1/+/model/{name}", "flock/v1/+/model-status/+/+")
         try:
             with progress(lambda: rollout.describe(name, devices)):
                 clock = asyncio.get_running_loop().time

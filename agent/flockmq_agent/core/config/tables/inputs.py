@@ -12,11 +12,15 @@ from flockmq_agent.core.config.tables.types import ConfigTable
 __all__ = [
     "DEFAULT_COLUMNS",
     "NEAREST_MAX",
+    "CameraInput",
     "ConstantInput",
     "GridInput",
     "NamedInput",
     "NearestInput",
+    "PicturesInput",
+    "SamplesInput",
     "WindowInput",
+    "is_picture_table",
 ]
 
 NEAREST_MAX: Final = 256
@@ -47,12 +51,17 @@ class WindowInput(ConfigTable, frozen=True):
 
     This one fits the shapes (1, 64, 2), (1, 2, 64), (1, 128) and (any, 2). The model first runs when the window is
     full. Run it on the device that has the sensor, since others may miss readings.
+
+    An outage empties the window. That is a pause of more than `state_age_max_ms`, and of more than three of the
+    sensor's usual intervals.
     """
 
     last: Annotated[int, Meta(ge=1)]
     """The number of rows. A reading that lacks one of the values is skipped."""
     of: str | tuple[str, ...]
     """The path of each column."""
+    step: Annotated[int, Meta(ge=1)] | None = None
+    """Runs the model once for this many new rows, and for no other value. It turns `queue` in `[model]` on."""
     every_s: float | None = None
     """Samples the newest values at this interval, which combines sensors with different rates. By default each reading
     is a row."""
@@ -60,6 +69,40 @@ class WindowInput(ConfigTable, frozen=True):
     """The text for true, in place of 1."""
     off: str | None = None
     """The text for false, in place of 0."""
+
+
+class SamplesInput(ConfigTable, frozen=True):
+    """A window over a signal that comes in arrays, as in `inputs.wave = { samples = 512, of = "sensor/pi/mic/pcm" }`.
+
+    The arrays may have any length. The model runs once for each window, in order, and for no other value. An outage or
+    an unusable reading empties the window.
+    """
+
+    samples: Annotated[int, Meta(ge=1)]
+    """The number of samples in a window."""
+    of: str
+    """The path of the arrays."""
+    step: Annotated[int, Meta(ge=1)] | None = None
+    """The number of samples from one window to the next; by default `samples`, so that windows do not overlap."""
+
+
+class CameraInput(ConfigTable, frozen=True):
+    """The frames of a camera, as in `inputs.image = { camera = 0 }`.
+
+    A frame is stretched to the model's size, as RGB or grey, and scaled as `flockmq model pack --mean` has stated.
+    """
+
+    camera: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
+    """A `source` as in `[sensor]`. A camera of this machine cannot also be used there."""
+    frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
+    """Maximum frames per second that the model gets."""
+
+
+class PicturesInput(ConfigTable, frozen=True):
+    """JPEG or PNG files on a topic, as in `inputs.image = { pictures = "door/snapshot" }`. They are used as frames."""
+
+    pictures: Annotated[str, Meta(min_length=1)]
+    """The topic filter. A topic below `local/` keeps the pictures on this device."""
 
 
 class NearestInput(ConfigTable, frozen=True):
@@ -97,3 +140,8 @@ class GridInput(ConfigTable, frozen=True):
     """The side of a cell."""
     kinds: tuple[str, ...] = ()
     """The kinds that count; default: all."""
+
+
+def is_picture_table(table: object) -> bool:
+    """Return whether a value of `inputs` is a `CameraInput` or a `PicturesInput`."""
+    return isinstance(table, dict) and ("camera" in table or "pictures" in table)

@@ -7,6 +7,8 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
 from flockmq_agent.core.config import default_application
+from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.config.tables.inputs import is_picture_table
 from flockmq_agent.core.config.tables.sensors import Factory
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
 
@@ -52,6 +54,17 @@ class ModelConfig(ConfigTable, frozen=True):
     """Path of libedgetpu; if empty, the linker's search path is used."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
     """Keys of your own, which the callable in `features` gets as its second argument."""
+    queue: Annotated[int, Meta(ge=1, le=100_000)] | None = None
+    """Gives the model every reading in order, and lets this many wait, up to 64 MiB. Beyond that the oldest is lost.
+    `deadline_ms` then skips none, but `flockmq status` reports a lasting delay. By default only the newest reading is
+    used, except that a streaming model or a window with a step has a queue of 4,096."""
+
+    @property
+    def takes_pictures(self) -> bool:
+        """Whether one of the `inputs` is a camera, or a topic with pictures."""
+        is_built_in = self.features == SHORT_FORMS["model"]["inputs"]
+        inputs = self.options.get("inputs") if is_built_in else None
+        return isinstance(inputs, dict) and any(map(is_picture_table, inputs.values()))
 
 
 class LearnConfig(ConfigTable, frozen=True):

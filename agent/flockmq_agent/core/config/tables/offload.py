@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeAlias
 
+import msgspec
 from msgspec import Meta
 
-from flockmq_agent.contract.limits import NOISE_MAX, SERVED_MAX
+from flockmq_agent.contract.limits import NOISE_MAX, SERVED_MAX, STATE_AGE_MAX_MS
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
 
 if TYPE_CHECKING:
@@ -39,6 +40,10 @@ class ShareConfig(ConfigTable, frozen=True):
     """Whether these models may use the Coral Edge TPUs that cameras and [model] leave free."""
     unsigned: bool = False
     """Like `unsigned` in [model], for devices without that table."""
+    inputs: dict[str, Any] = msgspec.field(default_factory=dict)
+    """The further inputs of a model's last stage, as paths, constants or windows like those of [model]."""
+    state_age_max_ms: Annotated[int, Meta(ge=1, le=2_678_400_000)] = STATE_AGE_MAX_MS
+    """Maximum age of the values in `inputs`; if one is older, the stage gives no result."""
 
 
 class PrivacyConfig(ConfigTable, frozen=True):
@@ -135,6 +140,8 @@ def _name_problem(share: ShareConfig | None, ask: AskConfig | None, model: str |
 def _share_problem(share: ShareConfig, model: str | None) -> str:
     if not share.models and model is None:
         return "[share] offers the model of [model], and there is none; name others in models"
+    if share.inputs and not any("/" in name for name in share.models):
+        return 'inputs in [share] are for the last stage of a model; name it, as in models = ["forecaster/forecast"]'
     twice = _twice(share.models)
     if twice:
         return f"models in [share] names {twice} twice; remove one"

@@ -28,7 +28,9 @@ from flockmq_agent.core.interfaces.backend import (
     ModelRejected,
     Runtime,
     RuntimeUnavailable,
+    StateKind,
     TensorInfo,
+    dequantise,
     distinct_names,
     first_line,
     quantise,
@@ -47,6 +49,13 @@ RUNTIMES: Final = ("ai_edge_litert.interpreter", "tflite_runtime.interpreter")
 
 FILE_IDENTIFIER: Final = b"TFL3"
 FILE_IDENTIFIER_AT: Final = slice(4, 8)
+
+STREAMING_OPERATORS: Final = frozenset({"ASSIGN_VARIABLE", "LSTM", "RNN", "SVDF"})
+"""Operators that store a value or compute one time step, which only makes sense if the next inference continues."""
+SEQUENCE_OPERATORS: Final = frozenset(
+    f"{way}DIRECTIONAL_SEQUENCE_{cell}" for way in ("UNI", "BI") for cell in ("LSTM", "RNN")
+)
+"""Operators that compute a whole sequence, and leave it to the caller to clear their state (tensorflow#47813)."""
 
 PROBE_MODEL: Final = base64.b64decode(
     "CAAAAFRGTDPC////FAAAACAAAAAoAAAApAAAAAMAAAABAAAACAAAAAQABAAEAAAABAAAAHRpbnkAAAAAAQAA"
@@ -97,8 +106,11 @@ class TfliteBackend(Backend):
     def __init__(self, interpreter_class: Any, model: bytes, num_threads: int) -> None:
         if model[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER:
             raise ModelRejected("is not a TFLite file")
+        self._new_interpreter = partial(
+            interpreter_class, model_content=model, num_threads=num_threads
+        )
         try:
-            self._interpreter = interpreter_class(model_content=model, num_threads=num_threads)
+            self._interpreter = self._new_interpreter()
             self._interpreter.allocate_tensors()
         except (ValueError, RuntimeError, MemoryError) as problem:
             raise ModelRejected(f"does not load: {first_line(problem)}") from problem
@@ -125,6 +137,9 @@ class TfliteBackend(Backend):
         self._steps = np.empty(first.shape, np.float32)
         self._quantised = np.empty(first.shape, first.dtype)
         self._has_run = self.plain
+        self.state = _state_of(self._interpreter)
+        self._has_stepped = False
+        """Whether the interpreter of a streaming model has left its initial state."""
 
     def _signature(
         self, input_details: list[dict[str, Any]], output_details: list[dict[str, Any]]
@@ -165,13 +180,14 @@ class TfliteBackend(Backend):
 
     def invoke(self, features: InputArray) -> FloatArray:
         """Run one inference; see Backend.invoke."""
-        if not self.plain:
+        if not self.plain or self.state is StateKind.KEPT:
             return super().invoke(features)
         if features.dtype != self._quantised.dtype:
             features = quantise(features, self.inputs[0], self._steps, self._quantised)
         try:
             if self._resized:
                 self._resize([features.shape])
+            self._interpreter.reset_all_variables()
             # Copies are faster than tensor() views for small tensors, and an open view makes the
             # next inference fail.
             self._interpreter.set_tensor(self._input_indexes[0], features)
@@ -183,6 +199,18 @@ class TfliteBackend(Backend):
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
         """Run one inference; see Backend.run."""
+        try:
+            if self._has_stepped:  # no call resets resource variables
+                self._interpreter, self._shapes = self._new_interpreter(), []
+            self._resize([array.shape for array in arrays])
+            self._interpreter.reset_all_variables()
+        except (ValueError, RuntimeError) as problem:
+            raise InvokeFailed(first_line(problem)) from problem
+        return self.step(arrays)
+
+    def step(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference; see Backend.step."""
+        self._has_stepped = self.state is StateKind.KEPT
         try:
             self._resize([array.shape for array in arrays])
             for index, array, tensor in zip(self._input_indexes, arrays, self.inputs, strict=True):
@@ -208,7 +236,7 @@ class TfliteBackend(Backend):
     def _results(self) -> list[Array]:
         """Return the file's output tensors, dequantised. Raises ValueError, RuntimeError."""
         return [
-            _dequantise(self._interpreter.get_tensor(index), tensor)
+            _real(self._interpreter.get_tensor(index), tensor)
             for index, tensor in self._raw_outputs
         ]
 
@@ -223,6 +251,15 @@ class TfliteBackend(Backend):
         self._interpreter.allocate_tensors()
         self._shapes = shapes
         self._resized = shapes != [tensor.shape for tensor in self.inputs]
+
+
+def _state_of(interpreter: Any) -> StateKind:
+    """Return what a model's operators say about its state."""
+    graph = interpreter._interpreter  # noqa: SLF001 - neither runtime lists operators publicly
+    operators = {graph.NodeName(at) for at in range(graph.NumNodes())}
+    if operators & STREAMING_OPERATORS:
+        return StateKind.KEPT
+    return StateKind.CLEARED if operators & SEQUENCE_OPERATORS else StateKind.NONE
 
 
 def _is_plain(inputs: Sequence[TensorInfo], outputs: Sequence[TensorInfo]) -> bool:
@@ -279,9 +316,6 @@ def _describe_tensor(kind: str, detail: dict[str, Any], name: str) -> TensorInfo
     return tensor._replace(scale=float(scale), zero_point=int(zero_point))
 
 
-def _dequantise(raw: Any, tensor: TensorInfo) -> Array:
-    """Convert a quantised tensor's values to float32."""
-    if tensor.scale == 0:
-        return np.asarray(raw)
-    steps = raw.astype(np.float32) - np.float32(tensor.zero_point)
-    return np.asarray(steps * np.float32(tensor.scale), np.float32)
+def _real(raw: Any, tensor: TensorInfo) -> Array:
+    """Return an output as callers see it: as float32 if it is quantised."""
+    return dequantise(raw, tensor) if tensor.scale else np.asarray(raw)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray, TensorInfo
 
-__all__ = ["ImageBackend", "PixelConverter", "Pixels"]
+__all__ = ["ImageBackend", "PictureLayout", "PixelConverter", "Pixels", "picture_layout"]
 
 
 class Pixels(NamedTuple):
@@ -33,6 +33,29 @@ class Pixels(NamedTuple):
 
     mean: float | Sequence[float]
     deviation: float | Sequence[float]
+
+
+class PictureLayout(NamedTuple):
+    """The form in which an input takes a picture."""
+
+    height: int
+    width: int
+    channels: int
+    channels_first: bool
+
+
+def picture_layout(tensor: TensorInfo) -> PictureLayout | None:
+    """Return the layout of an input that takes one grey or colour picture of a fixed size; otherwise None."""
+    if tensor.is_text or tensor.open not in {(), (0,)}:
+        return None
+    match tensor.shape:
+        case (1, height, width, 1 | 3 as channels) | (height, width, 1 | 3 as channels) if (
+            height > 1
+        ):
+            return PictureLayout(height, width, channels, channels_first=False)
+        case (1, 1 | 3 as channels, height, width) | (1 | 3 as channels, height, width):
+            return PictureLayout(height, width, channels, channels_first=True)
+    return None
 
 
 class PixelConverter:
@@ -86,6 +109,7 @@ class ImageBackend(Backend):
     def __init__(self, backend: Backend, pixels: Pixels) -> None:
         self.inputs, self.outputs, self.plain = backend.inputs, backend.outputs, backend.plain
         self._backend = backend
+        self.state = backend.state
         self._convert = PixelConverter(self.inputs[0], pixels).convert
 
     def tensor_names(self) -> list[tuple[str, str]]:
@@ -106,3 +130,8 @@ class ImageBackend(Backend):
         results = self._backend.run([self._convert(image), *others])
         self.outputs = self._backend.outputs
         return results
+
+    def step(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference; see Backend.step."""
+        image, *others = arrays
+        return self._backend.step([self._convert(image), *others])

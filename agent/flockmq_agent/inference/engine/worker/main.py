@@ -7,6 +7,9 @@ A runtime is imported when the first model of its kind arrives. Requests are han
 model is loaded and run once on zeros before it replaces the old model; if that fails, the old model stays. Few modules
 are imported, since a device and its worker have 150 MB between them.
 
+A stream runs in a second instance of the model, so that single inferences, such as those of a trial, leave its state
+alone.
+
 The worker exits when its socket closes, so it never outlives the device. It cannot notice that during a call into the
 runtime, so SIGALRM kills it slightly after the device's own time-out. SIGINT, SIGTERM and SIGHUP, which reach the whole
 process group, are left to the device.
@@ -15,16 +18,19 @@ process group, are left to the device.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import socket
 import time
 from array import array
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
 from flockmq_agent.core.interfaces.backend import (
+    Array,
     Backend,
     FloatArray,
     InferenceError,
@@ -33,12 +39,14 @@ from flockmq_agent.core.interfaces.backend import (
     ModelRejected,
     Runtime,
     RuntimeUnavailable,
+    StateKind,
     TensorInfo,
     UnknownCategoryError,
     split_flattened,
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.tensors.bound_inputs import bind
 from flockmq_agent.inference.engine.tensors.image_input import ImageBackend
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.worker import protocol as wire
@@ -46,7 +54,7 @@ from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_agent.inference.engine.worker.scheduling import use_long_slices, use_short_slices
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
@@ -67,6 +75,8 @@ class ModelWorker:
         self._find = find
         self._runtimes: dict[Kind, Runtime] = {}
         self._backend: Backend | None = None
+        self._streaming: Callable[[], Backend]
+        """Returns the instance for the stream, which it loads on the first call."""
         self._input: InputArray
         self._output: FloatArray
         self._arrays = SharedArrays(memory, settings.tensor_bytes_max)
@@ -91,8 +101,11 @@ class ModelWorker:
         """Load the model in the attached file. If that fails, the old model stays in use."""
         try:
             runtime = self.runtime(Kind(request.text))
-            backend = self._load_and_run(runtime, descriptors, request.value)
-            model = wire.LoadedModel(runtime.name, backend.plain, backend.inputs, backend.outputs)
+            load = partial(self._load_and_run, runtime, *_read_model(descriptors, request.value))
+            backend = load()
+            model = wire.LoadedModel(
+                runtime.name, backend.plain, backend.inputs, backend.outputs, backend.state
+            )
             described = wire.pack_loaded(model)
             os.pwrite(self._memory, described, 0)
             if backend.plain:
@@ -109,15 +122,16 @@ class ModelWorker:
             for descriptor in descriptors:
                 os.close(descriptor)
         self._backend = backend
+        # The loader holds the file's bytes, of which ONNX Runtime has its own copy.
+        has_no_state = request.text == Kind.ONNX and backend.state is StateKind.NONE
+        self._streaming = (lambda: backend) if has_no_state else cache(load)
         return WorkerMessage(Verb.LOADED, request.number, len(described))
 
-    def _load_and_run(self, runtime: Runtime, descriptors: list[int], model_bytes: int) -> Backend:
+    def _load_and_run(self, runtime: Runtime, model: bytes, bindings: bytes) -> Backend:
         """Load a model and run it once on zeros. Raises ModelRejected, InvokeFailed."""
-        # Copy the bytes instead of mapping the file, since the sender could still change it.
-        model = b"".join(os.pread(descriptor, model_bytes, 0) for descriptor in descriptors)
-        if len(model) != model_bytes:
-            raise ModelRejected(f"{len(model)} of {model_bytes} bytes arrived")
         backend = runtime.load(model, self._settings.num_threads)
+        if bindings:
+            backend = bind(backend, *json.loads(bindings))
         self._check_size(backend.input)
         self._check_size(backend.output)
         if self._settings.pixels is not None:
@@ -150,24 +164,26 @@ class ModelWorker:
         """Run the model on the shared input, and write the output: one plain tensor, or a header and arrays."""
         if self._backend is None:
             return WorkerMessage(Verb.FAILED, request.number, 0, b"no model is loaded")
-        started_ns = time.perf_counter_ns()
         header_size = b""
         try:
+            backend = self._backend if request.verb is Verb.INVOKE else self._streaming()
+            started_ns = time.perf_counter_ns()
             if request.value:
-                header_size = self._run(self._backend, request.value)
+                run = backend.step if request.verb is Verb.STEP else backend.run
+                header_size = self._run(run, request.value)
             else:
-                self._output[...] = self._backend.invoke(self._input)
-        except InvokeFailed as problem:
+                self._output[...] = backend.invoke(self._input)
+        except InferenceError as problem:
             verb = Verb.REFUSED if isinstance(problem, UnknownCategoryError) else Verb.FAILED
             return WorkerMessage(verb, request.number, 0, problem.reason.encode())
         return WorkerMessage(
             Verb.DONE, request.number, time.perf_counter_ns() - started_ns, header_size
         )
 
-    def _run(self, backend: Backend, header_bytes: int) -> bytes:
+    def _run(self, run: Callable[[Sequence[Array]], list[Array]], header_bytes: int) -> bytes:
         """Run the model on shared arrays. Return the size of the results' header. Raises InvokeFailed."""
         arrays, end = self._arrays.read(header_bytes)
-        results = backend.run(arrays)
+        results = run(arrays)
         try:
             return str(self._arrays.write(results, end).header_bytes).encode()
         except (ValueError, OSError) as problem:
@@ -202,6 +218,16 @@ def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None
                 use_short_slices()
             device.send(answer.pack())
             signal.alarm(0)  # after sending, so that the reply is not delayed
+
+
+def _read_model(descriptors: list[int], model_bytes: int) -> tuple[bytes, bytes]:
+    """Return the model in an attached file, and the bindings behind it. Raises ModelRejected."""
+    # Copy the bytes instead of mapping the file, since the sender could still change it.
+    model = b"".join(os.pread(each, model_bytes, 0) for each in descriptors)
+    if len(model) != model_bytes:
+        raise ModelRejected(f"{len(model)} of {model_bytes} bytes arrived")
+    size = wire.DESCRIPTION_BYTES_MAX
+    return model, b"".join(os.pread(each, size, model_bytes) for each in descriptors)
 
 
 def _receive(device: socket.socket) -> tuple[bytes, list[int]]:

@@ -14,6 +14,10 @@ A reply repeats the number of its request. A worker handles one request at a tim
             value: 0, or size of the array header                tail: size of the array header, if the request had one
                                                     FAILED       tail: the reason
                                                     REFUSED      like FAILED, but the input is at fault
+    BEGIN   like INVOKE with an array header, for the first input of a stream
+    STEP    the same, from the state that the last BEGIN or STEP has left
+
+In the file of LOAD, the model may be followed by the arguments of `bind` as JSON.
 
 The device has a separate socket for the fork server (`fork_server/main.py`). On that socket several requests may be
 pending, and the number of a FORK request identifies the worker from then on.
@@ -46,7 +50,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
+from flockmq_agent.core.interfaces.backend import FloatArray, StateKind, TensorInfo
 from flockmq_broker.api.runtime import open_memory_file
 
 __all__ = [
@@ -75,6 +79,8 @@ class Verb(enum.IntEnum):
     LOAD = 1
     INVOKE = 2
     FORK = 3
+    BEGIN = 4
+    STEP = 5
     READY = 16
     UNAVAILABLE = 17
     LOADED = 18
@@ -127,6 +133,7 @@ class LoadedModel(NamedTuple):
     plain: bool
     inputs: tuple[TensorInfo, ...]
     outputs: tuple[TensorInfo, ...]
+    state: StateKind = StateKind.NONE
 
 
 def pack_loaded(model: LoadedModel) -> bytes:
@@ -141,18 +148,18 @@ def pack_loaded(model: LoadedModel) -> bytes:
 def unpack_loaded(packed: bytes) -> LoadedModel:
     """Decode a model's description, which is untrusted: the model may control the worker. Raises ValueError."""
     try:
-        runtime, plain, *tensors = json.loads(packed)
+        runtime, plain, *tensors, state = json.loads(packed)
         inputs, outputs = (tuple(map(_read_tensor, each)) for each in tensors)
     except (TypeError, RecursionError) as problem:
         raise ValueError(str(problem)) from None
     if not inputs or not outputs or (plain and len(inputs) + len(outputs) != 2):
         raise ValueError(f"{len(inputs)} inputs and {len(outputs)} outputs")
-    return LoadedModel(str(runtime), bool(plain), inputs, outputs)
+    return LoadedModel(str(runtime), bool(plain), inputs, outputs, StateKind(state))
 
 
 def _read_tensor(raw: Any) -> TensorInfo:
     """Decode a tensor. Raises ValueError, TypeError."""
-    shape, dtype, scale, zero_point, name, free, labels, categories, graph_name = raw
+    shape, dtype, scale, zero_point, name, free, labels, categories, graph_name, *_of_package = raw
     tensor = TensorInfo(
         tuple(shape),
         dtype,

@@ -66,6 +66,10 @@ class Graph:
                 wanted.discard(taken)
         return indices[::-1]
 
+    def reads(self, taken: TensorKey, given: Sequence[TensorKey]) -> set[TensorKey]:
+        """Return all tensors that the operators between `taken` and `given` read."""
+        return {key for at in self.between(taken, given) for key in self._operators[at].inputs}
+
     def work(self, numbers: Iterable[int]) -> float:
         """Return the total work of the operators with these indices."""
         return sum(self._operators[number].work for number in numbers)

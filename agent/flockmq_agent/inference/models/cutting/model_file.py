@@ -67,6 +67,9 @@ class CuttableFile(ABC):
 
     graph: Graph
     source: TensorKey
+    """The input that passes through all stages."""
+    joined: tuple[TensorKey, ...]
+    """The other inputs, which only the last stage may read."""
     results: tuple[TensorKey, ...]
     activations: dict[TensorKey, Activation]
 
@@ -83,7 +86,19 @@ class CuttableFile(ABC):
 
     def possible(self) -> list[TensorKey]:
         """Return the tensors at which the file can be cut, in the order in which they run."""
-        return [key for key in self.graph.cuts if not self.activations[key].problem]
+        return [key for key in self.graph.cuts if not self._problem(key)]
+
+    def _problem(self, key: TensorKey) -> str:
+        """Return why the file cannot be cut at a tensor that crosses alone; empty if it can."""
+        if key in self.results:
+            return "it is an output of the model"
+        if self.joined and self.graph.reads(self.source, (key,)).intersection(self.joined):
+            return "it depends on several inputs, and only the last stage can take further ones"
+        return self.activations[self.source].problem or self.activations[key].problem
+
+    def inputs_of(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> tuple[TensorKey, ...]:
+        """Return the inputs of the stage that computes the tensors `given` from the tensor `taken`."""
+        return (taken, *self.joined) if given == self.results else (taken,)
 
     def cuts(self) -> list[Cut]:
         """Describe the points where the file can be cut, in the order in which they run."""
@@ -101,8 +116,7 @@ class CuttableFile(ABC):
         first = next(iter(self.graph.cuts), None)
         if first is None:
             return "nowhere between its operators does a single tensor cross"
-        activation = self.activations[first]
-        return f"at {activation.name}, {activation.problem}"
+        return f"at {self.activations[first].name}, {self._problem(first)}"
 
     def find(self, names: Iterable[str]) -> list[TensorKey]:
         """Return the tensors with these names, in execution order.
@@ -148,7 +162,7 @@ class CuttableFile(ABC):
                 f"{len(names)} tensors would cross, but devices pass on one: "
                 f"{', '.join(names[:NAMED_MAX])}{more}"
             )
-        return self.activations[key].problem
+        return self._problem(key)
 
 
 def suggest_cut(cuts: list[Cut]) -> Cut | None:

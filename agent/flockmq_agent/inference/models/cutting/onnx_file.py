@@ -37,12 +37,13 @@ class OnnxFile(CuttableFile):
     Args:
         data: The file's bytes, with all weights embedded. A runtime must have loaded them before.
         what: The file's name, for messages.
+        source: The position of the input that passes through all stages.
 
     Raises:
         ModelUnusable: The file cannot be cut anywhere, or `onnx` is not installed.
     """
 
-    def __init__(self, data: bytes, what: str) -> None:
+    def __init__(self, data: bytes, what: str, source: int = 0) -> None:
         super().__init__(what)
         try:
             self._onnx = importlib.import_module("onnx")
@@ -57,10 +58,10 @@ class OnnxFile(CuttableFile):
         self._weights = {weight.name: math.prod(weight.dims) for weight in graph.initializer}
         self._weights |= {weight.values.name: 1 for weight in graph.sparse_initializer}
         inputs = [each for each in graph.input if each.name not in self._weights]
-        if len(inputs) != 1:
-            raise ModelUnusable(f"{what} has {len(inputs)} inputs; only models with one can be cut")
-        self.source, self.results = inputs[0].name, tuple(each.name for each in graph.output)
-        _fix_shape(inputs[0])
+        self.source, self.results = inputs[source].name, tuple(each.name for each in graph.output)
+        self.joined = tuple(each.name for each in inputs if each.name != self.source)
+        for each in inputs:
+            _fix_shape(each)
         try:
             inferred = inference.infer_shapes(self._model, data_prop=True)
         except Exception as problem:  # noqa: BLE001 - the package raises several classes of its own
@@ -98,7 +99,8 @@ class OnnxFile(CuttableFile):
         helper, graph = importlib.import_module("onnx.helper"), self._model.graph
         nodes = [graph.node[number] for number in self.graph.between(taken, given)]
         used = {name for node in nodes for name in _read_by(node)}
-        inputs, outputs = [self._values[taken]], [self._values[key] for key in given]
+        inputs = [self._values[key] for key in self.inputs_of(taken, given)]
+        outputs = [self._values[key] for key in given]
         if turned[0]:
             inputs = [self._turned(inputs[0])]
             names = [inputs[0].name], [taken]

@@ -4,6 +4,8 @@ The cuts are chosen in the TFLite file, or in the ONNX file if there is none. If
 the tensors with the same values. Files compiled for an Edge TPU cannot be cut, but a stage's TFLite file can be
 compiled, and the result added to its stage.
 
+One input passes through all stages. The last stage takes the model's other inputs, and gives all of its outputs.
+
 The stages are run in sequence and compared with the whole model, so a file that was cut wrongly is never published. The
 sample of a stage is random noise within the range of values that the preceding stage produced. If such noise gives a
 nearly constant output, the sample uses a real output of the preceding stage instead.
@@ -19,7 +21,13 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.core.interfaces.backend import InferenceError, TensorInfo
+from flockmq_agent.core.interfaces.backend import (
+    InferenceError,
+    StateKind,
+    TensorInfo,
+    split_flattened,
+    with_categories,
+)
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
@@ -43,6 +51,7 @@ from flockmq_agent.inference.models.packing.builder import (
     load,
     make_sample,
     tensor_of,
+    tensors_of,
 )
 from flockmq_agent.inference.models.rollout.trial import sample_features
 from flockmq_broker.api.topics import is_id
@@ -54,7 +63,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.cutting.model_file import CuttableFile
     from flockmq_agent.inference.models.packing.builder import VersionDescription
 
-__all__ = ["StagePlan", "StagedVersion", "cut", "open_file", "split_compiled"]
+__all__ = ["StagePlan", "StagedVersion", "cut", "open_file", "open_sources", "split_compiled"]
 
 EXPECTED_MAX: Final = 128
 """Maximum number of output values in a stage's sample: at most 2 KB in the manifest."""
@@ -96,8 +105,17 @@ class _PipelineRun(NamedTuple):
     difference: float
 
 
-def open_file(data: bytes, what: str) -> CuttableFile:
-    """Open a model file to cut it.
+def open_file(data: bytes, what: str, tensors: Sequence[str] = ()) -> CuttableFile:
+    """Open a model file to cut it at some tensors, on the way of the input that leads to them. Raises ModelUnusable."""
+    wanted = {name.partition(";")[0] for name in tensors}
+    return max(
+        open_sources(data, what),
+        key=lambda file: sum(file.activations[key].name in wanted for key in file.possible()),
+    )
+
+
+def open_sources(data: bytes, what: str) -> list[CuttableFile]:
+    """Open a model file once for each of its inputs, with that input as the source.
 
     Raises:
         ModelUnusable: It does not load, or cannot be cut.
@@ -107,11 +125,15 @@ def open_file(data: bytes, what: str) -> CuttableFile:
         raise ModelUnusable(
             f"{what} was compiled for an Edge TPU, so it cannot be cut; use the TFLite file that it was made from"
         )
-    if not load(data, what, kind).plain:  # a damaged file gets the runtime's message
-        raise ModelUnusable(
-            f"{what} cannot be cut, because a model in stages has one input and one output, of float32 or 8 bits"
-        )
-    return OnnxFile(data, what) if kind is Kind.ONNX else TfliteFile(data, what)
+    backend = load(data, what, kind)  # a damaged file gets the runtime's message
+    for each in (*backend.inputs, *backend.outputs):
+        if each.is_text or each.open not in {(), (0,)}:
+            raise ModelUnusable(
+                f"{what} cannot be cut, because stages pass on numbers in fixed shapes, and {each.name} is "
+                + ("text" if each.is_text else each.shape_text)
+            )
+    opened = OnnxFile if kind is Kind.ONNX else TfliteFile
+    return [opened(data, what, source) for source in range(len(backend.inputs))]
 
 
 def cut(
@@ -139,7 +161,13 @@ def cut(
     _check_plans(plans, len(tensors))
     kind, *others = (each for each in REFERENCES if each in files)
     what, data = files[kind]
-    file = open_file(data, what)
+    if draft.usage.state is StateKind.KEPT or draft.usage.constants:
+        raise ModelUnusable(f"{what} keeps state or has --constant, so it cannot be cut")
+    if others and not draft.plain:
+        raise ModelUnusable(
+            "a model with several inputs or outputs is cut in one format; pack one file"
+        )
+    file = open_file(data, what, tensors)
     keys = file.find(tensors)
     ends = [(file.source,), *((key,) for key in keys), file.results]
     pieces = [file.extract(taken[0], given) for taken, given in pairwise(ends)]
@@ -154,11 +182,19 @@ def cut(
     stages = [
         Stage(
             name=plan.name,
-            input=tensor_of(taken, backend.input),
-            output=tensor_of(given, backend.output),
+            input=tensor_of(taken, backend.inputs[0]),
+            output=tensor_of(
+                given,
+                backend.output
+                if backend.output.is_float
+                else TensorInfo(backend.output.shape, "float32"),
+            ),
             variants=(Variant(kind=kind, content=content_of(piece)),),
             sample=_sample(described, backend, span, values),
             needs=plan.needs,
+            tensors=tensors_of(backend)
+            if backend is loaded[-1] and not draft.plain
+            else msgspec.UNSET,
         )
         for plan, (taken, given), backend, piece, span, values in zip(
             plans, pairwise(names), loaded, pieces, run.ranges, run.inputs, strict=True
@@ -179,7 +215,8 @@ def cut(
         cut_draft = msgspec.structs.replace(draft, stages=tuple(stages))
     except ValueError as error:
         raise ModelUnusable(str(error)) from None
-    return StagedVersion(cut_draft, contents, run.difference)
+    joined = tuple(each.name for each in loaded[-1].inputs[1:])
+    return StagedVersion(cut_draft.with_usage(joined=joined), contents, run.difference)
 
 
 def split_compiled(
@@ -190,7 +227,7 @@ def split_compiled(
     A stage's file is recognised by an input or output that differs from that of the model's TFLite file.
     """
     kinds = [kind_of(data) for _, data in files]
-    if Kind.TFLITE not in kinds:
+    if Kind.TFLITE not in kinds or Kind.EDGETPU not in kinds:
         return list(files), []
     whole = _ends(*files[kinds.index(Kind.TFLITE)])
     model: list[tuple[str, bytes]] = []
@@ -249,7 +286,7 @@ def _features(described: VersionDescription, whole: Backend, number: int) -> Flo
         expected=(0.0,),
         tolerance=0.0,
     )
-    return sample_features(sample, whole.input.shape)
+    return with_categories(sample_features(sample, whole.input.shape), whole.inputs)
 
 
 def _run(
@@ -262,15 +299,20 @@ def _run(
     ranges = [span, *([(math.inf, -math.inf)] * (len(stages) - 1))]
     taken: list[FloatArray] = []
     max_difference = 0.0
+    names = [each.name for each in whole.inputs]
     try:
         for features in inputs:
-            values = features
+            given = dict(zip(names, split_flattened(features, whole.inputs), strict=True))
+            joined = [given.pop(each.name) for each in stages[-1].inputs[1:]]
+            (values,) = given.values()
             for place, stage in enumerate(stages):
                 if place:
                     low, high = ranges[place]
                     ranges[place] = min(low, float(values.min())), max(high, float(values.max()))
                 if features is inputs[0]:
                     taken.append(values)
+                if joined and stage is stages[-1]:
+                    values = np.concatenate([values, *joined], axis=None, dtype=np.float32)
                 values = stage.invoke(values)
             max_difference = max(
                 max_difference, float(np.max(np.abs(values - whole.invoke(features))))
@@ -294,6 +336,8 @@ def _sample(
         span: The value range of the stage's input.
         values: A real input of the stage.
     """
+    if len(backend.inputs) > 1:  # the range of the cut may not suit the other inputs
+        return make_sample(described, backend, EXPECTED_MAX)
     low, high = span
     own = described._replace(low=low, high=high, tolerance=None)
     sample = make_sample(own, backend, EXPECTED_MAX)

@@ -39,12 +39,13 @@ class TfliteFile(CuttableFile):
     Args:
         data: The file's bytes. A runtime must have loaded them before.
         what: The file's name, for messages.
+        source: The position of the input that passes through all stages.
 
     Raises:
         ModelUnusable: The file cannot be cut anywhere.
     """
 
-    def __init__(self, data: bytes, what: str) -> None:
+    def __init__(self, data: bytes, what: str, source: int = 0) -> None:
         super().__init__(what)
         try:
             self._schema = load_schema()
@@ -58,9 +59,8 @@ class TfliteFile(CuttableFile):
         inputs, results = (
             tuple(map(int, each)) for each in (self._main.inputs, self._main.outputs)
         )
-        if len(inputs) != 1:
-            raise ModelUnusable(f"{what} has {len(inputs)} inputs; only models with one can be cut")
-        (self.source,), self.results = inputs, results
+        self.source, self.results = inputs[source], results
+        self.joined = tuple(each for each in inputs if each != self.source)
         operators = [self._operator(operator) for operator in self._main.operators]
         self.graph = Graph(operators, self.source, self.results)
         self.activations = self._activations(operators)
@@ -77,7 +77,8 @@ class TfliteFile(CuttableFile):
     def extract(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> bytes:
         """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
         operators = [self._main.operators[number] for number in self.graph.between(taken, given)]
-        used = {taken, *given}
+        inputs = self.inputs_of(taken, given)
+        used = {*inputs, *given}
         for operator in operators:
             used.update(*map(_indices, (operator.inputs, operator.outputs, operator.intermediates)))
         kept = sorted(used)
@@ -85,13 +86,13 @@ class TfliteFile(CuttableFile):
 
         part = copy.copy(self._main)
         part.tensors = [copy.copy(self._main.tensors[index]) for index in kept]
-        part.inputs, part.outputs = [new_indices[taken]], [new_indices[index] for index in given]
+        part.inputs, part.outputs = ([new_indices[key] for key in each] for each in (inputs, given))
         part.operators = [_moved(operator, new_indices) for operator in operators]
         part.debugMetadataIndex = -1
         inner = self._inner if any(map(_refers_to_graph, operators)) else []
         model = copy.copy(self._model)
         model.subgraphs = [part, *map(_copied, inner)]
-        model.signatureDefs = self._signatures(taken, given, new_indices)
+        model.signatureDefs = self._signatures(inputs, given, new_indices)
         model.metadataBuffer = None
         model.metadata = [
             copy.copy(each) for each in self._model.metadata or [] if each.name in METADATA
@@ -149,7 +150,10 @@ class TfliteFile(CuttableFile):
         return Activation(name, shape, dtype, problem=problem)
 
     def _signatures(
-        self, taken: TensorKey, given: tuple[TensorKey, ...], new_indices: dict[TensorKey, int]
+        self,
+        taken: tuple[TensorKey, ...],
+        given: tuple[TensorKey, ...],
+        new_indices: dict[TensorKey, int],
     ) -> list[Any]:
         """Return the signature of a stage, if the model has one. Tensors at a cut appear under their own names."""
         whole = next(
@@ -160,10 +164,10 @@ class TfliteFile(CuttableFile):
         names = {each.tensorIndex: each.name for each in (*whole.inputs, *whole.outputs)}
         part = copy.copy(whole)
         part.inputs, part.outputs = [], []
-        for held, keys in ((part.inputs, (taken,)), (part.outputs, given)):
+        for held, keys in ((part.inputs, taken), (part.outputs, given)):
             for key in keys:
                 entry = self._schema.TensorMapT()
-                entry.name = names.get(int(key), self.activations[key].name)
+                entry.name = names.get(int(key)) or self.activations[key].name
                 entry.tensorIndex = new_indices[int(key)]
                 held.append(entry)
         return [part]

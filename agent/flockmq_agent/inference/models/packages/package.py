@@ -25,7 +25,9 @@ from flockmq_agent.inference.models.manifest import (
     Draft,
     InvalidManifestError,
     encode_manifest,
+    guarded,
     manifest_from_draft,
+    unguarded,
 )
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import NewFile, read_text, write_files
@@ -54,7 +56,7 @@ class _PackageFile(msgspec.Struct, frozen=True):
     """The content of `package.json`."""
 
     files: dict[Kind, _FileName]
-    draft: Draft
+    draft: msgspec.Raw
     deltas: _FileNames = {}
     """File name of each delta, by digest."""
     stages: _FileNames = {}
@@ -108,27 +110,28 @@ def read_package(directory: Path) -> Package:
     try:
         text = read_text(path, "the package", bytes_max=2 * MANIFEST_BYTES_MAX)
         listed = msgspec.json.decode(text, type=_PackageFile)
+        draft = msgspec.json.decode(unguarded(bytes(listed.draft)), type=Draft)
     except OSError as error:
         raise ModelMissing(
             f"{path} cannot be read: {error.strerror}; create a package with `flockmq model pack`"
         ) from None
     except ValueError as error:  # msgspec's errors are ValueErrors
         raise ModelMissing(f"{path} is not a valid model package: {error}") from None
-    variants = {variant.kind: variant.content.sha256 for variant in listed.draft.variants}
+    variants = {variant.kind: variant.content.sha256 for variant in draft.variants}
     if set(listed.files) != set(variants):
         raise ModelMissing(f"{path} does not name one file for each variant; pack it again")
-    if set(listed.deltas) != {delta.content.sha256 for delta in listed.draft.deltas}:
+    if set(listed.deltas) != {delta.content.sha256 for delta in draft.deltas}:
         raise ModelMissing(f"{path} does not name one file for each delta; pack it again")
-    stages = {variant.content.sha256 for stage in listed.draft.stages for variant in stage.variants}
+    stages = {variant.content.sha256 for stage in draft.stages for variant in stage.variants}
     if set(listed.stages) != stages:
         raise ModelMissing(f"{path} does not name the files of its stages; pack it again")
     paths = {kind: directory / name for kind, name in listed.files.items()}
     files = {variants[kind]: each for kind, each in paths.items()}
     more = listed.deltas | listed.stages
-    if listed.draft.labels is not None:
+    if draft.labels is not None:
         if isinstance(listed.labels, msgspec.UnsetType):
             raise ModelMissing(f"{path} does not name the file of its labels; pack it again")
-        more[listed.draft.labels.sha256] = listed.labels
+        more[draft.labels.sha256] = listed.labels
     files |= {sha256: directory / name for sha256, name in more.items()}
     for there in files.values():
         try:
@@ -137,7 +140,7 @@ def read_package(directory: Path) -> Package:
             raise ModelMissing(f"{there} cannot be read: {error.strerror}") from None
         if not is_there:
             raise ModelMissing(f"{path} names {there.name}, which is missing; put it beside it")
-    return Package(listed.draft, paths, files, directory)
+    return Package(draft, paths, files, directory)
 
 
 def write_package(
@@ -171,7 +174,10 @@ def write_package(
     }
     labels_name = msgspec.UNSET if labels is None else f"{draft.name}.labels"
     _check(draft)
-    listed = msgspec.json.encode(_PackageFile(names, draft, delta_names, stage_names, labels_name))
+    encoded = msgspec.Raw(msgspec.json.encode(guarded(draft)))
+    listed = msgspec.json.encode(
+        _PackageFile(names, encoded, delta_names, stage_names, labels_name)
+    )
     files = [(name, contents[kind]) for kind, name in names.items()]
     files += [(name, (deltas or {})[sha256]) for sha256, name in delta_names.items()]
     files += [(name, (stages or {})[sha256]) for sha256, name in stage_names.items()]

@@ -19,7 +19,11 @@ import numpy as np
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import (
     InferenceError,
+    ModelRejected,
     RuntimeUnavailable,
+    StateKind,
+    flatten_outputs,
+    split_flattened,
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
@@ -30,6 +34,8 @@ from flockmq_agent.inference.engine.runtimes.tflite import (
     FILE_IDENTIFIER_AT,
     find_runtime,
 )
+from flockmq_agent.inference.engine.tensors.bound_inputs import FeedbackMismatchError, bind
+from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.content import content_of, read_model
 from flockmq_agent.inference.models.manifest import (
     EXPECTED_MAX,
@@ -45,6 +51,7 @@ from flockmq_agent.inference.models.manifest import (
 )
 from flockmq_agent.inference.models.packing.case_file import check_case_names, run_cases
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
+from flockmq_agent.inference.models.packing.open_lengths import has_open_length
 from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
 
 if TYPE_CHECKING:
@@ -65,6 +72,7 @@ __all__ = [
     "pack",
     "read_models",
     "tensor_of",
+    "tensors_of",
 ]
 
 STEPS_TOLERATED: Final = 3
@@ -80,6 +88,8 @@ EDGETPU_UNTRIED: Final = (
 )
 IMAGE_DIMENSIONS: Final = 4
 """The rank of an image tensor: batch, channels, height and width."""
+LENGTH_REMEDY: Final = "add --length with the number of values or samples in one input"
+
 _DTYPES: Final[dict[str, Literal["float32", "int8", "uint8"]]] = {
     "float32": "float32",
     "int8": "int8",
@@ -100,6 +110,7 @@ class VersionDescription(NamedTuple):
     tolerance: float | None
     """The sample's tolerance; None uses the usual difference between runtimes."""
     cases: tuple[Case, ...] = ()
+    usage: Usage = AS_DECLARED
 
 
 def kind_of(data: bytes) -> Kind:
@@ -127,7 +138,7 @@ def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
     return [(path.name, data) for path, data in models if path not in weights]
 
 
-def load(data: bytes, what: str, kind: Kind = Kind.TFLITE) -> Backend:
+def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DECLARED) -> Backend:
     """Load a model for the CPU.
 
     Raises:
@@ -136,7 +147,6 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE) -> Backend:
     is_onnx = kind is Kind.ONNX
     try:
         backend = (find_onnx if is_onnx else find_runtime)().load(data, 1)
-        _show_sizes(backend, what)
     except InferenceError as error:
         as_onnx = " is not a TFLite file; as an ONNX file" if is_onnx else ""
         remedy = "`flockmq doctor` shows which runtime is installed"
@@ -144,7 +154,14 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE) -> Backend:
             remedy = "export the model to ONNX or TFLite, as docs/guide/models.md shows"
         elif "tensor(double)" in error.reason:  # from pandas; skl2onnx does not convert it
             remedy = 'convert the numbers to float32 before the export, as in table.astype({"celsius": "float32"})'
+        elif "failed to prepare" in error.reason and has_open_length(data, kind):
+            remedy = f"it leaves a length open, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
+    try:
+        backend = bind(backend, usage.feedback, usage.constants)
+    except ModelRejected as error:
+        raise ModelUnusable(f"{what} {error.reason}; correct --state or --constant") from None
+    _show_sizes(backend, what)
     return backend
 
 
@@ -152,26 +169,32 @@ def _show_sizes(backend: Backend, what: str) -> None:
     """Run a model once, so that the sizes of its outputs are known.
 
     Raises:
-        InferenceError: The model does not run.
-        ModelUnusable: The model does not run because its file leaves dimensions unspecified.
+        ModelUnusable: The model does not run.
     """
     try:
         backend.invoke(with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs))
+    except FeedbackMismatchError as error:
+        raise ModelUnusable(f"{what}: {error.reason}; correct --state") from None
     except InferenceError as error:
-        if backend.plain:
-            return  # the sample may still run, or will show the reason
-        unclear = next((each for each in backend.inputs if each.open not in {(), (0,)}), None)
-        if unclear is None:
-            raise
-        if len(unclear.shape) == IMAGE_DIMENSIONS:
-            raise ModelUnusable(
-                f"{what} leaves open how large the images of {unclear.name} are; add --size 224 224, the width and "
-                "height of its training"
-            ) from None
-        raise ModelUnusable(
-            f"{what} leaves open how many values a row of {unclear.name} has; export it with that number, such as "
-            f"FloatTensorType([None, 4]) for skl2onnx ({error.reason})"
-        ) from None
+        reasons = [reason for each in backend.inputs if (reason := _what_is_open(each))]
+        if reasons:
+            raise ModelUnusable(f"{what} {'. It '.join(reasons)} ({error.reason})") from None
+        if not backend.plain:  # the sample of a plain model may still run, or will show the reason
+            raise ModelUnusable(f"{what} does not run on zeros: {error.reason}") from None
+
+
+def _what_is_open(tensor: TensorInfo) -> str:
+    """Say what the operator may have to state about an input before the model runs; empty if nothing."""
+    if len(tensor.shape) == IMAGE_DIMENSIONS and len(set(tensor.open) - {0}) > 1:
+        return (
+            f"leaves open how large the images of {tensor.name} are; add --size 224 224, the width and height of its "
+            "training"
+        )
+    if tensor.open not in {(), (0,)} or (tensor.open and len(tensor.shape) == 1):
+        return f"leaves open how many values a row of {tensor.name} has; {LENGTH_REMEDY}, or --state if it is a state"
+    if tensor.shape in {(), (1,)} and not tensor.is_text:
+        return f"may need a certain value in {tensor.name}, such as a sample rate; add --constant {tensor.name}=VALUE"
+    return ""
 
 
 def pack(
@@ -201,7 +224,15 @@ def pack(
             "to try the sample"
         )
     name, data = files[reference]
-    backend = load(data, name, reference)
+    usage = described.usage
+    if (usage.feedback or usage.constants) and len(files) > 1:
+        raise ModelUnusable("--state and --constant name the tensors of one file; pack only that")
+    backend = load(data, name, reference, usage)
+    if usage.state is StateKind.KEPT and backend.state is StateKind.NONE:
+        raise ModelUnusable(
+            f"{name} has no state inside that --state keep could keep; to feed an output back, write --state "
+            "OUTPUT=INPUT"
+        )
     check_case_names(described.cases, backend)
     try:
         draft = Draft(
@@ -218,7 +249,8 @@ def pack(
             tensor_names=_tensor_names(backend) if backend.plain else (),
             tensors=None if backend.plain else tensors_of(backend),
             cases=described.cases,
-        )
+            declared=usage,
+        ).with_usage(state=usage.state_of(backend.state))
     except ValueError as error:
         raise ModelUnusable(f"{name}: {error}") from None
     return draft, {kind: data for kind, (_, data) in files.items()}
@@ -248,7 +280,7 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             find_onnx()
         except RuntimeUnavailable as error:
             return f"not tried here: {error.reason}"
-    backend = load(data, what, kind)
+    backend = load(data, what, kind, draft.usage)
     deviation, tolerance = difference(draft, backend), draft.sample.tolerance
     if not deviation <= tolerance:
         raise ModelUnusable(
@@ -352,6 +384,10 @@ def _run(backend: Backend, sample: Sample) -> FloatArray:
     """Return the concatenated output for a sample."""
     features = with_categories(sample_features(sample, backend.input.shape), backend.inputs)
     try:
-        return np.asarray(backend.invoke(features), np.float32).ravel()
+        if backend.state is StateKind.NONE:
+            return np.asarray(backend.invoke(features), np.float32).ravel()
+        backend.invoke(with_categories(np.zeros_like(features), backend.inputs))
+        outputs = backend.step(split_flattened(features, backend.inputs))
+        return flatten_outputs(outputs, backend.outputs).ravel()
     except InferenceError as error:
         raise ModelUnusable(f"the sample does not run: {error.reason}") from None

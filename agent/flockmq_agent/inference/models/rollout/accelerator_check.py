@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq_agent.inference.models.rollout.trial import failed_case, sample_features
+from flockmq_agent.inference.models.rollout.trial import failed_case, run_sample, sample_features
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
@@ -45,7 +45,7 @@ async def check_accelerator(manifest: Draft, client: InferenceClient, info: Mode
 
 async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:
     async def run(features: FloatArray) -> FloatArray:
-        return (await client.infer(features)).output.ravel()[:: sample.stride]
+        return (await run_sample(client, features, info))[:: sample.stride]
 
     features = await asyncio.to_thread(sample_features, sample, info.input.shape)
     output = await run(features)

@@ -36,3 +36,5 @@ class FollowerContext(NamedTuple):
     """Given a winning and a losing manifest, republishes the winner while the model's topic retains the loser."""
     protect: Callable[..., Awaitable[None]]
     """Protects the files with these digests from eviction, because the running version needs them."""
+    describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = lambda *_: ""
+    """Given a new and the running model, returns which reader of the results the new one would silence, if any."""

@@ -32,7 +32,7 @@ CHECK_S: Final = 5.0
 def loads_alike(loaded: Manifest, wanted: Manifest) -> bool:
     """Return whether a worker that has passed the sample of one manifest can serve another."""
     return (
-        loaded.variants == wanted.variants
+        loaded.runs_like(wanted)
         and loaded.tensors == wanted.tensors
         and loaded.sample == wanted.sample
     )

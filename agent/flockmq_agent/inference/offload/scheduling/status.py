@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.core.reports.fields import OffloadedModelStatus
-from flockmq_agent.inference.models.manifest import NOT_SHARED, status_name
+from flockmq_agent.inference.models.manifest import status_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,9 +44,9 @@ def offload_targets(
         manifest: The manifest of the version that the device runs; None if none runs.
         own_ms: Typical run time of that version on this device.
     """
-    if manifest is not None and not manifest.plain:
-        return [OffloadTarget(manifest.name, "", why_not=NOT_SHARED)]
-    dtype = manifest.inputs[0].dtype if manifest is not None else ""
+    if manifest is not None and manifest.why_not_shared and not (ask.stages and manifest.stages):
+        return [OffloadTarget(manifest.name, "", why_not=manifest.why_not_shared)]
+    dtype = manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
     if ask.teacher is not None:
         return [OffloadTarget(ask.teacher, ask.teacher, dtype=dtype)]
     if ask.experts:

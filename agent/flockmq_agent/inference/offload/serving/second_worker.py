@@ -59,7 +59,9 @@ class SecondWorker:
             wanted = self._main()
             before: AcceptedManifest | None = self.running
             pause_s = CHECK_S
-            if wanted is not None and (before is None or wanted.variant != before.variant):
+            if wanted is not None and (
+                before is None or not wanted.manifest.runs_like(before.manifest)
+            ):
                 try:
                     version = await self._load(wanted, late_tries)
                 except (InferenceError, OSError, TransferError) as error:
@@ -87,4 +89,4 @@ class SecondWorker:
         variant = wanted.variant
         data = await self._library.read(variant.content, wanted.manifest.deltas)
         files = {variant.kind: ModelFile(data, variant.content.sha256)}
-        return await self._client.prepare(files, late_tries=late_tries)
+        return await self._client.prepare(files, late_tries=late_tries, usage=wanted.manifest.usage)

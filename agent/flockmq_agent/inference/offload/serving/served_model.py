@@ -10,9 +10,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from flockmq_agent.contract.messages import Offer
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
+from flockmq_agent.inference.engine.results import InputRefused, ModelInfo, WorkerLost
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
-from flockmq_agent.inference.models.manifest import NOT_SHARED, needs_of, status_name
+from flockmq_agent.inference.engine.tensors.outputs import split_outputs
+from flockmq_agent.inference.models.manifest import (
+    NOT_SHARED,
+    STREAM_NOT_SHARED,
+    needs_of,
+    status_name,
+)
 from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
 from flockmq_agent.inference.offload.serving.answer_cache import AnswerCache
 from flockmq_agent.inference.offload.serving.worker_queue import (
@@ -20,7 +26,12 @@ from flockmq_agent.inference.offload.serving.worker_queue import (
     WorkerQueue,
     WorkerQueueFullError,
 )
-from flockmq_agent.inference.offload.wire.messages import Failure, InferenceAnswer, StageReport
+from flockmq_agent.inference.offload.wire.messages import (
+    DelegatedDecision,
+    Failure,
+    InferenceAnswer,
+    StageReport,
+)
 from flockmq_agent.inference.offload.wire.tensors import (
     InvalidTensorError,
     PackedTensor,
@@ -28,13 +39,16 @@ from flockmq_agent.inference.offload.wire.tensors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Iterator, Mapping
 
     from flockmq_agent.core.interfaces.backend import Array, InputArray
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.results import InferenceResult
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+    from flockmq_agent.inference.offload.serving.stage_inputs import StageInputs
+    from flockmq_agent.inference.result_topic import ResultTopic
 
     Infer: TypeAlias = Callable[[], Coroutine[Any, Any, tuple[None, InferenceResult]]]
     """Runs one inference."""
@@ -78,6 +92,8 @@ class ServedModel:
         running: Returns the manifest of the version that `client` runs.
         waiting_max: Maximum number of queued requests from other devices.
         shared: Whether other devices may use the model.
+        inputs: Fills the further inputs of a last stage.
+        results: Publishes the results of a last stage.
     """
 
     def __init__(
@@ -90,7 +106,14 @@ class ServedModel:
         waiting_max: int,
         *,
         shared: bool,
+        inputs: StageInputs | None = None,
+        results: ResultTopic | None = None,
     ) -> None:
+        self._inputs = inputs
+        self._results = results
+        self._answered: ModelInfo | None = None
+        """The model that has given the last answer."""
+        self._has_published = False
         self.model = model
         self.stage = stage
         self.name = status_name(model, stage)
@@ -145,7 +168,9 @@ class ServedModel:
             return "no version runs"
         if not self.shared:
             return "it is not in models of [share]"
-        if not manifest.plain:
+        if info.streams:
+            return STREAM_NOT_SHARED
+        if not (manifest.plain or self.stage):
             return NOT_SHARED
         needs = needs_of(manifest)
         if needs.sensor:
@@ -190,6 +215,31 @@ class ServedModel:
         self.served += not own
         return answer
 
+    def publish(
+        self, answer: PackedTensor, version: str, purpose: DelegatedDecision, latency_ms: float
+    ) -> None:
+        """Publish the answer that this last stage has just given."""
+        info, flat = self._answered, answer.values()
+        if self._results is None or info is None:
+            return
+        own_age_ns = self._inputs.fields.state_age_ns() if self._inputs and info.joined else 0
+        self._has_published = True
+        self._results.publish(
+            flat,
+            split_outputs(flat, info.outputs),
+            info.outputs,
+            version=version,
+            tick_s=purpose.tick_s,
+            horizon_s=purpose.horizon_s,
+            latency_ms=latency_ms,
+            state_age_ms=max(purpose.state_age_ms, own_age_ns / 1e6),
+        )
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield what is wrong with the results of a last stage."""
+        if self._has_published and self._results is not None and self._answered is not None:
+            yield from self._results.problems(self._answered.outputs)
+
     async def run_named(
         self, inputs: Mapping[str, Array], due_s: float
     ) -> tuple[InferenceResult, StageReport]:
@@ -210,22 +260,30 @@ class ServedModel:
         manifest = self.manifest
         if manifest is None:
             raise JobRefusedError("unknown", f"{self._device} runs no version of {self.name} now")
-        if not manifest.plain:
+        if manifest.plain:
+            taken, given, infer = manifest.inputs[0], manifest.outputs[0], self._infer
+        elif self.stage:
+            taken, given, infer = (
+                manifest.stages[0].input,
+                manifest.stages[0].output,
+                self._infer_joined,
+            )
+        else:
             raise JobRefusedError("invalid", NOT_SHARED)
-        shape, output = manifest.inputs[0].shape, WireTensorInfo.of(manifest.outputs[0])
+        shape, output = taken.shape, WireTensorInfo.of(given)
         if packed.form.shape != shape:
             raise JobRefusedError(
                 "invalid", f"{self.name} takes a tensor of shape {shape}, not {packed.form.shape}"
             )
         version = _id(manifest)
-        key = self._key(packed, version, caller)
+        key = b"" if manifest.usage.joined else self._key(packed, version, caller)
         cached = self._cache.get(key) if key else None
         if cached is not None:
+            self._answered = self._client.in_use
             step = StageReport(self._device, self.name, manifest.version, 0.0, 0.0, self.runtime)
             return PackedTensor(output, cached), step, True
-        inference, step = await self._in_time(
-            partial(self._infer, packed), manifest, due_s, own=own
-        )
+        inference, step = await self._in_time(partial(infer, packed), manifest, due_s, own=own)
+        self._answered = inference.model
         answer = PackedTensor(output, values=inference.output)
         if key and version == self._cached_id:
             self._cache.put(key, answer.data)
@@ -235,6 +293,8 @@ class ServedModel:
         self, infer: Infer, manifest: Manifest, due_s: float, *, own: bool
     ) -> tuple[InferenceResult, StageReport]:
         """Queue for the worker, then run one inference before the deadline. Raises JobRefusedError."""
+        if (info := self._client.in_use) is not None and info.streams:
+            raise JobRefusedError("invalid", STREAM_NOT_SHARED)
         queued_s = time.monotonic()
         await self._wait_for_worker(due_s, own=own)
         waited_ms = (time.monotonic() - queued_s) * 1000
@@ -305,6 +365,20 @@ class ServedModel:
                 raise InputRefused(str(error)) from None
 
         return self._client.infer_filled(fill)
+
+    def _infer_joined(
+        self, packed: PackedTensor
+    ) -> Coroutine[Any, Any, tuple[None, InferenceResult]]:
+        def fill(into: Any) -> None:
+            first, *joined = into.tensors
+            try:
+                into[first.name] = packed.values()
+            except InvalidTensorError as error:
+                raise InputRefused(str(error)) from None
+            if joined and self._inputs is not None:
+                into.update(self._inputs.values(joined))
+
+        return self._client.infer_named(fill)
 
 
 def _id(manifest: Manifest) -> str:

@@ -10,6 +10,7 @@ import numpy as np
 
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
+from flockmq_agent.inference.engine.tensors.outputs import split_outputs
 from flockmq_agent.inference.offload.limits import MARGIN_MS
 from flockmq_agent.inference.offload.runner import InferenceJob
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
@@ -79,7 +80,8 @@ class OffloadQuery:
 
     def job(self, *stages: str, model: str = "") -> InferenceJob:
         """Return a job for the given stages, or for the current version of another model."""
-        form = WireTensorInfo.of(self.manifest.inputs[0])
+        manifest = self.manifest
+        form = WireTensorInfo.of(manifest.inputs[0] if manifest.plain else manifest.stages[0].input)
         packed = PackedTensor(form, values=self.values)
         job = InferenceJob(packed, self.due_s, self.captured_s, stages, model, purpose=self.purpose)
         return job._replace(output_shape=self.info.output.shape) if stages else job
@@ -95,7 +97,8 @@ class OffloadQuery:
         published = self.purpose is not None and last.device == self.purpose.at
         provenance = Provenance(last.device, last.version, job_result.kind, published)
         ran_ns = int(sum(step.ran_ms for step in job_result.steps) * 1e6)
-        return InferenceResult(output, ran_ns, self.info, provenance)
+        arrays = None if self.info.plain else split_outputs(output, self.info.outputs)
+        return InferenceResult(output, ran_ns, self.info, provenance, arrays)
 
 
 class OffloadPlan(Protocol):

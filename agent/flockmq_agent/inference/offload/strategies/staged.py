@@ -8,6 +8,8 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.strategies.base import OffloadPlan, answer_with_fallback
 
 if TYPE_CHECKING:
@@ -23,6 +25,8 @@ __all__ = ["StagedPlan"]
 class StagedPlan(OffloadPlan):
     """Runs the first stages locally and offloads the rest. The whole model runs locally as the fallback.
 
+    A model whose last stage takes inputs of its own device has no fallback, since this device lacks them.
+
     Args:
         runner: Runs the stages.
         names: The stages that must run locally. Their inputs never leave the device.
@@ -36,10 +40,28 @@ class StagedPlan(OffloadPlan):
         """See `OffloadPlan.answer`."""
         stages = query.manifest.stages
         here = list(takewhile(lambda stage: stage.name in self._names, stages))
+        ids = [stage.id for stage in stages]
+        if query.info.joined:
+            return await self._ask_without_fallback(query, ids, len(here))
         if not here or any(self._runner.served(stage.id) is None for stage in here):
             return await query.own()  # this version has no stages, or they are not loaded yet
-        ids = [stage.id for stage in stages]
         return await answer_with_fallback(query, self._ask(query, ids, len(here)))
+
+    async def _ask_without_fallback(
+        self, query: OffloadQuery, stages: list[str], here: int
+    ) -> InferenceResult:
+        if not here:
+            raise InputRefused(
+                f"stages in [ask] must name {query.manifest.stages[0].name}, the first stage"
+            )
+        if query.purpose is None:
+            raise InputRefused(
+                f"the last stage takes {', '.join(query.info.joined)} from its device; set decide_at in [ask]"
+            )
+        try:
+            return await self._ask(query, stages, here)
+        except JobRefusedError as refusal:
+            raise InputRefused(f"its stages give no answer: {refusal.reason}") from None
 
     async def _ask(self, query: OffloadQuery, stages: list[str], here: int) -> InferenceResult:
         job = query.job(*stages)._replace(here=here)

@@ -97,20 +97,22 @@ def read_labels(path: Path) -> dict[int, str]:
     return read_label_file(path).fit(None)
 
 
-def read_label_file(path: Path) -> Labels:
-    """Return the names in a file.
+def read_label_file(
+    path: Path, characters_max: int = KIND_CHARACTERS_MAX, bytes_max: int = LABELS_BYTES_MAX
+) -> Labels:
+    """Return the names in a file, shortened to `characters_max`.
 
     Raises:
         SensorError: The file cannot be read, is too large or has another format.
     """
     try:
-        text = read_text(path, "labels", bytes_max=LABELS_BYTES_MAX)
+        text = read_text(path, "labels", bytes_max=bytes_max)
     except OSError as error:
         raise SensorError(f"labels {path} cannot be read: {error.strerror}") from None
     except TextFileError as error:
         raise SensorError(str(error)) from None
     try:
-        return labels_of(text)
+        return labels_of(text, characters_max)
     except ValueError as error:
         raise SensorError(f"labels {path}: {error}") from None
 

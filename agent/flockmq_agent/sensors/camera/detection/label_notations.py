@@ -100,7 +100,7 @@ class Labels(NamedTuple):
         raise ValueError(f"has {classes} classes, but labels has {number} names; {advice}")
 
 
-def labels_of(text: str) -> Labels:
+def labels_of(text: str, characters_max: int = KIND_CHARACTERS_MAX) -> Labels:
     """Parse the text of a label file, in any notation.
 
     Raises:
@@ -112,7 +112,7 @@ def labels_of(text: str) -> Labels:
     else:
         labels = Labels(_structured_names(text) or names_by_number(text))
     names = {number: clean_name(name) for number, name in labels.names.items() if name.strip()}
-    short = shortened_distinct(names.values(), KIND_CHARACTERS_MAX)
+    short = shortened_distinct(names.values(), characters_max)
     return labels._replace(names={number: short[name] for number, name in names.items()})
 
 

@@ -1,0 +1,151 @@
+"""The options of `flockmq model pack` that say how a model is run, and what the command prints about that."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
+from flockmq_agent.core.interfaces.backend import StateKind
+from flockmq_agent.inference.engine.tensors.image_input import picture_layout
+from flockmq_agent.inference.engine.tensors.named_arrays import real_range
+from flockmq_agent.inference.engine.tensors.outputs import (
+    TOO_LARGE,
+    TOO_LARGE_REMEDY,
+    published_tensors,
+)
+from flockmq_agent.inference.engine.usage import NAMES_BYTES_MAX, Classes, Usage
+from flockmq_agent.inference.models.cases import describe_tensors
+from flockmq_agent.sensors.camera.detection.detections import read_label_file
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
+    from flockmq_agent.inference.models.manifest import Draft
+
+__all__ = ["check_pixels", "describe_usage", "parse_usage", "read_classes"]
+
+KEEP: Final = "keep"
+
+
+def parse_usage(
+    states: Sequence[str], constants: Sequence[str], mean: str, deviation: str
+) -> Usage:
+    """Parse the values of --state, --constant, --mean and --deviation. Raises ModelUnusable."""
+    fed = [_pair("--state", each, f"OUTPUT=INPUT, or {KEEP}") for each in states if each != KEEP]
+    fixed = [_pair("--constant", each, "INPUT=VALUE") for each in constants]
+    names = [name for _, name in fed] + [name for name, _ in fixed]
+    if twice := [name for name in names if names.count(name) > 1]:
+        raise ModelUnusable(f"--state and --constant fill the input {twice[0]} twice; remove one")
+    pixels = None
+    if mean or deviation:
+        pixels = _colours("--mean", mean or "0"), _colours("--deviation", deviation or "1")
+        if max(pixels[1]) < 1 or min(pixels[1]) <= 0:
+            raise ModelUnusable(
+                "--mean and --deviation refer to pixels from 0 to 255, and the deviation is above 0; multiply values "
+                "such as 0.229 by 255"
+            )
+    return Usage(
+        state=StateKind.KEPT if states else StateKind.NONE,
+        feedback={name: output for output, name in fed},
+        constants={name: _number(f"--constant {name}", value) for name, value in fixed},
+        pixels=pixels,
+    )
+
+
+def _pair(option: str, text: str, form: str) -> tuple[str, str]:
+    left, _, right = map(str.strip, text.partition("="))
+    if not left or not right:
+        raise ModelUnusable(f"{option} {text} is incomplete; write {form}")
+    return left, right
+
+
+def _number(option: str, text: str) -> float:
+    try:
+        number = float(text)
+    except ValueError:
+        number = math.nan
+    if not math.isfinite(number):
+        raise ModelUnusable(f"{option}: {text} is no number; write one such as 16000 or 127.5")
+    return number
+
+
+def _colours(option: str, text: str) -> tuple[float, ...]:
+    words = text.strip("[]()").replace(",", " ").split()
+    if len(words) not in {1, 3}:
+        raise ModelUnusable(
+            f"{option} {text} has {len(words)} numbers; write one such as 127.5, or three for red, green and blue"
+        )
+    return tuple(_number(option, word) for word in words)
+
+
+def check_pixels(usage: Usage, inputs: Sequence[TensorInfo]) -> None:
+    """Raise ModelUnusable if there is a scaling of pixels that suits none of a model's inputs."""
+    if usage.pixels is None:
+        return
+    colours = max(map(len, usage.pixels))
+    if not any(each and colours <= each.channels for each in map(picture_layout, inputs)):
+        raise ModelUnusable(
+            f"--mean and --deviation are for {'colour ' if colours > 1 else ''}pictures of a fixed size, but the model "
+            f"takes {describe_tensors(inputs)}; add --size, or remove them"
+        )
+
+
+def read_classes(path: Path, outputs: Sequence[TensorInfo]) -> Classes:
+    """Read a classifier's labels, for the first output with as many scores. Raises ModelUnusable, SensorError."""
+    names = read_label_file(path, CLASS_CHARACTERS_MAX, NAMES_BYTES_MAX).names
+    count = max(names, default=-1) + 1
+    counts = list(map(_scores_in, outputs))
+    if count and count in counts:
+        listed = [names.get(at, f"class-{at}") for at in range(count)]
+        return Classes.of(counts.index(count), listed)
+    remedy = "give the file that belongs to the model, or --format for a detector"
+    if count + 1 in counts:
+        remedy = "if its first class is the background, add a first line for that"
+    elif count > 1 and count - 1 in counts:
+        remedy = "remove a heading or the line for the background, and number the classes from 0"
+    raise ModelUnusable(
+        f"{path} has {count:,} labels, but no output has that many scores: the model gives "
+        f"{describe_tensors(outputs)}; {remedy}"
+    )
+
+
+def _scores_in(tensor: TensorInfo) -> int:
+    """Return the length of an output that is one row of numbers, or one for each frame; otherwise 0."""
+    lengths = [length for length in tensor.shape if length > 1] or [1]
+    is_rows = len(lengths) == 1 or len(tensor.shape) == 2
+    return lengths[-1] if is_rows and not tensor.is_text else 0
+
+
+def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
+    """Yield what an operator must know about a version's inputs, state and results."""
+    if draft.detection.format:
+        return  # cameras fill a detector, and read it
+    usage = draft.usage
+    for each in backend.inputs:
+        if each.scale:
+            low, high = real_range(each)
+            yield (
+                f"{each.name} is quantised: give it real numbers from {low:.3g} to {high:.3g}; only a program's "
+                f"array of {each.dtype} is taken as it is"
+            )
+    if usage.state is StateKind.CLEARED:
+        yield f"its state is cleared before each inference; for a streaming model, add --state {KEEP}"
+    if usage.state is StateKind.KEPT:
+        yield "it keeps its state between inferences, so devices give it every reading in order"
+    if usage.joined:
+        yield f"stage {draft.stages[-1].name} takes {', '.join(usage.joined)} from inputs in [share] of its device"
+    if draft.why_not_shared:
+        yield f"helpers and fleet.infer do not run the whole model: {draft.why_not_shared}"
+    outputs = usage.describe_outputs(backend.outputs)
+    for each in outputs:
+        if each.classes:
+            yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
+    for each in published_tensors(outputs)[1]:
+        yield (
+            f"the output {each.name} is too large to be published: it has {math.prod(each.shape):,} values, and "
+            f"{TOO_LARGE}; {TOO_LARGE_REMEDY}"
+        )

@@ -1,0 +1,109 @@
+"""Fills the inputs that a package binds: those with a constant, and those into which an output is fed back.
+
+Callers see neither these inputs nor the outputs that are fed back. Fed-back state begins as zeros.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import Backend, InvokeFailed, ModelRejected, StateKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import Array, TensorInfo
+
+__all__ = ["FeedbackMismatchError", "bind"]
+
+
+class FeedbackMismatchError(InvokeFailed):
+    """An output does not have the shape or type of the input into which it is fed back."""
+
+
+def bind(backend: Backend, feedback: Mapping[str, str], constants: Mapping[str, float]) -> Backend:
+    """Return a backend without the bound inputs.
+
+    Args:
+        backend: The model as its file declares it.
+        feedback: By input: the output that is fed back into it.
+        constants: By input: the value of all its elements.
+
+    Raises:
+        ModelRejected: The model has no tensor of one of these names, or no other one.
+    """
+    return _BoundBackend(backend, feedback, constants) if feedback or constants else backend
+
+
+class _BoundBackend(Backend):
+    def __init__(
+        self, backend: Backend, feedback: Mapping[str, str], constants: Mapping[str, float]
+    ) -> None:
+        self._backend = backend
+        self._feedback = feedback
+        self.inputs = _without("input", backend.inputs, [*feedback, *constants])
+        self.outputs = _without("output", backend.outputs, feedback.values())
+        self.plain = False
+        self.state = StateKind.KEPT if feedback else backend.state
+        self._initial = {
+            tensor.name: _filled(tensor, constants.get(tensor.name, 0))
+            for tensor in backend.inputs
+            if tensor not in self.inputs
+        }
+        self._bound = dict(self._initial)
+
+    def tensor_names(self) -> list[tuple[str, str]]:
+        return [(self.inputs[0].name, self.outputs[0].name)]
+
+    def run(self, arrays: Sequence[Array]) -> list[Array]:
+        self._bound = dict(self._initial)
+        results = self._backend.run(self._all_inputs(arrays))
+        self.outputs = _without("output", self._backend.outputs, self._feedback.values())
+        return self._feed_back(results)
+
+    def step(self, arrays: Sequence[Array]) -> list[Array]:
+        return self._feed_back(self._backend.step(self._all_inputs(arrays)))
+
+    def _all_inputs(self, arrays: Sequence[Array]) -> list[Array]:
+        given, bound = iter(arrays), self._bound
+        return [
+            bound[each.name] if each.name in bound else next(given) for each in self._backend.inputs
+        ]
+
+    def _feed_back(self, results: Sequence[Array]) -> list[Array]:
+        """Keep the state for the next step, and return the other outputs. Raises FeedbackMismatchError."""
+        named = {
+            each.name: array for each, array in zip(self._backend.outputs, results, strict=True)
+        }
+        for name, output in self._feedback.items():
+            before, after = self._bound[name], named[output]
+            if (after.shape, after.dtype) != (before.shape, before.dtype):
+                raise FeedbackMismatchError(
+                    f"the output {output} is {after.shape} {after.dtype}, so it cannot be fed back into the input "
+                    f"{name}, which is {before.shape} {before.dtype}"
+                )
+            self._bound[name] = after
+        return [named[each.name] for each in self.outputs]
+
+
+def _without(
+    kind: str, tensors: Sequence[TensorInfo], names: Iterable[str]
+) -> tuple[TensorInfo, ...]:
+    """Return the tensors that have none of these names. Raises ModelRejected."""
+    bound, known = set(names), [each.name for each in tensors if not each.is_text]
+    if unknown := bound.difference(known):
+        raise ModelRejected(f"has no {kind} {min(unknown)} with numbers, only {', '.join(known)}")
+    if len(bound) == len(tensors):
+        raise ModelRejected(f"would have no {kind} left")
+    return tuple(each for each in tensors if each.name not in bound)
+
+
+def _filled(tensor: TensorInfo, value: float) -> Array:
+    """Return an input whose elements all have one value. Raises ModelRejected."""
+    with np.errstate(invalid="ignore", over="ignore"):
+        array = np.full(tensor.shape, value).astype(np.float32 if tensor.is_float else tensor.dtype)
+    if array.dtype.kind != "f" and array.flat[0] != value:
+        raise ModelRejected(f"takes {tensor.dtype} in {tensor.name}, and {value:g} is none")
+    return array

@@ -1,0 +1,89 @@
+"""What a package says about the use of a model, beyond what its file declares: state, classes and pixel scaling."""
+
+import zlib
+from collections.abc import Sequence
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
+from flockmq_agent.core.interfaces.backend import NAME_CHARACTERS_MAX, StateKind, TensorInfo
+from flockmq_agent.inference.engine.limits import TENSORS_MAX
+
+__all__ = ["AS_DECLARED", "NAMES_BYTES_MAX", "Classes", "Usage"]
+
+NAMES_BYTES_MAX: Final = 1024 * 1024
+"""Maximum size of all class names. BirdNET's 6,522 names take a quarter of that."""
+
+_Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+_Means: TypeAlias = Annotated[tuple[float, ...], Meta(min_length=1, max_length=3)]
+_Deviations: TypeAlias = Annotated[
+    tuple[Annotated[float, Meta(gt=0)], ...], Meta(min_length=1, max_length=3)
+]
+
+
+class Classes(msgspec.Struct, frozen=True):
+    """The names of a classifier's scores."""
+
+    output: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)]
+    """The position of the output with the scores. Its name may differ between the files of a version."""
+    packed: bytes
+    """One name on each line, compressed with zlib, so that thousands fit into a manifest."""
+
+    def __post_init__(self) -> None:
+        """Refuse names that cannot be read or published."""
+        try:
+            longest = max(map(len, self.names()))
+        except zlib.error as error:
+            raise ValueError(f"the class names are damaged: {error}") from None
+        if longest > CLASS_CHARACTERS_MAX:
+            raise ValueError(f"a class name has more than {CLASS_CHARACTERS_MAX} characters")
+
+    @classmethod
+    def of(cls, output: int, names: Sequence[str]) -> "Classes":
+        """Return the classes of the output at a position."""
+        return cls(output, zlib.compress("\n".join(names).encode(), 9))
+
+    def names(self) -> tuple[str, ...]:
+        """Return the names, in the order of the scores."""
+        text = zlib.decompressobj().decompress(self.packed, NAMES_BYTES_MAX).decode()
+        return tuple(text.split("\n"))
+
+
+class Usage(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
+):
+    """How a model is meant to be run. A device refuses a field that it does not know, since it would ignore it."""
+
+    state: StateKind = StateKind.NONE
+    """If none is declared, as in packages up to release 0.7.0, the file's operators decide."""
+    feedback: Annotated[dict[_Name, _Name], Meta(max_length=TENSORS_MAX)] = {}
+    """By input: the output that is fed back into it."""
+    constants: Annotated[dict[_Name, float], Meta(max_length=TENSORS_MAX)] = {}
+    """By input: the value of all its elements."""
+    classes: Classes | None = None
+    pixels: tuple[_Means, _Deviations] | None = None
+    """A picture's input is (pixel - mean) / deviation. Each has one value, or those of red, green and blue."""
+    joined: Annotated[tuple[_Name, ...], Meta(max_length=TENSORS_MAX)] = ()
+    """For a model in stages: the inputs that the device with the last stage fills."""
+
+    def state_of(self, found: StateKind) -> StateKind:
+        """Return the state of a model, given what its runtime has found."""
+        return found if self.state is StateKind.NONE else self.state
+
+    def describe_inputs(self, inputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
+        """Return a file's inputs with the scaling of pictures."""
+        return tuple(each._replace(pixels=self.pixels or ()) for each in inputs)
+
+    def describe_outputs(self, outputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
+        """Return a file's outputs with the class names."""
+        classes = self.classes
+        return tuple(
+            each._replace(classes=classes.names()) if classes and at == classes.output else each
+            for at, each in enumerate(outputs)
+        )
+
+
+AS_DECLARED: Final = Usage()
+"""The usage of a model whose package adds nothing to its file."""

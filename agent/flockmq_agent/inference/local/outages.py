@@ -1,0 +1,46 @@
+"""Finds the outages in a sensor's readings, so that no window spans one.
+
+An outage is a pause that exceeds `state_age_max_ms`, and is also much longer than the sensor's usual interval. Without
+the second condition, the window of a sensor that reports once a minute would never fill. A first pause is therefore
+judged when the following readings have shown what is usual.
+"""
+
+from collections import deque
+from statistics import median_low
+from typing import Final
+
+from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
+
+__all__ = ["Outages"]
+
+INTERVALS: Final = 9
+"""Number of recent intervals whose median is the usual one. An estimate."""
+LONGER: Final = 3
+"""An outage takes more than this many usual intervals, so that one lost reading of a slow sensor is none."""
+
+
+class Outages:
+    """Watches the arrivals of one topic."""
+
+    def __init__(self) -> None:
+        self.pause_max_ns = STATE_AGE_MAX_MS * 1_000_000
+        self._heard_ns: int | None = None
+        self._intervals_ns: deque[int] = deque(maxlen=INTERVALS)
+        self._unbroken = 0
+        """How many of the newest intervals lie behind the last outage."""
+
+    def note(self, now_ns: int) -> int:
+        """Record a reading. If that reveals an outage, return the number of readings after it; otherwise 0."""
+        before_ns, self._heard_ns = self._heard_ns, now_ns
+        if before_ns is None:
+            return 0
+        intervals_ns = self._intervals_ns
+        intervals_ns.append(now_ns - before_ns)
+        self._unbroken = min(self._unbroken + 1, INTERVALS)
+        if max(intervals_ns) > self.pause_max_ns:
+            limit_ns = max(self.pause_max_ns, LONGER * median_low(intervals_ns))
+            for readings in range(1, self._unbroken + 1):
+                if intervals_ns[-readings] > limit_ns:
+                    self._unbroken = readings - 1
+                    return readings
+        return 0

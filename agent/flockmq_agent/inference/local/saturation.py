@@ -1,0 +1,60 @@
+"""Notices when a quantised model is given bytes or raw samples in place of the real numbers that it takes.
+
+Nearly all such values saturate, so that the model sees a white picture. They are not refused, since an anomaly may lie
+far outside the range too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.engine.tensors.named_arrays import (
+    describe_saturation,
+    match_keras_name,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.inference.engine.results import ModelInfo
+
+__all__ = ["SaturationCheck"]
+
+LASTING_S: Final = 5.0
+"""Time for which inputs must saturate before that is a problem. An estimate."""
+
+
+class SaturationCheck:
+    """Examines one input of the model `name` for each status report."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._found = ""
+        self.is_due = True
+
+    def examine(self, given: Any, model: ModelInfo) -> None:
+        """Examine named inputs, or a flat one. Raises ValueError or TypeError if they are no numbers."""
+        self.is_due, self._found = False, ""
+        tensors = model.inputs if isinstance(given, dict) else (model.input,)
+        named = (
+            match_keras_name(given, tensors)
+            if isinstance(given, dict)
+            else {model.input.name: given}
+        )
+        for tensor in tensors:
+            if tensor.scale and tensor.name in named:
+                array = np.asarray(named[tensor.name])
+                if (found := describe_saturation(array, tensor)) and not (array % 1).any():
+                    self._found = f"inputs.{tensor.name} {found}"
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a problem if the last examined input has saturated, and have the next one examined."""
+        self.is_due = True
+        if self._found:
+            yield ProblemFinding(
+                "model", f"the inputs of model {self._name} are far outside its range", self._found,
+                "scale them as in its training, or limit them to that range", about="range", after_s=LASTING_S,
+            )  # fmt: skip

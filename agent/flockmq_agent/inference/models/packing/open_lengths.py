@@ -1,0 +1,81 @@
+"""Fixes the input length that a model's file leaves open, such as the number of a waveform's samples.
+
+An input's length is its last open dimension, and its other open dimensions become 1. A first dimension is the batch,
+unless no input has any other open one.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Any
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema
+from flockmq_agent.inference.models.packages.onnx_metadata import facts_of, with_inputs
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+__all__ = ["has_open_length", "with_length"]
+
+
+def has_open_length(data: bytes, kind: Kind) -> bool:
+    """Return whether `with_length` would change a file."""
+    return bool(_open_shapes(data, kind))
+
+
+def with_length(what: str, data: bytes, kind: Kind, length: int, bound: Collection[str]) -> bytes:
+    """Return the file `what` with a fixed length in all inputs but the `bound` ones. Raises ModelUnusable."""
+    if kind is Kind.EDGETPU:
+        return data  # the compiler has fixed its shapes
+    shapes = {name: each for name, each in _open_shapes(data, kind).items() if name not in bound}
+    if not shapes:
+        raise ModelUnusable(f"{what} leaves no length open; remove --length")
+    has_batch = any(0 in shape[1:] for shape in shapes.values())
+    fixed = {}
+    for name, shape in shapes.items():
+        lengths = [each or 1 for each in shape]
+        last = max(at for at, each in enumerate(shape) if not each)
+        if last or not has_batch:
+            lengths[last] = length
+        fixed[name] = tuple(lengths)
+    if kind is Kind.ONNX:
+        return with_inputs(data, fixed, {})
+    changed = bytearray(data)
+    for name, tensor in _tflite_inputs(changed).items():
+        if name in fixed:
+            tensor.ShapeAsNumpy()[:] = tensor.ShapeSignatureAsNumpy()[:] = fixed[name]
+    return bytes(changed)
+
+
+def _open_shapes(data: bytes, kind: Kind) -> dict[str, tuple[int, ...]]:
+    """Return the shapes of the inputs that have open dimensions, which are 0."""
+    if kind is Kind.ONNX:
+        shapes = facts_of(data).inputs
+    else:
+        shapes = {
+            name: tuple(map(each.ShapeSignature, range(each.ShapeSignatureLength())))
+            for name, each in _tflite_inputs(bytearray(data)).items()
+        }
+    # Some exporters write -1, which protobuf stores as a huge number.
+    known = {name: tuple(n if 0 < n < 2**63 else 0 for n in each) for name, each in shapes.items()}
+    return {name: shape for name, shape in known.items() if 0 in shape}
+
+
+def _tflite_inputs(data: bytearray) -> dict[str, Any]:
+    """Return writable views of a TFLite file's inputs, by the names that callers see. Raises ModelUnusable."""
+    try:
+        model = load_schema().Model.GetRootAs(data)
+        graph = model.Subgraphs(0)
+        names = {int(index): graph.Tensors(index).Name() for index in graph.InputsAsNumpy()}
+        if model.SignatureDefsLength():
+            signature = model.SignatureDefs(0)
+            entries = map(signature.Inputs, range(signature.InputsLength()))
+            names |= {each.TensorIndex(): each.Name() for each in entries}
+        return {(name or b"").decode(): graph.Tensors(index) for index, name in names.items()}
+    except RuntimeUnavailable as error:
+        raise ModelUnusable(f"an open length needs LiteRT: {error.reason}") from None
+    except (struct.error, AttributeError, TypeError, ValueError) as error:
+        raise ModelUnusable(f"the TFLite file is damaged: {error}") from None

@@ -1,0 +1,101 @@
+"""Publishes a model's results on `inference/{device}/{name}`, and reports what they lack.
+
+Both a device's own model and the last stage of another device's model publish through this module.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import orjson
+
+from flockmq_agent.contract.messages import Inference, PayloadInvalid, encode
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.engine.tensors.outputs import (
+    TOO_LARGE,
+    TOO_LARGE_REMEDY,
+    result_fields,
+)
+from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.inference.readers import Readers
+
+__all__ = ["ResultTopic"]
+
+logger = get_logger(__name__)
+
+DURATION_MAX_MS: Final = 3_600_000.0
+"""The longest time that a result can state, by the topic contract. Inputs may be older."""
+
+
+class ResultTopic:
+    """The results of the model `name` on this device."""
+
+    def __init__(self, here: LocalDevice, name: str, readers: Readers) -> None:
+        self._here = here
+        self.name = name
+        self.readers = readers
+        self.topic = topic_names.inference_topic(site=here.site, device=here.device, name=name)
+        self.has_features = False
+        """Whether the outputs are features for `[learn]`, which nobody misses in a result."""
+        self._too_large: list[str] = []
+        """The outputs that were last left out."""
+        self._incomplete = 0
+        """The number of the present version's results that have lacked an output."""
+        self._version = ""
+
+    def publish(
+        self,
+        flat: FloatArray,
+        outputs: Mapping[str, Array],
+        tensors: Sequence[TensorInfo],
+        *,
+        latency_ms: float,
+        state_age_ms: float,
+        **more: Any,
+    ) -> Inference:
+        """Publish outputs, as `result_fields` takes them, with `more` fields. Return the message without them."""
+        fields = result_fields(flat, outputs, tensors, self.readers.classes)
+        message = Inference(
+            name=self.name,
+            forecast=fields.forecast,
+            latency_ms=min(latency_ms, DURATION_MAX_MS),
+            state_age_ms=min(state_age_ms, DURATION_MAX_MS),
+            at_ms=self._here.now_ms(),
+            best=next(iter(fields.classes), ""),
+            classes=fields.classes,
+            **more,
+        )
+        if message.version != self._version:
+            self._version, self._incomplete = message.version, 0
+        if fields.too_large:
+            if not self._incomplete:
+                logger.warning(
+                    "%s: too large to be published: %s", self.name, ", ".join(fields.too_large)
+                )
+            self._too_large, self._incomplete = fields.too_large, self._incomplete + 1
+        try:
+            payload = encode(message)
+            if fields.outputs:  # they are valid JSON already, which `encode` would decode again
+                payload = b'%b,"outputs":%b}' % (payload[:-1], orjson.dumps(fields.outputs))
+            self._here.node.publish_nowait(self.topic, payload)
+        except (NotBelieved, Refused, PayloadInvalid) as error:
+            logger.warning("%s: %s was not published: %s", self._here.device, self.topic, error)
+        return message
+
+    def problems(self, outputs: Sequence[TensorInfo]) -> Iterator[ProblemFinding]:
+        """Yield the problems of a running version with these outputs."""
+        yield from self.readers.problems(outputs)
+        if self._incomplete and not self.has_features:
+            yield ProblemFinding(
+                "model", f"model {self.name}: the output {', '.join(self._too_large)} is too large to be published",
+                TOO_LARGE, TOO_LARGE_REMEDY, NOTE, about=f"{self.name}/outputs", times=self._incomplete,
+            )  # fmt: skip

@@ -1,0 +1,152 @@
+"""Feeds a device's own model with the frames of a camera, or with the pictures on a topic.
+
+Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.errors import ConfigError, SensorError
+from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
+from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
+from flockmq_agent.inference.part import InferencePart
+from flockmq_agent.sensors.camera.capture.libraries import opener_for
+from flockmq_agent.sensors.camera.capture.reader import Capture
+from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
+from flockmq_agent.sensors.mqtt.client_messages import filter_problem
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.sensors.camera.capture.reader import Frame
+    from flockmq_broker.api.topics import Delivered
+
+__all__ = ["ModelPicturesPart"]
+
+CHECK_S: Final = 0.2
+"""Interval at which a camera checks the size that the running version takes: one frame at the default rate."""
+
+
+class ModelPicturesPart(Part):
+    """The source of a model's picture. Raises ConfigError if it cannot be used."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._model = context.parts.require(InferencePart).own_model
+        inputs = self._model.inputs
+        assert isinstance(inputs, BuiltInInputs)
+        assert inputs.picture is not None
+        self._inputs, self._config, self._setting = (
+            inputs,
+            inputs.picture.config,
+            inputs.picture.setting,
+        )
+        self._capture: Capture | None = None
+        self._files: deque[tuple[Delivered, int]] = deque()
+        """The messages that wait to be decoded, each with its time of arrival."""
+        self._bytes = 0
+        self._arrived = asyncio.Event()
+        try:
+            if isinstance(self._config, CameraInput):
+                self._source = source_of(self._config.camera)
+                self._open = opener_for(self._source.kind)
+            else:
+                self._subscribe(context, self._config)
+        except SensorError as error:
+            reason = str(error).replace("source in [sensor]", "camera")
+            raise ConfigError(f"[model]: {self._setting}: {reason}") from None
+
+    def runs(self) -> PartTasks:
+        if isinstance(self._config, CameraInput):
+            return {"camera of the model": partial(self._watch, self._config)}
+        return {"pictures of the model": self._decode}
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        if self._capture is not None and (capture := self._capture.statistics()).state == "away":
+            yield ProblemFinding(
+                "sensor", f"the camera of {self._setting} is silent", capture.last_problem,
+                "check its power, cable and address", about=self._setting,
+            )  # fmt: skip
+
+    def _size(self) -> tuple[int, int] | None:
+        """Return the height and the width that the running version takes; None if none runs."""
+        info = self._model.in_use
+        layout = None if info is None else self._inputs.picture_layout(info)
+        return None if layout is None else (layout.height, layout.width)
+
+    async def _watch(self, camera: CameraInput) -> None:
+        """Capture frames, and open the camera anew for a version that takes another size."""
+        while True:
+            if (size := self._size()) is not None:
+                opener = partial(self._open, self._source, size[1], size[0])
+                self._capture = Capture(
+                    self._source.shown, opener, camera.frames_per_s, self._on_frame
+                )
+                self._capture.start()
+            try:
+                while self._size() == size:  # noqa: ASYNC110 - no event announces every switch
+                    await asyncio.sleep(CHECK_S)
+            finally:
+                capture, self._capture = self._capture, None
+                if capture is not None:
+                    await capture.close()
+
+    def _on_frame(self, frame: Frame) -> None:
+        self._model.note_readings(0)
+        self._inputs.take_picture(frame.picture, frame.captured_ns - frame.lag_ns)
+
+    def _subscribe(self, context: PartContext, topic: PicturesInput) -> None:
+        """Subscribe to the pictures. Raises SensorError."""
+        if problem := filter_problem(topic.pictures):
+            raise SensorError(problem)
+        opener_for(SourceKind.FILE)  # OpenCV also decodes the pictures
+        self._matches = topic_names.topic_matcher(topic.pictures)
+        context.node.subscribe(self._on_delivered, waits_for_disk=False, takes_samples=True)
+
+    def _on_delivered(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            if self._matches(message.topic) and message.payload and not message.rebuild:
+                self._files.append((message, time.monotonic_ns()))
+                self._bytes += len(message.payload)
+                waiting = len(self._files)
+                while (
+                    len(self._files) > (self._model.queue_length or 1)
+                    or self._bytes > QUEUE_BYTES_MAX
+                ):
+                    self._take_file()
+                self._model.note_readings(waiting - len(self._files))
+                self._arrived.set()
+
+    def _take_file(self) -> tuple[Delivered, int]:
+        message, arrived_ns = self._files.popleft()
+        self._bytes -= len(message.payload)
+        return message, arrived_ns
+
+    async def _decode(self) -> None:
+        from flockmq_agent.sensors.model_pictures.decoding import decode_picture  # noqa: PLC0415 - a Pi's camera needs no OpenCV
+
+        while True:
+            while not self._files:
+                self._arrived.clear()
+                await self._arrived.wait()
+            (message, arrived_ns), size = self._take_file(), self._size()
+            if size is None:
+                continue
+            try:
+                picture = await asyncio.to_thread(decode_picture, message.payload, size)
+            except ValueError as error:
+                self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
+            else:
+                self._inputs.take_picture(picture, arrived_ns)

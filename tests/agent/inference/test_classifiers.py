@@ -1,0 +1,122 @@
+"""Results with classes, pictures as inputs, and what `pack` says about options that do not suit a model."""
+
+import json
+
+import msgspec
+import numpy as np
+import pytest
+
+from flockmq_agent.inference.models.manifest import Draft
+from flockmq_agent.world.values.paths import value_at
+from tests.agent.inference import model_kinds as kinds
+from tests.agent.inference.workbench import MODEL
+from tests.support.waiting import until
+
+TABLE = f'{MODEL}inputs.x = "sensor/pi/s/x"\n'
+BIRDS = kinds.linear([np.arange(6522)])
+
+
+@pytest.mark.slow
+async def test_labels_turn_an_output_that_is_too_large_into_the_best_classes(workbench):
+    rule = '[[rule]]\nname = "r"\nwhen = "inference/pi/m/classes.bird no. 7"\nabove = 9'
+    draft, printed = workbench.pack(BIRDS)
+    assert "scores is too large to be published: it has 6,522 values" in printed
+    async with workbench.device(TABLE + rule) as pi:
+        await pi.publish(draft)
+        await pi.ask({"x": 1})
+        assert "scores is too large" in pi.problems and "--labels" in pi.problems
+        assert "rule r reads classes.bird no. 7, which model m does not give" in pi.problems
+        await pi.publish(workbench.version(BIRDS, labels=[f"bird no. {n}" for n in range(6522)]))
+        result = await pi.ask({"x": 1})
+        assert result["best"] == "bird no. 6521" and "outputs" not in result
+        assert list(result["classes"].values()) == [6521, 6520, 6519, 6518, 6517, 7]
+        assert value_at(pi.device.world.result("pi", "m").message, "classes.bird no. 8") == 0
+        assert not pi.problems
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("model", "options", "expected"),
+    [
+        (kinds.tflite_colour_means(), "", [72 / 128, -28 / 128, -78 / 128]),
+        (kinds.colour_means([1, 3, 4, 6], [2, 3]), "--mean 100,50,0 --deviation 50", [2, 1, 1]),
+        (kinds.colour_means([1, 4, 6, 1], [1, 2]), "--deviation 2", [62]),
+    ],
+    ids=["bytes", "channels first", "grey"],
+)
+async def test_pictures_on_a_topic_are_scaled_as_the_package_says(
+    workbench, model, options, expected
+):
+    cv2 = pytest.importorskip("cv2")
+    png = cv2.imencode(".png", np.full((20, 30, 3), (50, 100, 200), np.uint8))[1].tobytes()
+    async with workbench.device(
+        f'{MODEL}queue = 4\ninputs.input = {{ pictures = "door/+" }}'
+    ) as pi:
+        assert not await pi.publish(workbench.version(model, options))
+        unscaled = workbench.version(kinds.colour_means([1, 3, 4, 6], [2, 3]))
+        assert "pack it with --mean" in await pi.publish(unscaled)
+        huge = png[:16] + (5000).to_bytes(4) * 2 + png[24:]
+        for data, reason in [
+            (b"{}", "no JPEG or PNG"),
+            (png[:40], "damaged"),
+            (huge, "25,000,000 pixels"),
+        ]:
+            await pi.device.node.publish("door/photo", png)
+            assert (await pi.results(1))[0]["outputs"]["scores"] == [pytest.approx(expected)]
+            await pi.device.node.publish("door/photo", data)
+            await until(lambda reason=reason: reason in pi.worker["last_failure"], reason)
+
+
+@pytest.mark.slow
+async def test_bytes_in_a_reading_for_a_quantised_model_are_a_problem(workbench):
+    async with workbench.device(TABLE) as pi:
+        await pi.publish(workbench.version(kinds.tflite_quadrupling("uint8", (1 / 128, 128))))
+        await pi.ask({"x": [10, 60, 128, 200]})
+        assert "from 10 to 200, but the model takes real numbers from -1 to 0.992" in pi.problems
+        await pi.ask({"x": [0.1, 0, -1, 7.5]})
+        assert not pi.problems
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "labels", "cause"),
+    [
+        (
+            "two_layers",
+            "",
+            "abc",
+            "has 3 labels, but no output has that many scores: the model gives y (1, 20)",
+        ),
+        ("tflite_colour_means", "", "ab", "if its first class is the background"),
+        (
+            "voice_detector",
+            "--state output=state",
+            "",
+            "output is (1, 1) float32, so it cannot be fed back",
+        ),
+        ("voice_detector", "--state state=stateN", "", "has no input stateN"),
+        ("voice_detector", "--state stateN", "", "write OUTPUT=INPUT"),
+        ("voice_detector", "--constant sr=0.5", "", "takes int64 in sr"),
+        ("two_layers", "--state keep", "", "has no state inside"),
+        ("filtering", "", "", "add --length"),
+        ("lstm", "--length 9", "", "leaves no length open"),
+        ("two_layers", "--mean 1", "", "are for pictures"),
+        ("tflite_colour_means", "--mean 127,5", "", "has 2 numbers"),
+        ("tflite_colour_means", "--deviation 0.229", "", "by 255"),
+    ],
+)
+def test_pack_names_the_cause(workbench, model, options, labels, cause):
+    draft, printed = workbench.pack(getattr(kinds, model)(), options, labels)
+    assert draft is None
+    assert cause in printed
+
+
+def test_only_a_package_with_a_usage_is_unreadable_without_knowing_the_guard(workbench):
+    workbench.version(kinds.two_layers())
+    workbench.version(kinds.lstm())
+    plain, lstm = (
+        json.loads((workbench.folder / f"m-{n}/package.json").read_text())["draft"] for n in (1, 2)
+    )
+    assert "usage" not in plain
+    msgspec.convert(plain, Draft)
+    with pytest.raises(msgspec.ValidationError, match=r"needs flockmq 0\.8\.0"):
+        msgspec.convert(lstm, Draft)

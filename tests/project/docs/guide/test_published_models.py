@@ -1,0 +1,62 @@
+"""docs/guide/published-models.md: each recipe runs as printed, with a small model of the same kind."""
+
+import shlex
+from contextlib import asynccontextmanager
+
+import numpy as np
+import pytest
+
+from flockmq_agent.inference.models.packages.package import read_package
+from tests.agent.inference import model_kinds as kinds
+from tests.agent.inference.workbench import Workbench
+from tests.project.docs.pages import blocks, commands
+from tests.support.waiting import until
+
+PAGE = "docs/guide/published-models.md"
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def recipe(tmp_path, call, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    @asynccontextmanager
+    async def run(heading, model):
+        _, *words = shlex.split(*commands(PAGE, heading))
+        (tmp_path / words[2]).write_bytes(model)
+        assert call(*words)[0] == 0
+        tables = blocks(PAGE, heading)[0].text.replace("camera = 0", 'camera = "frame.jpg"')
+        async with Workbench(tmp_path, call).device(tables) as pi:
+            assert not await pi.publish(read_package(*tmp_path.glob("*-1")).draft)
+            yield pi
+            assert not pi.problems
+
+    return run
+
+
+async def test_camera_raises_an_alert_on_a_class(recipe, tmp_path):
+    cv2 = pytest.importorskip("cv2")
+    cv2.imwrite("frame.jpg", np.full((48, 64, 3), (0, 100, 250), np.uint8))
+    (tmp_path / "labels.txt").write_text("goose\ndrake\nhen\n")
+    async with recipe("Pictures", kinds.tflite_colour_means()) as pi:
+        (result,) = await pi.results(1)
+        assert (result["best"], list(result["classes"])) == ("goose", ["goose", "drake", "hen"])
+        await until(lambda: pi.device.world.snapshot().alerts, "the alert")
+
+
+async def test_every_frame_of_a_sound_continues_the_state(recipe):
+    sound = np.random.default_rng(1).random(3000)
+    async with recipe("Sound", kinds.voice_detector()) as pi:
+        pi.send(*({"pcm": each} for each in np.split(sound, [100, 1700])), sensor="mic")
+        found = [each["outputs"]["output"][0][0] for each in await pi.results(5)]
+    sums = [sound[at : at + 576].sum() for at in range(0, 5 * 512, 512)]
+    assert found == pytest.approx(16000 * np.cumsum(sums), rel=1e-4)
+
+
+async def test_each_window_of_a_time_series_begins_anew(recipe):
+    rows, model = kinds.weights(42, 2), kinds.lstm(28)
+    async with recipe("A time series", model) as pi:
+        pi.send(*({"rms": rms, "peak": peak} for rms, peak in rows.tolist()), sensor="motor")
+        for at, result in zip((0, 7, 14), await pi.results(3), strict=True):
+            expected = kinds.bare(model)({"x": rows[None, at : at + 28]})["y"]
+            assert np.array(result["outputs"]["y"]) == pytest.approx(expected)
