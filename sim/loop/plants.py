@@ -34,11 +34,11 @@ def _plain_fallback(original: Any) -> Any:
 PLANTS: Final = {
     "tidy-map": PlantedBug(
         "decisions use the map, which lacks new, doubted and hidden tracks",
-        "none", Floor, "_cautious_of", _only_the_map, seed=6,
+        "none", Floor, "_cautious_of", _only_the_map, seed=16,
     ),
     "no-body": PlantedBug(
         "a robot's pose is no object for the others",
-        "none", PoseReporter, "_tracks", _returns(()), seed=9,
+        "none", PoseReporter, "_tracks", _returns(()), seed=32,
     ),
     "own-obstacle": PlantedBug(
         "a robot brakes for its own body",
@@ -50,7 +50,7 @@ PLANTS: Final = {
     ),
     "believes-jumps": PlantedBug(
         "a pose counts at once, however far it has jumped",
-        "wrong-pose", OwnPose, "jump_to", _returns(None), seed=20,
+        "wrong-pose", OwnPose, "jump_to", _returns(None), seed=78,
     ),
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",
@@ -58,7 +58,7 @@ PLANTS: Final = {
     ),
     "stays-unproven": PlantedBug(
         "after a burst of lapses, the evidence never counts as steady again",
-        "stutter", decide, "STEADY_NS", lambda _: 10**15, seed=1,
+        "stutter", decide, "STEADY_NS", lambda _: 10**15, seed=16,
     ),
     "believes-misses": PlantedBug(
         "whoever is missed for a second has left",
