@@ -81,10 +81,10 @@ def test_earlier_release_is_answered_with_a_floor_once_for_each_digest():
         assert not any(exchange.queues)
 
 
-def test_earlier_release_gets_a_value_below_its_floor_once():
+def test_earlier_release_gets_a_value_below_its_floor_only_a_few_times():
     exchange = MapExchange(0)
     exchange.floor = 10
-    for expected in (["old", "new"], ["new"]):
+    for expected in [["old", "new"]] * 4 + [["new"]]:
         exchange.offer("old", 9)
         exchange.offer("new", 10)
         assert list(exchange.entries_due) == expected

@@ -53,6 +53,8 @@ __all__ = ["MapExchange", "enqueue"]
 _Key = TypeVar("_Key")
 _EVERYTHING: Final[Range] = (0, 0)
 _ROW_BYTES: Final = 32
+_OFFERS_MAX: Final = 4
+"""How often an earlier release gets an old value on one link. The first offers may cross its own comparisons."""
 _STEADY_NS: Final = RECONCILE_SOON_MS * MS * 3 // 4
 """Slightly less than the interval at which the neighbour repeats its digest."""
 
@@ -86,8 +88,8 @@ class MapExchange:
     def __init__(self, now_ns: int) -> None:
         self.floor: int | None = None
         """The floor in the neighbour's digest; None before the first one. It is 0 after release 0.7.0."""
-        self._offered: dict[str, int] = {}
-        """By topic: the stamp of the value below that floor which the neighbour has got."""
+        self._offered: dict[tuple[str, int], int] = {}
+        """By topic and stamp: how often the neighbour has got a value below that floor."""
         self.is_direct = True
         """False for a link through a hub, on which the neighbour has shown no certificate."""
         self.graves = GraveExchange(now_ns)
@@ -159,16 +161,21 @@ class MapExchange:
 
     # Queues.
 
+    def may_drop(self, clock: int) -> bool:
+        """Return whether the neighbour runs an earlier release that drops so old a value if another lacks it."""
+        return clock < (self.floor or 0)
+
     def offer(self, topic: str, clock: int) -> None:
         """Queue an entry that the neighbour lacks.
 
         An earlier release drops a value below its floor again if another such device lacks it. So it gets that value
-        only once, or its subscribers would see the value come and go for ever.
+        only a few times, or its subscribers would see the value come and go for ever.
         """
-        if clock < (self.floor or 0):
-            if self._offered.get(topic) == clock or len(self._offered) >= RECONCILE_DUE_MAX:
+        if self.may_drop(clock) and topic not in self.entries_due:
+            times = self._offered.get((topic, clock), 0)
+            if times >= _OFFERS_MAX or len(self._offered) >= RECONCILE_DUE_MAX:
                 return
-            self._offered[topic] = clock
+            self._offered[topic, clock] = times + 1
         enqueue(self.entries_due, [topic])
 
     def next_record(self, retained: RetainedMap, now_ns: int) -> bytes | None:

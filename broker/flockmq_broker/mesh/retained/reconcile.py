@@ -362,6 +362,12 @@ class Reconciler:
         for topic in lacking:
             if (entry := retained.get(topic)) is not None:
                 exchange.offer(topic, entry.clock)
+                if exchange.may_drop(
+                    entry.clock
+                ):  # it stays only if all such devices have it at once
+                    for other in self._state.peers.values():
+                        if other.exchange.may_drop(entry.clock):
+                            other.exchange.offer(topic, entry.clock)
                 if entry.payload:  # no subscriber can tell a tombstone from nothing
                     exchange.differences.note(topic, entry.clock, now_ns)
 
