@@ -197,7 +197,7 @@ async def test_running_version_keeps_its_name_whatever_is_tried():
         first = accepted(1)
         switcher.resume(first, loaded)
         for number in range(2, 7):
-            switcher.switch_to(accepted(number), loaded, None)
+            switcher.switch_to(accepted(number), SimpleNamespace(**vars(loaded)), None)
         for variant in first.manifest.variants:
             assert switcher.version_of(variant.content.sha256) == "1"
         await switcher.close()
