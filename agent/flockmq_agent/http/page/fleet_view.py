@@ -13,6 +13,7 @@ from flockmq_agent.http.page import floor_records
 from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.commands import command_records
 from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S
+from flockmq_agent.http.page.results import result_record
 from flockmq_agent.world.agreement import AgreementCheck
 
 if TYPE_CHECKING:
@@ -119,6 +120,7 @@ class FleetView:
             "models": ViewSection(_model),
             "running": ViewSection(_running),
             "decisions": ViewSection(_decision),
+            "results": ViewSection(result_record),
             "readings": ViewSection(_reading),
         }
 
@@ -138,6 +140,11 @@ class FleetView:
         self._clock_ms = clock_ms - now_ns / 1e6
         changed = self._update_states(world.states(now_ns))
         changes: Changes = {"states": changed, "since": self._update_since(world, changed)}
+        recent = {
+            key: each
+            for key, each in world.inferences.items()
+            if now_ns - each.heard_ns < QUIET_S * 1e9
+        }
         sources: dict[str, Mapping[Any, Any]] = {
             "resources": world.resources,
             "links": world.links,
@@ -148,11 +155,8 @@ class FleetView:
             "commands": command_records(world, self._live_payload),
             "models": world.models,
             "running": world.model_status,
-            "decisions": {
-                key: each
-                for key, each in world.inferences.items()
-                if now_ns - each.heard_ns < QUIET_S * 1e9
-            },
+            "decisions": recent,
+            "results": recent,
             "readings": world.all_readings,
         }
         for name, source in sources.items():

@@ -4,7 +4,7 @@ import re
 
 from flockmq_agent.http.page.files import FILES
 
-BYTES_MAX = 232_000
+BYTES_MAX = 240_000
 PARSES_TEXT = (
     r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|srcdoc|DOMParser"
 )

@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from flockmq_agent.contract.messages import Inference, ModelStatus, encode
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
@@ -16,6 +17,7 @@ from tests.agent.http.page.pages import (
     heartbeat,
     landmark,
     layout,
+    link,
     obstacle,
     rectangle,
     resources,
@@ -73,6 +75,52 @@ def test_map_is_on_the_first_screen_and_a_click_says_who_sees_an_object(
     (tmp_path / "hall.png").write_bytes(white_png())
     plan = FloorPlan("hall", PlanConfig(str(tmp_path / "hall.png"), (0, 0, 20, 10)))
     run(story, tmp_path / "state", plan=plan)
+
+
+def running(device, **result):
+    """Return the messages of a device that runs version 2 of a model, with this result."""
+    model = {"name": "net", "version": "2", "at_ms": 0}
+    status = ModelStatus(
+        **model, manifest="0" * 64, sha256="0" * 64, state="active", reason="", running="2", refused={}
+    )  # fmt: skip
+    inference = Inference(**model, tick_s=0, horizon_s=0, latency_ms=1, state_age_ms=0, **result)
+    return (
+        heartbeat(device),
+        (f"flock/v1/town/model-status/{device}/net", encode(status)),
+        (f"flock/v1/town/inference/{device}/net", encode(inference)),
+    )
+
+
+def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_path):
+    cars = [track(f"{number}-a", "car", 3 * number, 5) for number in range(1, 61)]
+    messages = (
+        layout("east", (90, 1, 0)), layout("west", (1, 1, 0)), link("east", "west"), scan("east", *cars),
+        *running("east", forecast=(1.234, 2, 3, 4, 5)),
+        *running("west", forecast=(), classes={"owl": 0.9, "hawk": 0.06, "jay": 0.02, "hen": 0.01}),
+    )  # fmt: skip
+
+    async def repeat(here):
+        while True:
+            for message in messages:
+                here.node.publish_nowait(*message)
+            await asyncio.sleep(0.5)
+
+    async def story(here, page):
+        repeating = asyncio.create_task(repeat(here))
+        await page.goto("/")
+        for result in ("1.23 · 2 · 3 · 4 · …", "owl 0.9 · hawk 0.06 · jay 0.02"):
+            await page.locator("#map").get_by_text(f"net version 2 result: {result}").wait_for()
+            await page.locator("#devices").get_by_text(result, exact=True).wait_for()
+        await page.locator("#map .legend .link").wait_for()
+        await page.locator("#map .legend .thing").wait_for()
+        legend = await page.locator("#map .legend li:has(i):visible").all_text_contents()
+        assert legend == ["car", "device", "link", "unwatched"]
+        await page.locator("#map .objects li").get_by_text("60 \u00d7 car").click()
+        await page.locator("#map .picked").get_by_text("seen by east").wait_for()
+        assert await page.locator("#map .objects li").count() == 1
+        repeating.cancel()
+
+    run(story, tmp_path)
 
 
 def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tmp_path):

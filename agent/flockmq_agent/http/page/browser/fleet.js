@@ -3,7 +3,7 @@
 import { byDevices, count, moment, names, rounded } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "places", "agreement", "captions", "commands", "models", "running", "decisions", "readings"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "readings"];
 const NONE_LEFT_OUT = { obstacles: 0, objects: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
@@ -117,7 +117,7 @@ export class Fleet {
   /** Return the commands of a device that is up, as `{topic, text, why, age}`; `why` explains an active fallback. */
   commandsOf(name) {
     const commands = (this.states.get(name) === "up" && this.commands.get(name)) || [];
-    return commands.map(({ topic, value, why, age }) => ({ topic, why, age, text: typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value }));
+    return commands.map(({ topic, value, why, age }) => ({ topic, why, age, text: briefly(value) }));
   }
 
   /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */
@@ -141,7 +141,7 @@ export class Fleet {
     for (const [name, state] of this.states) {
       const resources = this.resources.get(name) ?? {};
       const since = this.since.has(name) ? this.since.get(name) + this.offset : null; // by this browser's clock
-      found.set(name, { name, state, since, ...resources, models: [], senses: Boolean(resources.sensors), links: 0, decision: null, obstacles: 0 });
+      found.set(name, { name, state, since, ...resources, models: [], senses: Boolean(resources.sensors), links: 0, decision: null, result: "", obstacles: 0 });
     }
     const each = (section, use) => {
       for (const [key, record] of section) {
@@ -152,6 +152,7 @@ export class Fleet {
     };
     each(this.running, (device, name, [state, version, running, reason, errors]) =>
       device.models.push({ name, state, version, running, reason, errors }));
+    each(this.results, (device, _name, items) => (device.result = device.state === "up" ? items.map((item) => item.map(briefly).join(" ")).join(" · ") : ""));
     each(this.decisions, (device, _name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
     each(this.obstacles, (device) => device.obstacles++);
     for (const { observers } of this.objects.values()) {
@@ -221,5 +222,6 @@ function inWords({ kind, device, devices, what, level = "bad", why, do: remedy, 
   return { level: level === "note" ? "note" : "bad", title: device ? names(devices) + separator + what : capital(what), text: sentences.join(" ") };
 }
 
+const briefly = (value) => (typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value);
 const capital = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
 const pair = (a, b) => (a < b ? `${a} ${b}` : `${b} ${a}`);

@@ -7,6 +7,7 @@ const MARGIN = 0.035; // on each side, as a share of the map's width or height
 const MARGIN_M = 0.75; // the least margin
 const SPAN_M = 6; // the least width and height of a map
 const SHRINK_MS = 20_000; // the map grows at once, but shrinks only after this time, so that it does not pump
+const LINKS_MAX = 24; // more would hide the floor; the panel of the mesh has all
 const NO_HALL = { walls: [], shelves: [] };
 
 export class Floor {
@@ -21,6 +22,7 @@ export class Floor {
     this.observers = new Map();
     this.places = new Map();
     this.zones = new Map();
+    this.links = []; // between placed devices, as `[a, b, state]`
     this.hall = NO_HALL;
     this.hallArea = []; // the bounds of its walls and shelves
     this.extent = new Glide();
@@ -47,6 +49,8 @@ export class Floor {
     this.hall = hall;
     // A lost robot stays where it was last heard.
     for (const [name, place] of before) if (!this.places.has(name) && !place.fixed && fleet.isExpected(name)) this.places.set(name, { ...place, isOld: true, record: null });
+    const links = fleet.pairs().filter(([a, b, state]) => this.places.has(a) && this.places.has(b) && ["up", "down"].includes(state));
+    this.links = links.length > LINKS_MAX ? [] : links;
     this.fit(now);
   }
 

@@ -8,7 +8,7 @@ import { Scene } from "./scene.js";
 import { Viewport } from "./viewport.js";
 
 const REACH = 24; // pixels from a mark within which a click or a finger means it
-const OBJECTS_LISTED = 50;
+const KINDS_LISTED = 50;
 const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 const SETTLED_MS = 250; // with reduced motion, the map is drawn for a time at which all gliding has ended
 
@@ -141,31 +141,65 @@ export class FloorMap {
     const agreement = fleet.agreed();
     fill(this.part("agreed"), ...(agreement ? [sign(agreement.level), agreement.text] : []));
 
-    const devices = new Set([...floor.places.keys(), ...[...floor.observers.keys()].map(deviceOf)]);
+    const inferring = new Map(fleet.devices().filter(({ models }) => models.length).map((device) => [device.name, modelWords(device)]));
+    const devices = new Set([...floor.places.keys(), ...[...floor.observers.keys()].map(deviceOf), ...inferring.keys()]);
     this.list("placed", [...devices].sort(byName).sort((a, b) => fleet.commands.has(b) - fleet.commands.has(a)), (name) => {
       const sees = floor.seen.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
       const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
-      return { title: name, ...(this.noteOn(name) ?? { text: observes ? `sees ${sees}` : "does not observe" }) };
+      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes ? `sees ${sees}` : floor.places.has(name) ? "does not observe" : "not on this map" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
-    const listed = [...floor.seen, ...floor.remembered].slice(0, OBJECTS_LISTED);
-    write(this.part("objects h3"), `${listed.length < objects.length ? `${listed.length} of the objects` : "Objects"}, and who sees them`);
-    this.list("objects", listed.map(({ name }) => name), (id) => {
-      const { kind, observers } = floor.objects.get(id);
-      return { title: kind, text: observers.length ? names([...new Set(observers.map(deviceOf))], 2) : "remembered" };
-    }, (id) => this.choose(id === this.chosen ? null : id));
+    this.countKinds();
+    this.fitLegend();
     fill(this.part("picked"), ...this.details());
   }
 
-  /** Fill one of the lists. `row(name)` returns `{title, text, why, isBad}`; with `onChoose`, the titles are buttons. */
+  /** List the number of objects of each kind. Each click on a kind chooses its next object. */
+  countKinds() {
+    const all = () => [...this.floor.seen, ...this.floor.remembered];
+    const of = (wanted) => all().filter(({ kind }) => kind === wanted);
+    this.list("objects", [...new Set(all().map(({ kind }) => kind))].slice(0, KINDS_LISTED), (kind) => {
+      const objects = of(kind);
+      const who = [...new Set(objects.flatMap(({ observers }) => observers.map(deviceOf)))].sort(byName);
+      const unseen = objects.filter(({ observers }) => !observers.length).length;
+      const text = [who.length > 2 ? count(who.length, "device") : names(who), unseen && `${who.length ? `${whole(unseen)} ` : ""}remembered`].filter(Boolean).join("; ");
+      return { title: `${whole(objects.length)} × ${kind}`, text, isCurrent: this.floor.objects.get(this.chosen)?.kind === kind };
+    }, (kind) => {
+      const ids = of(kind).map(({ name }) => name);
+      this.choose(ids[ids.indexOf(this.chosen) + 1] ?? null);
+    });
+  }
+
+  /** Name in the legend only what the map has. */
+  fitLegend() {
+    const { seen, remembered, hall, links } = this.floor;
+    const [places, observers] = [[...this.floor.places.values()], [...this.floor.observers.values()]];
+    const kinds = new Set(seen.map(({ kind }) => kind));
+    const things = [...kinds].filter((kind) => kind !== "person");
+    const has = {
+      person: kinds.has("person"),
+      thing: things.length,
+      remembered: remembered.length,
+      fixed: places.some(({ fixed }) => fixed),
+      robot: places.some(({ fixed }) => !fixed),
+      solid: hall.shelves.length,
+      link: links.some(([, , state]) => state === "up"),
+      broken: links.some(([, , state]) => state === "down"),
+      watched: observers.some(({ outline }) => outline.length),
+    };
+    for (const [name, isThere] of Object.entries(has)) this.part(`legend .${name}`).hidden = !isThere;
+    write(this.part("thing span"), things.length === 1 ? things[0] : "other object");
+  }
+
+  /** Fill one of the lists. `row(name)` returns `{title, text, why, model, isBad, isCurrent}`; with `onChoose`, the titles are buttons. */
   list(part, all, row, onChoose) {
     const element = this.part(part);
     element.hidden = !all.length;
-    const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"), h("small"));
+    const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"), h("small"), h("small"));
     show(element.querySelector("ul"), all, (name) => name, make, (item, name) => {
-      const { title, text, why = "", isBad } = row(name);
-      writeAll(item.children, [title, text, why]);
-      item.className = isBad ? "bad" : name === this.chosen ? "current" : "";
+      const { title, text, why = "", model = "", isBad, isCurrent } = row(name);
+      writeAll(item.children, [title, text, why, model]);
+      item.className = isBad ? "bad" : isCurrent ? "current" : "";
     });
   }
 
@@ -179,6 +213,12 @@ export class FloorMap {
     const [x, y, speed] = [...position, Math.hypot(...velocity)].map((number) => rounded(number, 10));
     return [h("b", { text: `${kind} ${name}` }), h("span", { text: who }), h("small", { text: `x ${x} m, y ${y} m, ± ${rounded(error, 1)} m; ${speed} m/s` })];
   }
+}
+
+/** Return the versions that a device runs, and its newest result. */
+function modelWords({ models, result }) {
+  const versions = models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "does not run"}`);
+  return [names(versions, 2), result && `result: ${result}`].filter(Boolean).join("\n");
 }
 
 /** The caption that a demo publishes. */

@@ -51,6 +51,7 @@ export class Devices {
         isUp && device.cpu != null ? `${device.cpu} %` : "",
         isUp && device.mb ? `${whole(device.mb)} MB` : "",
         isUp ? String(device.links) : "",
+        device.result,
       ];
       writeAll(row.cells, values, 1);
       row.classList.toggle("silent", isUp && Boolean(device.silent));
@@ -59,7 +60,7 @@ export class Devices {
 
   make({ name }) {
     const choose = h("button", { class: "plain", text: name, onclick: () => this.onChoose(name) });
-    const cells = ["", "", "", "number", "number", "number", "number"].map((kind) => h("td", { class: kind }));
+    const cells = ["", "", "", "number", "number", "number", "number", "result"].map((kind) => h("td", { class: kind }));
     return h("tr", {}, h("th", { scope: "row" }, sign("up"), choose), ...cells);
   }
 }

@@ -48,6 +48,7 @@ export class Scene {
     const small = Math.min(Math.max(this.scale * 0.25, 0.5), this.unit);
     this.drawGround();
     this.drawHall();
+    this.drawLinks();
     if (remembered.length > CROWD) this.drawStock(remembered, small);
     else for (const object of remembered) this.drawObject(object, this.unit);
     for (const zone of floor.zones.values()) this.drawZone(zone);
@@ -110,6 +111,17 @@ export class Scene {
     if (!floor.hall.walls.length) return;
     this.trace(floor.hall.walls);
     this.stroke(colours.soft, 2);
+  }
+
+  drawLinks() {
+    const { context, colours, floor } = this;
+    for (const [a, b, state] of floor.links) {
+      context.beginPath();
+      for (const name of [a, b]) context.lineTo(...this.pixel(floor.places.get(name).glide.at(this.now)));
+      context.setLineDash(state === "up" ? [] : [4, 6]);
+      this.stroke(state === "up" ? colours.good : colours.bad, 1.5, 0.55);
+    }
+    context.setLineDash([]);
   }
 
   /** Call `paint` with an observer's outline as the path, and with its blind spots protected. */

@@ -79,5 +79,7 @@ function pastFleet(fleet, device, { topic, value, why, scene }) {
     commands: new Map([[device, [{ topic, value, why }]]]),
     more: { objects: scene.more_objects },
     agreed: () => null,
+    pairs: () => [],
+    devices: () => [],
   });
 }
