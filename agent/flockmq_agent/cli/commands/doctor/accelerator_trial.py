@@ -142,7 +142,7 @@ async def _try_model(client: InferenceClient, model: TrialModel, step: str) -> F
     """Time a model on the accelerator, and compare it with the CPU. Raises InferenceError, ModelMissing."""
     compiled = read_model(model.compiled)
     if not is_compiled(compiled):
-        advice = "compile it with edgetpu_compiler (docs/guide/install.md#compile-a-model)"
+        advice = "compile it with edgetpu_compiler (docs/features/coral.md#compile-a-model)"
         return Finding("missing", f"{model.compiled} is no file for an Edge TPU", advice)
     if model.for_cpu is None:
         return Finding("ok", f"{step} takes {(await _time(client, compiled, Kind.EDGETPU)).text}")

@@ -30,9 +30,7 @@ __all__ = [
 ]
 
 LIBRARY: Final = "libedgetpu.so.1"
-LIBRARY_REMEDY: Final = (
-    "install libedgetpu1-std 16.0tf2.19.1 or later (docs/guide/install.md#a-coral-edge-tpu)"
-)
+LIBRARY_REMEDY: Final = "install libedgetpu1-std 16.0tf2.19.1 or later (docs/features/coral.md)"
 OPERATOR: Final = b"edgetpu-custom-op"
 """The operator into which `edgetpu_compiler` turns the parts of a model that the accelerator runs."""
 CRASH: Final = re.compile(r"killed by (SIGSEGV|SIGBUS|SIGILL)")
