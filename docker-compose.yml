@@ -10,7 +10,7 @@
 # devices' network is internal, so devices and other machines cannot reach each other. `relay` lets programs of this
 # machine use j-1-1:
 #
-#     mosquitto_sub -t '#' -v       and the page at http://127.0.0.1:8080
+#     mosquitto_sub -v -t 'flock/v1/+/heartbeat/+'       and the page at http://127.0.0.1:8080
 #
 # Each device runs amqtt's broker. That of j-1-1 also takes this device's readings and obstacles from this machine:
 #

@@ -9,6 +9,8 @@ import shutil
 import subprocess
 import time
 from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -140,3 +142,25 @@ def started(override):
             patch.setenv("COMPOSE_PROFILES", "*")
             everything.stop()
         assert remains_of(project) == []
+
+
+@contextmanager
+def own_project(copy, clone):
+    """Copy the example with a documented command. Yield its folder, and a function that runs a command there."""
+    fleet = os.environ["COMPOSE_PROJECT_NAME"]
+    env = os.environ | {"FLEET": fleet, "COMPOSE_PROJECT_NAME": f"{fleet}-own"}
+    (clone / "deploy").symlink_to(ROOT / "deploy")
+
+    def run(line, cwd):
+        done = subprocess.run(
+            ["sh", "-c", line], stdin=subprocess.DEVNULL, capture_output=True, text=True,
+            check=False, timeout=COMMAND_S, cwd=cwd, env=env,
+        )  # fmt: skip
+        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    folder = Path(run(f"{copy} && pwd", clone).strip())
+    try:
+        yield folder, partial(run, cwd=folder)
+    finally:
+        run("docker compose down --volumes", folder)

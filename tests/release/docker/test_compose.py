@@ -11,7 +11,14 @@ import pytest
 
 from flockmq.version import source_version
 from flockmq_agent.apps.demo.plan import DEVICES
-from tests.release.docker.fleet import DEADLINE_S, ROOT, started, why_docker_is_unusable
+from tests.project.docs.pages import commands
+from tests.release.docker.fleet import (
+    DEADLINE_S,
+    ROOT,
+    own_project,
+    started,
+    why_docker_is_unusable,
+)
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(300)]
 
@@ -118,8 +125,9 @@ def test_machine_code_is_an_option(fleet, monkeypatch):
 
 
 def test_clients_of_the_host_see_the_fleet_without_a_certificate(fleet):
-    everything = "mosquitto_sub -t '#' -v"
-    assert "flock/v1/city/status/j-2-1 " in fleet.run(f"{everything} -C 100")
+    assert "flock/v1/city/status/j-2-1 " in fleet.run("mosquitto_sub -t '#' -v -C 100")
+    first = "mosquitto_sub -v -t 'flock/v1/+/heartbeat/+'"
+    assert len(fleet.run(f"{first} -C 1")) < 200
     for line, topic_class in (
         ("mosquitto_sub -v -C 5 -t 'flock/v1/+/heartbeat/+'", "heartbeat"),
         ("mosquitto_sub -v -C 5 -t 'flock/v1/+/obstacle/#'", "obstacle"),
@@ -149,7 +157,6 @@ def test_heartbeats_obstacles_and_the_model_version_arrive_through_amqtt(fleet):
             f"amqtt of {device} has the retained model version",
         )
     watch = "docker compose exec j-1-1 mosquitto_sub -p 1884 -t 'flock/v1/#' -v"
-    assert watch in (ROOT / "README.md").read_text()
     assert "flock/v1/city/status/j-2-1 " in fleet.run(f"{watch} -C 100")
 
 
@@ -352,6 +359,33 @@ def test_sixth_device_joins_without_restarting_others(fleet, fleets):
         assert incarnations(fleet) == before
     finally:
         six.run("docker compose rm -s -f -v j-0-0")
+
+
+def test_subscriptions_of_the_readme_print_short_lines(fleet):
+    _, *subscriptions = commands("README.md", "Five devices in Docker Compose")
+    assert len(subscriptions) == 3
+    for line in subscriptions:
+        assert re.fullmatch(
+            r"flock/v1/city/.{20,500}\n", fleet.run(f"{line.partition(' # ')[0]} -C 1")
+        )
+
+
+def test_own_sensor_model_and_agent_join_the_fleet(fleet, tmp_path):
+    def until_verdict(ending):
+        watch = "mosquitto_sub -p 1884 -v -C 1 -t plant/pump"
+        fleet.until(lambda: fleet.run(watch), lambda said: said.endswith(f"{ending}\n"), ending)
+
+    with own_project("cp -r deploy/example my-pump && cd my-pump", tmp_path) as (folder, run):
+        run("docker compose up -d")
+        until_verdict("says version 1")
+        assert "cases passed: 2" in run("docker compose run --rm model 2")
+        until_verdict("says version 2")
+        assert "wear 0." in run("docker compose logs agent")
+        agent = folder / "agent.py"
+        agent.write_text(agent.read_text().replace("says", "thinks"))
+        run("docker compose restart pump agent")
+        until_verdict("thinks version 2")
+        run("docker compose down --volumes")
 
 
 def start_profile(fleet, line):

@@ -1,0 +1,75 @@
+# A device with your own sensor, model and agent. It joins the running fleet of flockmq's docker-compose.yml.
+# Copy this folder to any place, and run these commands in the copy:
+#
+#     docker compose up -d                 adds the device, and publishes version 1 of its model
+#     docker compose run --rm model 2      rolls out version 2
+#     docker compose logs agent
+#     docker compose restart pump agent    after you have changed a file
+#     docker compose down --volumes        before you remove the fleet
+
+x-container: &container
+  image: flockmq                # the fleet has built it; it has aiomqtt, paho-mqtt, numpy and orjson
+  pull_policy: never
+  working_dir: /etc/flockmq
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+services:
+  # The device: broker, sensor.py and the inference loop.
+  pump:
+    <<: *container
+    networks: [mesh]
+    volumes: [".:/etc/flockmq:ro", "state:/var/lib/flockmq"]
+    depends_on: {identity: {condition: service_completed_successfully}}
+    restart: unless-stopped
+
+  # Any image with an MQTT client will do. It shares the device's network, so it is a local program and needs no login.
+  agent:
+    <<: *container
+    network_mode: service:pump
+    volumes: [".:/etc/flockmq:ro"]
+    entrypoint: ["python3", "agent.py"]
+    healthcheck: {disable: true}
+    restart: unless-stopped
+
+  # Packs wear-VERSION.tflite with its cases, and publishes it as the fleet's operator. With --first, another start does
+  # not replace a newer version.
+  model:
+    <<: *container
+    networks: [mesh]
+    volumes: [".:/etc/flockmq:ro", "operator:/var/lib/flockmq"]
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        flockmq model pack "wear-$$0.tflite" --name wear --version "$$0" --task "wear of a bearing" --cases cases.toml -o /tmp/package
+        flockmq model publish /tmp/package --host j-1-1 --identity /var/lib/flockmq/identity --wait-for 1 "$$@"
+    command: ["1", "--first"]
+    depends_on: [pump]
+    healthcheck: {disable: true}
+    restart: on-failure:5
+
+  # Has the fleet's authority issue the device's certificate, once. It revokes that of an earlier, removed pump.
+  identity:
+    <<: *container
+    network_mode: none
+    working_dir: /
+    volumes: ["ca:/ca", "state:/var/lib/flockmq"]
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        issue() { flockmq fleet issue pump --role device --out /var/lib/flockmq/identity; }
+        [ -e /var/lib/flockmq/identity/own.pem ] || issue || { flockmq fleet revoke pump && issue; }
+    healthcheck: {disable: true}
+
+# FLEET is the name of the fleet's Compose project.
+networks:
+  mesh: {external: true, name: "${FLEET:-flockmq}_mesh"}
+
+volumes:
+  state: {}
+  ca: {external: true, name: "${FLEET:-flockmq}_ca"}
+  operator: {external: true, name: "${FLEET:-flockmq}_operator"}
