@@ -1,13 +1,20 @@
-"""The README's commands are those that other tests run. guide/test_demo.py runs those that watch the demo."""
+"""The README's commands are tested. The tests of Compose and of the demo run its subscriptions."""
 
-from tests.project.docs.pages import commands
+from tests.project.docs.pages import blocks, commands
+from tests.support.paths import ROOT
 
 
 def test_every_command_belongs_to_a_tested_section():
     tested = {
         *commands("docs/features/compose.md"),
         *commands("docs/guide/install.md"),
-        *commands("README.md", "Watch it with mosquitto_sub"),
+        *commands("README.md", "Five devices in Docker Compose"),
+        *commands("README.md", "The largest example: robots"),
     }
     others = [line.split()[:2] for line in commands("README.md") if line not in tested]
     assert others == [["make", "demo"], ["make", "test"]]
+
+
+def test_model_table_is_that_of_the_example():
+    (table,) = (each.text for each in blocks("README.md") if each.language == "toml")
+    assert table in (ROOT / "deploy" / "example" / "device.toml").read_text()

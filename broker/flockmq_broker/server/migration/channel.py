@@ -90,7 +90,7 @@ class MigrationChannel:
                 answer.set_exception(MigrationError(f"the link to {device} has ended"))
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Handle a message that begins with MOVING_PART, followed by the request id and one part of the body."""
+        """Handle a message that begins with MIGRATION_RPC_PREFIX, the request id and one part of the body."""
         request_id, part = payload[1 : 1 + _REQUEST_ID_BYTES], payload[1 + _REQUEST_ID_BYTES :]
         try:
             body = self._joiner.add(sender, request_id.hex(), part, time.monotonic())

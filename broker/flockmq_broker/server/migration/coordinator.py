@@ -219,7 +219,7 @@ class SessionMigration:
         )
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Handle another device's message that begins with MOVING_PART or MOVING_LIST."""
+        """Handle another device's message that begins with MIGRATION_RPC_PREFIX or DIRECTORY_PREFIX."""
         if payload.startswith(MIGRATION_RPC_PREFIX):
             self._channel.on_message(payload, sender)
         else:

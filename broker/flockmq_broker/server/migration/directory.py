@@ -202,7 +202,7 @@ class SessionDirectory:
     # The lists of other devices.
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Handle a directory notice, which begins with MOVING_LIST."""
+        """Handle a directory notice, which begins with DIRECTORY_PREFIX."""
         try:
             notice = _decode(payload)
         except (ValueError, RecursionError):  # msgspec's errors are ValueErrors

@@ -48,11 +48,11 @@ def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch
     ports = {FIRST_PORT: base, FIRST_PORT + AMQTT_PORT_OFFSET: base + AMQTT_PORT_OFFSET}
     with started([*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]) as process:
         assert any("Three robots drive" in line for line in process.stdout)
-        objects = json.loads(first_line(words(HALL[0], ports)))
+        objects = json.loads(first_line(words(HALL[1], ports)))
         assert {each["kind"] for each in objects} == {"person", "robot"}
-        assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[1], ports)))
+        assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[0], ports)))
         assert "robots/robot-1/speed" in first_line(words(HALL[2], ports))
-        (watching,) = blocks("README.md", "Watch it with mosquitto_sub")
+        (watching,) = blocks("README.md", "The largest example: robots")
         for line in watching.lines:
             assert first_line(words(line, ports)).startswith(("flock/v1/hall/", "robots/")), line
         caption = first_line(words("mosquitto_sub -p 18831 -t demo/caption", ports))
