@@ -6,6 +6,7 @@ import numpy as np
 from ai_edge_litert import schema_py_generated as schema
 from ai_edge_litert.interpreter import Interpreter
 from onnx import TensorProto
+from onnx.helper import make_graph, make_tensor_value_info
 from onnx.helper import make_node as node
 
 from tests.agent.inference.engine.onnx_models import build
@@ -47,6 +48,24 @@ def filtering():
     nodes = [node("Reshape", ["x", "shape"], ["mono"]), node("Conv", ["mono", "w"], ["y"])]
     constants = [("shape", [1, 1, -1]), ("w", weights(1, 1, 5))]
     return build(nodes, [("x", FLOAT, [1, "n"])], [("y", FLOAT, [1, 1, None])], constants)
+
+
+def branching():
+    """Return a model with a branch that only fits two samples, like Silero VAD's for another sample rate."""
+    branches = {
+        f"{name}_branch": make_graph([each], name, [], [make_tensor_value_info("z", FLOAT, None)])
+        for name, each in (
+            ("then", node("Neg", ["x"], ["z"])),
+            ("else", node("MatMul", ["x", "w"], ["z"])),
+        )
+    }
+    inputs = [("x", FLOAT, [1, "n"]), ("wide", TensorProto.BOOL, [])]
+    return build(
+        [node("If", ["wide"], ["y"], **branches)],
+        inputs,
+        [("y", FLOAT, [1, None])],
+        [("w", weights(2, 2))],
+    )
 
 
 def joining():

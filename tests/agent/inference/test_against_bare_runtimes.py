@@ -28,6 +28,8 @@ class Kind(NamedTuple):
     quantised: tuple = (0, 0)
     streams: bool = False
     can_be_cut: bool = False
+    bound: tuple = ()
+    """The first values of the inputs that the package fills."""
 
     @property
     def given(self):
@@ -53,14 +55,10 @@ class Kind(NamedTuple):
     def expected(self):
         """Yield the outputs as the model's maker computes them."""
         run = kinds.bare(self.model)
-        more = (
-            {"state": np.zeros((2, 1), np.float32), "sr": np.array(2)}
-            if "stateN" in self.options
-            else {}
-        )
+        more = dict(self.bound)
         for inputs in self.given:
             outputs = (run if self.streams else kinds.bare(self.model))(inputs | more)
-            if more:
+            if "state" in more:
                 more["state"] = outputs.pop("stateN")
             yield outputs
 
@@ -93,6 +91,7 @@ KINDS = {
         kinds.voice_detector(),
         floats(input=(1, 6)),
         "--length 6 --state stateN=state --constant sr=2",
+        bound=(("state", np.zeros((2, 1), np.float32)), ("sr", np.array(2))),
         streams=True,
     ),
     "tflite variables": Kind(kinds.accumulator(), floats(x=(1, 1)), streams=True),
@@ -110,6 +109,9 @@ KINDS = {
     "onnx float16": Kind(kinds.doubling(TensorProto.FLOAT16), {"x": ((1, 4), "float16")}),
     "onnx scalar": Kind(kinds.with_scalar(), ROW | {"sr": ((), "int64")}),
     "onnx open length": Kind(kinds.filtering(), floats(x=(1, 9)), "--length 9"),
+    "onnx branches": Kind(
+        kinds.branching(), options="--length 4 --constant wide=1", bound=(("wide", np.array(True)),)
+    ),
     "onnx flat waveform": Kind(
         kinds.doubling(kinds.FLOAT, ["n"]), floats(x=(300,)), "--length 300"
     ),

@@ -17,6 +17,7 @@ NAMES_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of all class names. BirdNET's 6,522 names take a quarter of that."""
 
 _Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+_Shape: TypeAlias = Annotated[tuple[Annotated[int, Meta(ge=1)], ...], Meta(max_length=8)]
 _Means: TypeAlias = Annotated[tuple[float, ...], Meta(min_length=1, max_length=3)]
 _Deviations: TypeAlias = Annotated[
     tuple[Annotated[float, Meta(gt=0)], ...], Meta(min_length=1, max_length=3)
@@ -62,11 +63,18 @@ class Usage(
     """By input: the output that is fed back into it."""
     constants: Annotated[dict[_Name, float], Meta(max_length=TENSORS_MAX)] = {}
     """By input: the value of all its elements."""
+    shapes: Annotated[dict[_Name, _Shape], Meta(max_length=TENSORS_MAX)] = {}
+    """By input: its fixed shape, if the file has to leave that open."""
     classes: Classes | None = None
     pixels: tuple[_Means, _Deviations] | None = None
     """A picture's input is (pixel - mean) / deviation. Each has one value, or those of red, green and blue."""
     joined: Annotated[tuple[_Name, ...], Meta(max_length=TENSORS_MAX)] = ()
     """For a model in stages: the inputs that the device with the last stage fills."""
+
+    @property
+    def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
+        """The arguments of `bind`."""
+        return self.feedback, self.constants, self.shapes
 
     def state_of(self, found: StateKind) -> StateKind:
         """Return the state of a model, given what its runtime has found."""

@@ -378,7 +378,7 @@ class Learner:
             by_name = isinstance(given, dict)
             infer: Any = self._client.infer_named if by_name else self._client.infer_filled
             try:
-                _, result = await infer(partial(restore_input, given))
+                _, result = await infer(partial(restore_input, given), is_reading=False)
                 vectors.append(space.vector(self._features(result)))
             except (InferenceError, ValueError) as error:
                 problem = str(error)

@@ -113,7 +113,9 @@ TensorName: TypeAlias = Annotated[str, Meta(max_length=TENSOR_NAME_MAX)]
 Dimension: TypeAlias = Annotated[int, Meta(ge=1, le=VALUES_MAX)]
 
 
-NOT_SHARED: Final = "devices share only models with one input and one output of float32 or 8 bits"
+NOT_SHARED: Final = (
+    "devices share only models with one input and one output of float32 or 8 bits, in fixed shapes"
+)
 """The reason why a model that is not plain cannot be offloaded to other devices."""
 STREAM_NOT_SHARED: Final = (
     "a streaming model runs only in [model], on the device that has its state"

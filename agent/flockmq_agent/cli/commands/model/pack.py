@@ -96,10 +96,9 @@ def pack(
     detector = detector or DetectorOptions()
     models, parts, labels = prepare_detector(read_models(files), detector), None, None
     if length is not None:
-        fed = described.usage.feedback
-        models = [
-            (name, with_length(name, data, kind_of(data), length, fed)) for name, data in models
-        ]
+        for at, (name, data) in enumerate(models):
+            fixed, usage = with_length(name, data, kind_of(data), length, described.usage)
+            models[at], described = (name, fixed), described._replace(usage=usage)
     with without_info_lines() as errors, waiting("testing the model", errors):
         models, compiled = split_compiled(models) if cuts else (models, [])
         draft, contents = pack_files(described, models)

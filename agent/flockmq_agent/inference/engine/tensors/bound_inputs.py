@@ -23,33 +23,51 @@ class FeedbackMismatchError(InvokeFailed):
     """An output does not have the shape or type of the input into which it is fed back."""
 
 
-def bind(backend: Backend, feedback: Mapping[str, str], constants: Mapping[str, float]) -> Backend:
+def bind(
+    backend: Backend,
+    feedback: Mapping[str, str],
+    constants: Mapping[str, float],
+    shapes: Mapping[str, Sequence[int]],
+) -> Backend:
     """Return a backend without the bound inputs.
 
     Args:
         backend: The model as its file declares it.
         feedback: By input: the output that is fed back into it.
         constants: By input: the value of all its elements.
+        shapes: By input: a fixed shape in place of an open one.
 
     Raises:
         ModelRejected: The model has no tensor of one of these names, or no other one.
     """
-    return _BoundBackend(backend, feedback, constants) if feedback or constants else backend
+    return (
+        _BoundBackend(backend, feedback, constants, shapes)
+        if feedback or constants or shapes
+        else backend
+    )
 
 
 class _BoundBackend(Backend):
     def __init__(
-        self, backend: Backend, feedback: Mapping[str, str], constants: Mapping[str, float]
+        self,
+        backend: Backend,
+        feedback: Mapping[str, str],
+        constants: Mapping[str, float],
+        shapes: Mapping[str, Sequence[int]],
     ) -> None:
+        inputs = [
+            each._replace(shape=tuple(shapes[each.name]), open=()) if each.name in shapes else each
+            for each in backend.inputs
+        ]
         self._backend = backend
         self._feedback = feedback
-        self.inputs = _without("input", backend.inputs, [*feedback, *constants])
+        self.inputs = _without("input", inputs, [*feedback, *constants])
         self.outputs = _without("output", backend.outputs, feedback.values())
         self.plain = False
         self.state = StateKind.KEPT if feedback else backend.state
         self._initial = {
             tensor.name: _filled(tensor, constants.get(tensor.name, 0))
-            for tensor in backend.inputs
+            for tensor in inputs
             if tensor not in self.inputs
         }
         self._bound = dict(self._initial)

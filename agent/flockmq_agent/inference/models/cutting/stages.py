@@ -161,8 +161,10 @@ def cut(
     _check_plans(plans, len(tensors))
     kind, *others = (each for each in REFERENCES if each in files)
     what, data = files[kind]
-    if draft.usage.state is StateKind.KEPT or draft.usage.constants:
-        raise ModelUnusable(f"{what} keeps state or has --constant, so it cannot be cut")
+    if draft.usage.state is StateKind.KEPT or any(draft.usage.bindings):
+        raise ModelUnusable(
+            f"{what} has state, a --constant or an open length, so it cannot be cut"
+        )
     if others and not draft.plain:
         raise ModelUnusable(
             "a model with several inputs or outputs is cut in one format; pack one file"

@@ -158,7 +158,7 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DEC
             remedy = f"it leaves a length open, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
     try:
-        backend = bind(backend, usage.feedback, usage.constants)
+        backend = bind(backend, *usage.bindings)
     except ModelRejected as error:
         raise ModelUnusable(f"{what} {error.reason}; correct --state or --constant") from None
     _show_sizes(backend, what)
@@ -190,8 +190,10 @@ def _what_is_open(tensor: TensorInfo) -> str:
             f"leaves open how large the images of {tensor.name} are; add --size 224 224, the width and height of its "
             "training"
         )
+    if tensor.open and tensor.shape[0] > 1:  # recurrent layers come before the batch
+        return f"may keep its state in {tensor.name}; add --state OUTPUT={tensor.name}"
     if tensor.open not in {(), (0,)} or (tensor.open and len(tensor.shape) == 1):
-        return f"leaves open how many values a row of {tensor.name} has; {LENGTH_REMEDY}, or --state if it is a state"
+        return f"leaves open how many values a row of {tensor.name} has; {LENGTH_REMEDY}"
     if tensor.shape in {(), (1,)} and not tensor.is_text:
         return f"may need a certain value in {tensor.name}, such as a sample rate; add --constant {tensor.name}=VALUE"
     return ""
@@ -225,8 +227,10 @@ def pack(
         )
     name, data = files[reference]
     usage = described.usage
-    if (usage.feedback or usage.constants) and len(files) > 1:
-        raise ModelUnusable("--state and --constant name the tensors of one file; pack only that")
+    if any(usage.bindings) and len(files) > 1:
+        raise ModelUnusable(
+            "--state, --constant and --length refer to the tensors of one file; pack only that"
+        )
     backend = load(data, name, reference, usage)
     if usage.state is StateKind.KEPT and backend.state is StateKind.NONE:
         raise ModelUnusable(

@@ -2,6 +2,9 @@
 
 An input's length is its last open dimension, and its other open dimensions become 1. A first dimension is the batch,
 unless no input has any other open one.
+
+The length is written into the file. But ONNX Runtime checks every branch of a model against fixed shapes, such as
+Silero VAD's for another sample rate. If it then refuses the file, the package's usage has the shapes instead.
 """
 
 from __future__ import annotations
@@ -9,14 +12,18 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.core.interfaces.backend import InferenceError, RuntimeUnavailable
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of, with_inputs
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from flockmq_agent.inference.engine.usage import Usage
+
 
 __all__ = ["has_open_length", "with_length"]
 
@@ -26,11 +33,15 @@ def has_open_length(data: bytes, kind: Kind) -> bool:
     return bool(_open_shapes(data, kind))
 
 
-def with_length(what: str, data: bytes, kind: Kind, length: int, bound: Collection[str]) -> bytes:
-    """Return the file `what` with a fixed length in all inputs but the `bound` ones. Raises ModelUnusable."""
+def with_length(
+    what: str, data: bytes, kind: Kind, length: int, usage: Usage
+) -> tuple[bytes, Usage]:
+    """Return a file and its usage with a fixed length in all inputs that are not fed back. Raises ModelUnusable."""
     if kind is Kind.EDGETPU:
-        return data  # the compiler has fixed its shapes
-    shapes = {name: each for name, each in _open_shapes(data, kind).items() if name not in bound}
+        return data, usage  # the compiler has fixed its shapes
+    shapes = {
+        name: each for name, each in _open_shapes(data, kind).items() if name not in usage.feedback
+    }
     if not shapes:
         raise ModelUnusable(f"{what} leaves no length open; remove --length")
     has_batch = any(0 in shape[1:] for shape in shapes.values())
@@ -42,12 +53,17 @@ def with_length(what: str, data: bytes, kind: Kind, length: int, bound: Collecti
             lengths[last] = length
         fixed[name] = tuple(lengths)
     if kind is Kind.ONNX:
-        return with_inputs(data, fixed, {})
+        rewritten = with_inputs(data, fixed, {})
+        try:
+            find_runtime().load(rewritten, 1)
+        except InferenceError:
+            return data, msgspec.structs.replace(usage, shapes=fixed)
+        return rewritten, usage
     changed = bytearray(data)
     for name, tensor in _tflite_inputs(changed).items():
         if name in fixed:
             tensor.ShapeAsNumpy()[:] = tensor.ShapeSignatureAsNumpy()[:] = fixed[name]
-    return bytes(changed)
+    return bytes(changed), usage
 
 
 def _open_shapes(data: bytes, kind: Kind) -> dict[str, tuple[int, ...]]:
