@@ -48,7 +48,11 @@ PLANTS: Final = {
         "every value takes both ways", "", Arrivals, "needs_no_link", lambda _: lambda *_: False
     ),
     "no-probes": PlantedBug(
-        "a dead uplink waits for its time-out", "", Attachments, "_ping", lambda _: lambda *_: None
+        "a dead uplink waits for its time-out",
+        "",
+        Attachments,
+        "_due_ns",
+        lambda _: lambda *_: None,
     ),
     "one-backbone": PlantedBug(
         "a split goes unnoticed",

@@ -66,7 +66,7 @@ PLANTS: Final = {
         "a spare keeps nothing", "", Withheld, "add", lambda _: lambda *_: None
     ),
     "no-probes": PlantedBug(
-        "silence goes unnoticed", "", Attachments, "_ping", lambda _: lambda *_: None
+        "silence goes unnoticed", "", Attachments, "_due_ns", lambda _: lambda *_: None
     ),
 }
 

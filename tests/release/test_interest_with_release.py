@@ -10,6 +10,7 @@ import pytest
 from tests.agent.fleet.interest.devices import Site
 from tests.support.program import started
 from tests.support.releases import environment
+from tests.support.short_links import take_all_links_as_short
 from tests.support.waiting import until
 
 OLD_DEVICE = """
@@ -50,7 +51,9 @@ async def test_release_gets_every_message_of_a_sampled_topic(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
-async def test_leaf_relays_for_a_release_that_has_no_other_link(tmp_path, release):
+@pytest.mark.interpreted
+async def test_leaf_relays_for_a_release_that_has_no_other_link(tmp_path, release, monkeypatch):
+    take_all_links_as_short(monkeypatch)
     site, env = Site(tmp_path), environment(release, tmp_path / "release")
     async with site.stack:
         relay = await site.start("relay")

@@ -14,6 +14,7 @@ from flockmq_broker.services.datagrams.keys import fetch_keys
 from flockmq_broker.services.datagrams.sockets import DatagramSocket, addresses_towards
 from tests.agent.fleet.interest.devices import Site, why_not
 from tests.broker.node.command_topics import TOPIC
+from tests.support.short_links import take_all_links_as_short
 from tests.support.waiting import until
 
 
@@ -121,7 +122,9 @@ def test_own_address_follows_from_the_route_to_a_neighbour():
 
 
 @pytest.mark.slow
-async def test_status_shows_uplink_and_spare_at_both_ends(site):
+@pytest.mark.interpreted
+async def test_status_shows_uplink_and_spare_at_both_ends(site, monkeypatch):
+    take_all_links_as_short(monkeypatch)
     relay = await site.start("relay")
     camera = await site.start("camera", relay.node.link_port)
     robot = await site.start_leaf("robot", relay, camera)

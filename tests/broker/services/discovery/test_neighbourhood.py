@@ -30,6 +30,7 @@ from flockmq_broker.services.discovery.neighbourhood import Neighbourhood, Neigh
 from tests.broker.node.fleet import established, start
 from tests.broker.services.discovery.multicast import needs_multicast
 from tests.support.ports import closed_port
+from tests.support.short_links import take_all_links_as_short
 from tests.support.waiting import DEADLINE_S, until
 
 
@@ -104,9 +105,11 @@ async def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
 
 @pytest.mark.slow
 @needs_multicast
+@pytest.mark.interpreted
 async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(
     tmp_path, monkeypatch
 ):
+    take_all_links_as_short(monkeypatch)
     monkeypatch.setattr(neighbourhood, "FLOODED_DEVICES_MAX", 0)
     site = f"town-{uuid.uuid4().hex[:12]}"
     configs = [config(tmp_path, n, site=site, mdns=True, wireless=n == "r") for n in "abcr"]
