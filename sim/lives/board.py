@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from sim.devices.disk import Disk
 from sim.devices.machines import Process
+from sim.devices.releases import PRESENT
 from sim.devices.tcp import PORT
 from sim.lives.programs import OrderReader, Turnstile
 from sim.lives.system import TLS_PORT
@@ -55,7 +56,7 @@ class Board:
         self.disk.folder.mkdir(parents=True)
         self.holdings: Holdings = {}
         self.backup: Image | None = None
-        self.is_running = False
+        self.is_running = self.has_run_earlier_release = False
         self.started_s = 0.0
         self.lost_state_s = -inf
         self.joined_s = inf
@@ -78,6 +79,7 @@ class Board:
         self.process, self.started_s = Process(self.machine), self._fleet.ledger.now()
         await self.process.spawn(self._start())
         self.is_running = True
+        self.has_run_earlier_release |= self.release.name != PRESENT
 
     async def end(self, how: str) -> None:
         """End the process in a way of UNSTORED_S, if there is one. Only their origin stores readings."""

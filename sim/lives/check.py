@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
 from sim.lives.steps import CHECK, LEAF_SHARE, Step
+from sim.lives.view import disagreements
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
         if violations := [each for each, limit in findings if not limit]:
             unwell_s = ledger.now()
             if unwell_s > began_s + SETTLE_S:
+                said = [each for board in fleet.running for each in board.read(disagreements)]
+                ledger.tell(f"the status says: {said[0] if said else 'all agree'}")
                 return violations
         elif not is_final:
             return []

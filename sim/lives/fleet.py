@@ -64,6 +64,8 @@ class Fleet:
         self.ledger, self.history, self.network = Ledger(), History(), Network(seed)
         self.next_number = count(1).__next__
         self.boards: list[Board] = []
+        self.all_boards: list[Board] = []
+        """Also those that have left."""
         self.shelved: list[Board] = []
         """The boards that stay off until the last check."""
         self.retired: list[str] = []
@@ -90,6 +92,7 @@ class Fleet:
         board = Board(self, machine, code, is_leaf=is_leaf)
         self._disks[name] = board.disk
         self.boards.append(board)
+        self.all_boards.append(board)
         self.office.issue(name, board.identity)
         self._cut()
         return board

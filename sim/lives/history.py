@@ -25,7 +25,6 @@ class Write:
     order: int
     """Of two writes the higher wins: the later one, or for signed documents the one with the higher counter."""
     device: str
-    release: str
     at_s: float
     operator: str = ""
 

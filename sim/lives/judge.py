@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from sim.devices.releases import PRESENT
 from sim.lives.view import Key, disagreements, reading_ages_s, whole_view
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ class Judge:
 
     def findings(self) -> Iterator[Finding]:
         """Yield all that is wrong."""
-        differing = []
+        all_agree = True
         for key in sorted(set(self._history.writes).union(*self._views.values())):
             sides: dict[object, list[Board]] = defaultdict(list)
             for board, view in self._views.items():
@@ -64,11 +65,12 @@ class Judge:
                 if (verdict := self._verdict(key, value, owed))
             ]
             yield from wrong
-            if len(sides) > 1:
-                differing.append(key)
-                if not wrong:
-                    yield Finding("differs", key, list(self._views), shown)
-        yield from self._wrong_statuses(differing)
+            all_agree &= len(sides) <= 1
+            if not wrong:  # the largest group with the present release is taken to be right
+                for boards in sorted(sides.values(), key=_number_up_to_date)[:-1]:
+                    yield Finding("differs", key, boards, shown)
+        if all_agree:
+            yield from self._false_alarms()
         yield from self._wrong_ages()
         yield from self._missing_orders()
 
@@ -103,15 +105,10 @@ class Judge:
             return ""
         return "back" if owed.value is None else "lost"
 
-    def _wrong_statuses(self, differing: list[Key]) -> Iterator[Finding]:
-        """Yield a finding unless a status reports a disagreement exactly if there is one."""
-        key = Key("status", "problems")
-        reported = {each: said for each in self._views if (said := each.read(disagreements))}
-        if differing and not reported:
-            yield Finding("silent", key, list(self._views), f"no device reports {differing[0]}")
-        elif not differing:
-            for board, said in reported.items():
-                yield Finding("false", key, [board], f"{board.name}: {said[0]}")
+    def _false_alarms(self) -> Iterator[Finding]:
+        for board in self._views:
+            for problem in board.read(disagreements):
+                yield Finding("false", Key("status", board.name), [board], problem)
 
     def _wrong_ages(self) -> Iterator[Finding]:
         for board, view in self._views.items():
@@ -138,6 +135,10 @@ class Judge:
                     yield Finding(
                         "lost", write.key, [board], f"{board.name} never got {write}", write
                     )
+
+
+def _number_up_to_date(boards: list[Board]) -> int:
+    return sum(each.release.name == PRESENT for each in boards)
 
 
 def _names(boards: list[Board]) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from sim.devices.releases import PRESENT
 from sim.lives.fleet import DAY_S
 
 if TYPE_CHECKING:
@@ -57,7 +58,49 @@ class _Case(NamedTuple):
         )
 
 
-LIMITS: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
+class _MixedCase(NamedTuple):
+    """A finding in a fleet that has both the present release and earlier ones."""
+
+    fleet: Fleet
+    finding: Finding
+
+    def lacks_repair(self) -> bool:
+        return self.is_at_earlier_release() or self._origin_ran_earlier_release()
+
+    def is_at_earlier_release(self) -> bool:
+        return all(each.release.name != PRESENT for each in self.finding.boards)
+
+    def drops_old_value(self) -> bool:
+        return self._is_ten_days_old() and self.is_at_earlier_release()
+
+    def revives_old_value(self) -> bool:
+        return self._is_ten_days_old() and self.finding.verdict in {"back", "of-retired"}
+
+    def _is_ten_days_old(self) -> bool:
+        write = self.finding.write
+        return self.fleet.ledger.now() - (write.at_s if write else 0) > 10 * DAY_S
+
+    def follows_lost_disk(self) -> bool:
+        return self._origin_ran_earlier_release() and any(
+            each.lost_state_s > 0 for each in self._origins()
+        )
+
+    def follows_key_change(self) -> bool:
+        return self.fleet.office.has_changed_key and self.lacks_repair()
+
+    def follows_revocation(self) -> bool:
+        return bool(self.fleet.office.revoked_s) and self.is_at_earlier_release()
+
+    def _origins(self) -> list[Board]:
+        write = self.finding.write
+        name = write.device if write else self.finding.key.name.partition("/")[0]
+        return [each for each in self.fleet.all_boards if each.name == name]
+
+    def _origin_ran_earlier_release(self) -> bool:
+        return any(each.has_run_earlier_release for each in self._origins())
+
+
+_OF_WRITES: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
     "a message is older than a new board's first link": ("order-lost", _Case.precedes_joining),
     "all devices that had a missed message have restarted": (
         "order-lost",
@@ -73,18 +116,36 @@ LIMITS: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
     ),
 }
 """By its description: the check to which a limit applies, and its condition."""
+_RETAINED: Final = "retained", "count", "setting", "hall", "model", "state", "zones", "topic"
+_OF_EARLIER_RELEASES: Final[dict[str, tuple[tuple[str, ...], Callable[[_MixedCase], bool]]]] = {
+    "an earlier release repairs no readings": (("reading",), _MixedCase.lacks_repair),
+    "an earlier release has lost its disk": (("count", "order"), _MixedCase.follows_lost_disk),
+    "an earlier release has met a key change": (("order",), _MixedCase.follows_key_change),
+    "an earlier release has met a revocation": (_RETAINED, _MixedCase.follows_revocation),
+    "an earlier release drops a value after ten days": (_RETAINED, _MixedCase.drops_old_value),
+    "an earlier release forgets a deletion after ten days": (
+        _RETAINED,
+        _MixedCase.revives_old_value,
+    ),
+}
+"""By its description: the kinds of values to which a limit applies, and its condition."""
+LIMITS: Final = *_OF_WRITES, *_OF_EARLIER_RELEASES
 
 
 def limit_of(fleet: Fleet, finding: Finding) -> str:
-    """Return the first limit that covers a finding; empty if none does."""
-    if finding.write is None:
-        return ""
-    case = _Case(fleet, finding.write, finding.boards)
-    return next(
-        (
-            name
-            for name, (check, covers) in LIMITS.items()
-            if check == finding.check and covers(case)
-        ),
-        "",
-    )
+    """Return the first limit that covers a finding; empty if none does.
+
+    A fleet that runs only earlier releases is held to the present promises, which shows that the judge finds faults.
+    """
+    for name, (check, covers) in _OF_WRITES.items():
+        if (
+            finding.write
+            and check == finding.check
+            and covers(_Case(fleet, finding.write, finding.boards))
+        ):
+            return name
+    if {each.name for each in fleet.releases} > {PRESENT}:
+        for name, (kinds, applies) in _OF_EARLIER_RELEASES.items():
+            if finding.key.kind in kinds and applies(_MixedCase(fleet, finding)):
+                return name
+    return ""

@@ -34,6 +34,7 @@ class Office:
         self.operators = list(OPERATORS)
         self.revoked_s: dict[str, float] = {}
         """By the name of a device or an operator: when it was last revoked."""
+        self.has_changed_key = False
         self.messenger: Board | None = None
         """The device through which the authority has last published."""
         if has_identities:
@@ -51,6 +52,7 @@ class Office:
         """Do what `flockmq fleet revoke` does."""
         with Authority.at(self._folder, wall_ms()) as authority:
             authority.revoke(name, wall_ms())
+        self.has_changed_key = True
         self.revoked_s[name] = asyncio.get_running_loop().time()
         await self.publish(via)
 
@@ -70,6 +72,7 @@ class Office:
         """Do what `flockmq fleet rotate-key` does."""
         with Authority.at(self._folder, wall_ms()) as authority:
             authority.rotate_key(wall_ms())
+        self.has_changed_key = True
         await self.publish(via)
 
     async def publish(self, via: Board) -> None:

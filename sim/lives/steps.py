@@ -123,7 +123,6 @@ class Step:
             number,
             number,
             board.name,
-            board.release.name,
             fleet.ledger.now(),
         )
         fleet.history.orders[number], board.holdings[write] = write, 0
@@ -277,11 +276,15 @@ class Step:
         fleet.retired.append(board.name)
 
     async def _upgrade(self) -> None:
-        board = self._running()
-        code = self._pick(each for each in self._fleet.releases if each is not board.release)
-        await self._end(board)
-        board.release = code
-        await self._start(board)
+        """Move one board to another release, or all in turn. That may also be the way back."""
+        first = self._running()
+        code = self._pick(each for each in self._fleet.releases if each is not first.release)
+        for board in self._pick([[first], self._fleet.running]):
+            if board.release is not code:
+                await self._end(board)
+                board.release = code
+                await self._start(board)
+                await self._pause()
 
     # Trust.
 
@@ -369,7 +372,6 @@ class Step:
                 value,
                 order,
                 board.name,
-                board.release.name,
                 self._fleet.ledger.now(),
                 operator,
             )
