@@ -78,7 +78,7 @@ async def test_hung_subscriber_takes_bounded_memory_and_delays_no_command(tmp_pa
             times_s.append(time.monotonic())
             most = max(most, queued_bytes(device))
         longest_s = max(after - before for before, after in pairwise(times_s))
-        assert longest_s < 0.21, "a calm robot gets five commands a second, on virtual time"
+        assert longest_s < 0.13, "a robot gets ten commands a second, on virtual time"
         assert 0.9 * BUFFER_BYTES < most < 2.6 * BUFFER_BYTES
         assert len(asyncio.all_tasks()) < 200
 
