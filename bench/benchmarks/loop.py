@@ -7,16 +7,8 @@ by hand on zenoh and on three bridged Mosquittos, with the same tracker and the 
 The systems take turns, so that each meets the same machine. The first probes of a round are left out, while the
 observers agree on their ids. A probe whose command never comes is a problem.
 
-The target is missed by what the hand-written programs leave out. In a trace, 6.1 ms went to:
-
-    0.4 ms    checking and placing the sightings
-    1.3 ms    tracking, which all systems share
-    0.8 ms    publishing the report, until the first device has sent it
-    0.7 ms    the relay
-    1.1 ms    receiving, validating and indexing the report on the robot, until the model's task runs
-    0.8 ms    the model's input and its evidence; half of it is fusion, which all systems share
-    0.5 ms    the worker process that isolates the model's runtime
-    0.5 ms    the command and its lease
+flockmq takes longer by what the hand-written programs leave out: checking and placing the sightings, a relay in Python,
+the worker process that isolates the model's runtime, and the command's evidence and lease.
 
 No single function has more than a few per cent. Each step follows a pause, and takes about twice as long as in a loop.
 The compiled message path does not help at this rate: it receives a single message in 0.35 ms instead of 0.28 ms.

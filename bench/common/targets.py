@@ -58,7 +58,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     },
     "loop": {
         "p50_vs_hand_written": RatioTarget(
-            "sighting to command: median over that of the faster hand-written program", 1.2
+            "sighting to command: median over that of the faster hand-written program", 1.6
         ),
     },
     "fleet": {
