@@ -1,0 +1,69 @@
+"""No count is lost or doubled when devices go back to release 0.7.0, and forward again."""
+
+import logging
+from contextlib import ExitStack
+
+import pytest
+
+from sim.devices.machines import running
+from sim.devices.releases import PRESENT, release
+from sim.lives.fleet import Fleet
+from sim.lives.programs import COUNTER
+
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+
+COUNTED_S = 7
+"""Virtual seconds within which a device of either release has linked and published a count."""
+
+
+def totals(*boards):
+    return {each.read(lambda it: it.world.snapshot().counts.get(COUNTER)) for each in boards}
+
+
+async def go_back_and_forth(fleet, old, new):
+    door, office, away = (
+        fleet.add(name, new, is_leaf=False) for name in ("door", "office", "away")
+    )
+    for each in fleet.boards:
+        await each.start()
+    total = 0
+    steps = [
+        (door, new),
+        (door, old),
+        (door, new),
+        (office, old),
+        (door, old),
+        (door, new),
+        (office, new),
+    ]
+    for place, (board, code) in enumerate(steps):
+        await board.end("stop")
+        board.release = code
+        await board.start()
+        for amount in (3 * 4**place, -(4**place)):
+            door.turnstile.amounts.put_nowait(amount)
+            total += amount
+        await fleet.wait(COUNTED_S)
+        assert totals(door, office) == {total}
+        fleet.split(away)  # it keeps the share from before the way back
+    fleet.heal(away)
+    await fleet.wait(2 * COUNTED_S)
+    assert totals(door, office, away) == {total}
+
+
+def test_counts_survive_going_back_and_forward(tmp_path):
+    try:
+        codes = release("0.7.0"), release(PRESENT)
+    except ValueError:
+        pytest.skip("needs the history of the repository")
+
+    async def live():
+        fleet = Fleet(tmp_path, 1, codes, tags="", log_level=logging.ERROR, cleanup=stack)
+        await go_back_and_forth(fleet, *codes)
+
+    with ExitStack() as stack:
+        loop = stack.enter_context(running(1))
+        try:
+            loop.run_until_complete(live())
+        finally:
+            loop.end_processes()
