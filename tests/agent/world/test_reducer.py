@@ -452,3 +452,11 @@ def test_result_of_a_model_is_its_newest_one(subject):
     assert subject.result("j-2", "forecaster") is None
     subject.apply_batch([inference(at=2), inference(at=1), inference("j-3", at=3)], S)
     assert subject.result("j-2", "forecaster").clock == clock(2)
+
+
+def test_deletion_of_a_reading_reaches_another_site():
+    world, topic = World("home", "office"), "flock/v1/north/sensor/cellar/door"
+    world.apply_remote_reading(topic, b'{"open": true}', 1)
+    assert world.reading("north/cellar", "door")
+    world.apply_remote_reading(topic, b"", 2)
+    assert not world.snapshot().all_readings

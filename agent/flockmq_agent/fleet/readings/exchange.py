@@ -32,7 +32,9 @@ PAGE_BYTES: Final = 56 * 1024
 ROW_BYTES: Final = 48
 """The typical size of a `Reading` without its payload."""
 PAGES_MAX: Final = 64
-"""Maximum calls in one exchange: enough for 30,000 small readings. A later exchange fetches the rest."""
+"""Maximum calls about the same origins: 3.6 MB. A later exchange fetches the rest."""
+ORIGINS_MAX: Final = 4
+"""Maximum origins in one call. Each call lists all their versions again, which then take at most one page."""
 
 
 class _Query(msgspec.Struct):
@@ -75,6 +77,12 @@ class ReadingsExchange:
             FlockmqError: The call has failed.
             msgspec.DecodeError: The answer is malformed.
         """
+        refused = []
+        for start in range(0, len(origins), ORIGINS_MAX):
+            refused += await self._fetch_pages(device, origins[start : start + ORIGINS_MAX], before)
+        return refused
+
+    async def _fetch_pages(self, device: str, origins: list[str], before: Version) -> list[str]:
         replica, returned = self._replica, list[Reading]()
         for _ in range(PAGES_MAX):
             query = _Query({each: replica.versions(each) for each in origins}, returned)
@@ -85,7 +93,8 @@ class ReadingsExchange:
             answer = msgspec.msgpack.decode(body, type=_Answer)
             declined = {each.name: each.version for each in returned if each.name in answer.lacks}
             replica.discard(device, declined)
-            newer = [each for each in answer.newer if each.device in query.held]
+            listed = replica.listed(origins)  # a device may have been removed during the call
+            newer = [each for each in answer.newer if each.device in {device, *listed}]
             refused = [each for each in newer if not replica.merge(each, asked_ns)]
             quiet = replica.versions(device, before)
             returned, _ = self._page((device, name) for name in answer.lacks if name in quiet)

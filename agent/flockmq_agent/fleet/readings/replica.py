@@ -78,6 +78,10 @@ class ReadingsReplica:
         """Return the topic of a reading."""
         return sensor_topic(site=self._world.site, device=device, name=name)
 
+    def listed(self, devices: Iterable[str]) -> set[str]:
+        """Return those of the devices that have a status, which a removed or revoked one has not."""
+        return self._world.snapshot().status.keys() & devices
+
     def versions(self, device: str, before: Version = ALL_QUIET) -> Versions:
         """Return the versions of a device's readings that are below `before`."""
         registers = self._world.readings.registers(device)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.fleet.readings.replica import Reading, Versions, quiet_before
 from flockmq_broker.api.runtime import StoredValue, TokenBucket
 
@@ -32,6 +33,8 @@ BURST_BYTES: Final = 256 * 1024
 """What may be written without delay after a calm time: 64 changes of a small file. An estimate."""
 BLOCK_BYTES: Final = 4_096
 """The least that a write costs."""
+UNCERTAIN_AGE_MS: Final = 3 * STATE_AGE_MAX_MS
+"""The least age at which readings are restored by a clock that may lag: well above what models accept by default."""
 
 
 class _File(msgspec.Struct):
@@ -62,13 +65,9 @@ class ReadingsFile:
         self._saved: Versions = {}
 
     def restore(self) -> None:
-        """Put the stored readings into the world, as soon as their age can be known.
-
-        A clock without a battery omits the time of a power cut, so the readings wait until it is set or has a
-        neighbour to follow.
-        """
+        """Put the stored readings into the world, as soon as their age can be known."""
         node = self._here.node
-        if self._unrestored.readings and (not node.clock_may_lag or node.progress().neighbours):
+        if self._unrestored.readings and self._may_restore():
             for each in self._aged():
                 if each.device == node.device and each.version[0] < node.incarnation:
                     self._replica.merge_own(each, time.monotonic_ns())
@@ -95,6 +94,18 @@ class ReadingsFile:
         """Save all readings, since the device stops."""
         await self._save(self._replica.versions(self._here.device))
 
+    def _may_restore(self) -> bool:
+        """Return whether no stored reading can be taken for recent by mistake.
+
+        A clock without a battery omits the time of a power cut until it is set, or has a neighbour to follow. That
+        neighbour may have had the same power cut, so the ages are then only lower bounds.
+        """
+        node = self._here.node
+        return not node.clock_may_lag or (
+            bool(node.progress().neighbours)
+            and all(each.age_ms >= UNCERTAIN_AGE_MS for each in self._aged())
+        )
+
     async def _save(self, versions: Versions) -> None:
         if versions == self._saved:
             return
@@ -103,7 +114,9 @@ class ReadingsFile:
         readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
         if not self._replica.is_full(device):
             held = self._replica.versions(device)
-            readings += [each for each in self._aged() if each.name not in held]
+            readings += [
+                each for each in self._aged() if each.version > held.get(each.name, (-1, 0))
+            ]
         if _versions(readings) != _versions(self._file.stored.readings):
             state = _File(self._here.now_ms(), readings)
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))

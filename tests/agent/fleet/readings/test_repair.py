@@ -6,9 +6,10 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
+from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, STATE_AGE_MAX_MS
 from flockmq_agent.fleet.readings.exchange import SERVICE, ReadingsExchange
 from flockmq_agent.fleet.readings.state_file import FILE
+from flockmq_agent.inference.local.field_inputs import make
 from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -162,6 +163,36 @@ async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch)
         assert doors(fleet, "cellar") == {None}
     await heal(fleet)
     assert doors(fleet, "cellar", "office") == {True}
+
+
+@pytest.mark.interpreted
+async def test_stored_reading_is_never_recent_if_no_neighbour_has_the_time(fleet, monkeypatch):
+    monkeypatch.setattr(type(fleet.device("cellar").node), "clock_may_lag", True)
+    fleet.cut("cellar")
+    await sense(fleet, {"open": True})
+    await fleet.restart("cellar")  # the clocks show no more of a power cut, however long it was
+    await fleet.heal()
+    for second in range(50):
+        await asyncio.sleep(1)
+        if second == 20:  # the office has returned the older reading meanwhile
+            await fleet.restart("cellar")
+        reading = fleet.device("cellar").world.reading("cellar", "door")
+        assert not reading or time.monotonic_ns() - reading.made_ns > STATE_AGE_MAX_MS * 1e6
+    assert doors(fleet, "cellar", "office") == {True}
+
+
+async def test_repaired_reading_is_old_for_a_model_and_its_window(fleet):
+    fleet.cut("office")
+    await sense(fleet, {"open": True})
+    await heal(fleet)
+    world, now_ns = fleet.device("office").world, time.monotonic_ns()
+    latest = make("office", {"inputs": {"x": RULE["when"]}})
+    window = make("office", {"inputs": {"x": {"last": 1, "of": RULE["when"], "every_s": 1}}})
+    window.hear([], world.snapshot())
+    for fields in (latest, window):
+        fields.look(world, now_ns)
+        fields.inputs()
+        assert fields.state_age_ns() > 35e9
 
 
 async def test_damaged_file_is_replaced_by_what_others_return(fleet):

@@ -1,0 +1,56 @@
+"""The exchange of readings between two worlds, without a network."""
+
+import time
+from types import SimpleNamespace
+
+from flockmq_agent.fleet.readings.exchange import ReadingsExchange
+from flockmq_agent.fleet.readings.replica import ALL_QUIET, Reading, ReadingsReplica
+from flockmq_agent.world.reducer import World
+from flockmq_broker.api.topics import Delivered
+
+CLOCK = 1_800_000_000_000 << 16
+LOST = b'{"state": "lost", "incarnation": 1, "refutation": 0, "at_ms": 1, "by": "old"}'
+
+
+class Side:
+    """A device that knows the status of some absent origins, and has `sensors` readings of each."""
+
+    def __init__(self, name, origins, sensors=0, called=None):
+        self.world, self.called, self.sent_bytes = World("home", name), called, 0
+        self.replica = ReadingsReplica(self.world, 0)
+        here = SimpleNamespace(device=name, node=SimpleNamespace(incarnation=1), now_ms=int)
+        self.exchange = ReadingsExchange(here, self, self.replica, trusts_copies=True)
+        for origin in origins:
+            self.set_status(origin, LOST, CLOCK)
+            for number in range(sensors):
+                reading = Reading(origin, f"door-{number}", (1, CLOCK), b'{"open": true}', 9_000)
+                self.replica.merge(reading, time.monotonic_ns())
+
+    def set_status(self, origin, payload, clock):
+        topic = f"flock/v1/home/status/{origin}"
+        self.world.apply(
+            Delivered(origin, 1, clock, 0, topic, payload, retained=True, rebuild=False), 0
+        )
+
+    def serve(self, _, answer, **__):
+        self.answer = answer
+
+    async def call(self, _device, _service, payload, **_):
+        self.sent_bytes += len(payload)
+        return self.called.answer(SimpleNamespace(payload=payload))
+
+
+async def test_new_device_fetches_many_readings_without_listing_them_again_and_again():
+    origins = [f"d{number}" for number in range(30)]
+    new = Side("new", origins, called=Side("old", origins, 100))
+    assert await new.exchange.fetch("old", origins, ALL_QUIET) == []
+    assert len(new.world.snapshot().all_readings) == 3_000
+    assert new.sent_bytes < 3_000
+
+
+async def test_readings_of_a_device_that_was_removed_meanwhile_are_not_taken():
+    origins = ["cellar", "shed"]
+    new = Side("new", origins, called=Side("old", origins, 1))
+    new.set_status("shed", b"", CLOCK + 1)
+    await new.exchange.fetch("old", origins, ALL_QUIET)
+    assert list(new.world.snapshot().all_readings) == [("cellar", "door-0")]
