@@ -539,6 +539,14 @@ INCARNATION_KNOWN_MAX: Final = 1 << 31
 INCARNATION_STEP: Final = 64
 """Least increase of the incarnation at a boot that can store it. The numbers in between are for boots that cannot, so
 each stored incarnation is higher than all earlier ones. Allows 30 million boots."""
+FORK_INCARNATIONS_MAX: Final = 8
+"""Latest incarnations of a stream whose fork a device can still repair. An estimate, not measured."""
+FORK_ENTRIES_MAX: Final = 256
+"""Forks in one record: 25 kB with the longest names."""
+KEY_CHANGE_MS: Final = 30_000
+"""How long devices may have different fleet keys before refusals are reported. A new key arrives within seconds."""
+KEY_CHANGE_QUIET_MS: Final = 3_600_000
+"""Time without such refusals after which the next one belongs to another change of the key."""
 CLOCK_BOUND_MS: Final = 10_000
 """Minimum interval between commits that contain only the clock bound, since each costs an SD card a 4 KB block."""
 

@@ -232,6 +232,7 @@ class Trust:
                 lambda: self._revocations.serials,
                 strength,
                 lambda: self.moment().now_ms,
+                self._revocations.revoked_ms,
             )
         except (InvalidCertificateError, UntrustedCertificateError, OSError) as error:
             raise IdentityUnusable(

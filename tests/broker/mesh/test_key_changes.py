@@ -2,7 +2,10 @@
 
 import pytest
 
+from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.identity.folder import AUTHORITY_FILE
+from flockmq_broker.security.identity.revocations import Revocations
 from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
@@ -47,6 +50,47 @@ def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tm
     assert network.payloads("b") == [b"new", b"old"]
 
 
+@pytest.mark.parametrize(("seconds", "is_reported"), [(5, False), (40, True)])
+def test_another_key_is_reported_only_if_it_lasts(tmp_path, seconds, is_reported):
+    fleet = TaggedFleet(tmp_path)
+    now_ms = fleet.identities.now_ms
+    with Authority.at(fleet.identities.authority, now_ms) as authority:
+        for _ in range(3):
+            authority.rotate_key(now_ms)
+        fleet.authenticators["b"].adopt_key(authority.fleet_key_notice(now_ms))
+    for _ in range(seconds):
+        fleet.network.publish("a", "t", b"1", qos=1)
+        fleet.network.run(1_000)
+    assert fleet.counter("tags_refused")
+    assert bool(fleet.mesh().statistics().refused_tags) == is_reported
+
+
+def revoke_a(fleet, folder, known_to):
+    """Revoke a just after it has written x."""
+    now_ms = fleet.network.devices["r"].mesh.retained.get("x").clock >> LOGICAL_BITS
+    with Authority.at(fleet.identities.authority, now_ms) as authority:
+        authority.revoke("a", now_ms)
+        (folder / AUTHORITY_FILE).write_bytes(authority.pem)
+        revocations = Revocations(folder)
+        revocations.adopt(authority.revocation_list(now_ms), "")
+    for name in known_to:
+        fleet.authenticators[name]._revoked = lambda: revocations.serials
+        fleet.authenticators[name]._revoked_ms = revocations.revoked_ms
+
+
+def test_revoked_device_writes_nothing_through_a_device_that_does_not_know_yet(tmp_path):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = fleet.network
+    network.publish("a", "x", b"before", qos=1, retained=True)
+    network.run(2_000)
+    revoke_a(fleet, tmp_path, known_to="b")
+    for topic in "xy":
+        network.publish("a", topic, b"after", qos=1, retained=True)
+    network.run(90_000)
+    assert network.retained("b") == {"x": b"before"}
+    assert network.devices["r"].mesh.statistics().differing == {"b": ("x", "y")}
+
+
 @pytest.mark.parametrize("is_direct", [True, False])
 def test_values_of_a_revoked_device_but_not_its_status_reach_a_direct_neighbour(
     tmp_path, is_direct
@@ -59,10 +103,7 @@ def test_values_of_a_revoked_device_but_not_its_status_reach_a_direct_neighbour(
     network.publish("a", "t", b"not retained", qos=1)
     network.run(500)
     network.kill("a")
-    signers = fleet.authenticators["a"].signers
-    revoked = {signers.get(signers.own_number).serial}
-    for name in "rb":
-        fleet.authenticators[name]._revoked = lambda: revoked
+    revoke_a(fleet, tmp_path, known_to="rb")
     fleet.reconnect_until_hello()
     if not is_direct:
         fleet.mesh().mark_hub_link("r")

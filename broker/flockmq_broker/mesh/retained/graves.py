@@ -108,9 +108,8 @@ class Graveyard:
         after = with_grave(before, grave)
         if after == before:
             return
-        if len(after) == len(
-            before
-        ):  # it has replaced the topic's earlier grave, or the oldest one
+        if len(after) == len(before):
+            # It has replaced the topic's earlier grave, or the oldest one.
             self._count(self.get(key) or _ROW.unpack_from(before), -1)
         self._buckets[bucket_of(key)] = after
         self._count(_ROW.unpack_from(after, _offset_of(after, key)), 1)

@@ -298,7 +298,8 @@ class Reconciler:
         record_body = encode_control_body(Proofs([(topic, head, body)]))
         if not guard.is_authentic(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
-        if guard.is_void(topic, entry_of(origin, message), Proof(head, body)):
+        is_void = guard.is_void(topic, entry_of(origin, message), Proof(head, body))
+        if is_void or guard.follows_revocation(header, message):
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):
             self._accept(
@@ -362,9 +363,8 @@ class Reconciler:
         for topic in lacking:
             if (entry := retained.get(topic)) is not None:
                 exchange.offer(topic, entry.clock)
-                if exchange.may_drop(
-                    entry.clock
-                ):  # it stays only if all such devices have it at once
+                if exchange.may_drop(entry.clock):
+                    # The value stays only if all such devices have it at once.
                     for other in self._state.peers.values():
                         if other.exchange.may_drop(entry.clock):
                             other.exchange.offer(topic, entry.clock)

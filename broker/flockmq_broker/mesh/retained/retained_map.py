@@ -354,9 +354,8 @@ class RetainedMap:
             self._entries[topic] = entry = entry._replace(payload=b"", properties=b"")
             self._count(topic, entry, 1)
             if self.missing.pop(topic, None) is not None:
-                self._add_grave(
-                    topic, entry
-                )  # nothing else tells this tombstone from a placeholder
+                # Nothing else tells this tombstone from a placeholder.
+                self._add_grave(topic, entry)
             if self._oldest is not None:
                 heapq.heappush(self._oldest, _eviction_row(topic, entry))
         return expired

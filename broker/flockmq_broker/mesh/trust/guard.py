@@ -5,7 +5,8 @@ the neighbour that sent it. Relays must check what they forward, so a forged bun
 neighbour. If the neighbour may simply know other keys than this device, the bundle is only dropped and counted.
 
 **Revocations.** No bundle of a revoked device is accepted. But the retained values that the fleet has from it stay, and
-must reach new boards too. So their proofs still count from a neighbour that has shown its own certificate.
+must reach new boards too. So their proofs still count from a neighbour that has shown its own certificate, if they
+are stamped before the revocation.
 
 **Permissions.** The topic contract defines what a device may publish (`Authenticator.authorise`). A message that its
 origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded anyway, because the sequence
@@ -25,7 +26,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS
+from flockmq_broker.mesh.limits import KEY_CHANGE_MS, KEY_CHANGE_QUIET_MS, MS, REPLAY_MARGIN_MS
 from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
@@ -48,7 +49,7 @@ _ANYBODY: Final = ""
 class BundleGuard:
     """Checks the bundles that one device receives."""
 
-    __slots__ = ("_authenticator", "_clocks", "_joined_ns", "_state", "checks")
+    __slots__ = ("_authenticator", "_clocks", "_joined_ns", "_other_key_ns", "_state", "checks")
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
@@ -58,6 +59,8 @@ class BundleGuard:
         self._clocks = state.origin_clocks
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
+        self._other_key_ns: tuple[int, int] | None = None
+        """The first and the last refusal in the latest series of bundles with another fleet key."""
 
     def is_authentic(
         self,
@@ -96,10 +99,32 @@ class BundleGuard:
         state.counters["tags_refused"] += 1
         if fault.blamed:
             raise InvalidFrameError(f"bundle of {header.origin}: {fault.reason}")
+        if fault.is_of_other_key and self._is_key_changing(now_ns):
+            return False
         # Neighbours keep offering what a replaced board has left behind, and nobody can remedy that.
         if not fault.is_revoked or _is_made_by(peer, header):
             state.refused_tags[fault.reason] += 1
         return False
+
+    def _is_key_changing(self, now_ns: int) -> bool:
+        """Note a bundle with another fleet key. Return whether the new key may still be on its way.
+
+        Reliable bundles are resent with that key, or else reported as missing.
+        """
+        first_ns, last_ns = self._other_key_ns or (now_ns, now_ns)
+        if now_ns - last_ns > KEY_CHANGE_QUIET_MS * MS:
+            first_ns = now_ns
+        self._other_key_ns = (first_ns, now_ns)
+        return now_ns - first_ns < KEY_CHANGE_MS * MS
+
+    def follows_revocation(self, header: Header, message: Message) -> bool:
+        """Return whether a signed value is stamped after its origin was revoked."""
+        authenticator = self._authenticator
+        return (
+            authenticator is not None
+            and authenticator.is_revoked(header)
+            and not authenticator.precedes_revocation(header, message.clock)
+        )
 
     def has_revoked_proof(self, topic: str) -> bool:
         """Return whether a revoked device has signed a value's proof, which earlier releases refuse."""

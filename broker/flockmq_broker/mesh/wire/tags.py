@@ -47,6 +47,8 @@ class TagFault(NamedTuple):
     """The key whose certificate is missing on this device; 0 for none."""
     is_revoked: bool = False
     """Whether the origin's certificate is revoked. Other devices may have stored the bundle before that."""
+    is_of_other_key: bool = False
+    """Whether the sender uses another fleet key than this device."""
 
 
 class Authorisation(NamedTuple):
@@ -76,6 +78,10 @@ class Authenticator(Protocol):
 
     def is_revoked(self, header: Header) -> bool:
         """Return whether a signed bundle's certificate is known to be revoked."""
+        ...
+
+    def precedes_revocation(self, header: Header, clock: int) -> bool:
+        """Return whether a stamp is no later than the revocation of a signed bundle's certificate."""
         ...
 
     def check_tag(self, header: Header, covered: bytes, body: bytes) -> TagFault | None:

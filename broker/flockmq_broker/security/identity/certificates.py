@@ -61,6 +61,7 @@ __all__ = [
     "read_key",
     "read_request",
     "read_revocation_list",
+    "revocation_times",
     "self_signed",
     "verify_member",
 ]
@@ -439,6 +440,14 @@ def read_revocation_list(
         if parsed.is_signature_valid(key):
             return number, frozenset(entry.serial_number for entry in parsed)
     raise InvalidCertificateError("the fleet's authority did not sign it")
+
+
+def revocation_times(pem: bytes) -> dict[int, int]:
+    """Return by when each serial number of a verified list was revoked, in ms. Lists have only whole seconds."""
+    return {
+        entry.serial_number: (int(entry.revocation_date_utc.timestamp()) + 1) * 1000
+        for entry in x509.load_pem_x509_crl(pem)
+    }
 
 
 def _check_curve(key: object) -> PublicKey:

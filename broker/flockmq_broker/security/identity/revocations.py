@@ -25,7 +25,7 @@ from flockmq_broker.base.files.text_file import decode_text
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, REVOKED_FILE
 from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import read_authority
-from flockmq_broker.security.identity.revoked import RevokedSerials
+from flockmq_broker.security.identity.revoked import RANDOM_BITS, RevokedSerials
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -78,6 +78,8 @@ class Revocations:
         self._path = directory / REVOKED_FILE
         self._stored = _read(self._path)
         self._unsaved = False
+        self._times: dict[int, int] | None = None
+        """By revoked key: its `revoked_ms`. Read from the lists when it is first needed."""
         self.serials = RevokedSerials(int(serial, 16) for serial in self._stored.serials)
         """The serial numbers of revoked certificates; a new object after each change."""
 
@@ -90,6 +92,18 @@ class Revocations:
     def pem(self) -> str:
         """The revocation lists to forward to other devices; empty if there are none."""
         return self._stored.pem
+
+    def revoked_ms(self, serial: int) -> int:
+        """Return the time by which a certificate's key was revoked; 0 if no stored list has it."""
+        if self._times is None:
+            from flockmq_broker.security.identity.certificates import revocation_times  # noqa: PLC0415 - as in _verified
+
+            self._times = {}
+            with suppress(InvalidCertificateError):
+                for each in self._known():
+                    for listed, at_ms in revocation_times(each.pem.encode()).items():
+                        self._times[listed >> RANDOM_BITS] = at_ms
+        return self._times.get(serial >> RANDOM_BITS, 0)
 
     def adopt(self, pem: bytes, site: str, run: RunWrite = write_now) -> bool:
         """Merge revocation lists, and store the result. Return False if they contain nothing new.
@@ -137,7 +151,7 @@ class Revocations:
         pem = "".join(each.pem for each in lists)
         serials = sorted(f"{serial:x}" for serial in self.serials)
         self._stored = _RevocationsFile(lists[0].number, serials, pem)
-        self._unsaved = True
+        self._unsaved, self._times = True, None
 
     def _known(self) -> list[_RevocationList]:
         return self._verified(self.pem.encode(), "") if self.pem else []

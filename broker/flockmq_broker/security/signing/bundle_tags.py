@@ -89,8 +89,8 @@ _UNSIGNED: Final = TagFault("its lane needs a signature", blamed=True)
 _BAD_TAG: Final = TagFault("its tag is invalid", blamed=True)
 _BAD_BODY: Final = TagFault("its body does not match its tag", blamed=True)
 _WRONG_SIGNER: Final = TagFault("it is signed by another device than its origin", blamed=True)
-_UNKNOWN_KEY: Final = TagFault("its fleet key is not known to this device")
-_OLD_KEY: Final = TagFault("its fleet key had been replaced when it was made")
+_UNKNOWN_KEY: Final = TagFault("its fleet key is not known to this device", is_of_other_key=True)
+_OLD_KEY: Final = TagFault("its fleet key had been replaced when it was made", is_of_other_key=True)
 _EXPIRED: Final = TagFault("its certificate had expired")
 _REVOKED: Final = TagFault("its certificate is revoked", is_revoked=True)
 
@@ -134,6 +134,7 @@ class BundleAuthenticator:
         revoked: Returns the serial numbers of revoked certificates.
         strength: How bundles are tagged on lanes other than control lanes.
         now_ms: Returns the time by which certificates are checked.
+        revoked_ms: Returns the time by which a serial number was revoked; 0 if that is unknown.
 
     Raises:
         InvalidCertificateError: The files in the folder do not match.
@@ -148,10 +149,12 @@ class BundleAuthenticator:
         revoked: Callable[[], Collection[int]],
         strength: TagStrength,
         now_ms: Callable[[], int],
+        revoked_ms: Callable[[int], int] = lambda _: 0,
     ) -> None:
         self._fleet = fleet
         self._name = name
         self._revoked = revoked
+        self._revoked_ms = revoked_ms
         self._strength = strength
         self._now_ms = now_ms
         self._private_key = read_key(read_secret(directory / KEY_FILE, "key of this device"))
@@ -203,6 +206,11 @@ class BundleAuthenticator:
         """Return whether a signed bundle's certificate is known to be revoked."""
         signer = self.signers.get(int.from_bytes(header.tag[:8], "big"))
         return signer is not None and signer.serial in self._revoked()
+
+    def precedes_revocation(self, header: Header, clock: int) -> bool:
+        """Return whether a stamp is no later than the revocation of a signed bundle's certificate."""
+        signer = self.signers.get(int.from_bytes(header.tag[:8], "big"))
+        return signer is not None and clock >> LOGICAL_BITS < self._revoked_ms(signer.serial)
 
     def check_tag(self, header: Header, covered: bytes, body: bytes) -> TagFault | None:
         """Return what is wrong with the tag of a received bundle, or None. The body is empty if the bundle expired."""
