@@ -8,7 +8,8 @@ still fetch that start's messages from the others.
 
 The first neighbour may have missed the lost starts. If another one knows a higher incarnation while history is still
 fetched, the same bundles move, and devices that have them recognise them (`spread/repeats.py`). Later, there may be
-more of them than other logs hold, so only those move that no neighbour has yet.
+more of them than other logs hold, so only those move that no neighbour has yet. The others are reported as
+*stranded*: devices that knew the lost start have taken them for old ones.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
+from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
 
 if TYPE_CHECKING:
@@ -52,13 +54,18 @@ def check_incarnation(state: MeshState, hello: Hello) -> None:
 def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) -> None:
     """Continue after a lost start, of which a neighbour knows the incarnation and the position in some lanes."""
     present, after = state.origin.incarnation, state.provisional_after
-    if not state.rebuilding:
-        _move(state, {each: _not_held(state, each) for each in _own_streams(state)}, known + 1)
-        return
     provisional = {
         stream: state.log.between(stream, (after + 1, 0), (present + 1, 0))
         for stream in _own_streams(state)
     }
+    if not state.rebuilding:
+        moving = {stream: _not_held(state, stream) for stream in provisional}
+        state.counters["messages_stranded"] += _count_messages(provisional) - _count_messages(
+            moving
+        )
+        state.provisional_after = known
+        _move(state, moving, known + 1)
+        return
     first = min([present, *(rows[0].position[0] for rows in provisional.values() if rows)])
     must_move = known >= first
     for lane, last in positions.items():
@@ -72,6 +79,10 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
     state.provisional_after = max(known, present) if must_move else known
     if must_move:
         _move(state, provisional, state.provisional_after + 1)
+
+
+def _count_messages(bundles: dict[Stream, list[EncodedBundle]]) -> int:
+    return sum([counted_messages(each.header) for rows in bundles.values() for each in rows])
 
 
 def _not_held(state: MeshState, stream: Stream) -> list[EncodedBundle]:

@@ -25,6 +25,7 @@ from flockmq_broker.mesh.wire.control import (
     Digest,
     Entries,
     EntryRequest,
+    Forks,
     GraftPrune,
     GraveRequest,
     Graves,
@@ -120,6 +121,7 @@ class HostileNeighbour:
             BundleRequest: lambda: BundleRequest(self.rows(4)),
             TallyRequest: lambda: TallyRequest([row[:2] for row in self.rows(4)]),
             Mutes: lambda: Mutes(flag, *([abs(number()) % 2**63 for _ in range(3)] for _ in "ab")),
+            Forks: lambda: Forks([("a", 5, number(), number(), number())]),
             GraveRequest: lambda: GraveRequest([(number(), number())]),
             Graves: lambda: Graves([(number(), number(), abs(number()) % 2**63)]),
             Totals: lambda: Totals(

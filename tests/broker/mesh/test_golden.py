@@ -56,6 +56,7 @@ FIELDS = {
     30: ("is_whole", "muted", "unmuted"),
     33: ("sums",),
     34: ("graves",),
+    35: ("entries",),
 }
 """By kind of record: its fields in order, with the names in docs/developers/protocol.md."""
 

@@ -75,6 +75,45 @@ def test_first_neighbour_that_has_missed_the_lost_starts_costs_no_message():
     assert network.payloads("c").count(b"restored") == network.payloads("c").count(b"last") == 1
 
 
+@pytest.mark.parametrize("is_empty", [False, True])
+@pytest.mark.parametrize("is_held", [True, False])
+def test_message_that_the_first_neighbour_lacks_is_fetched_or_reported(is_empty, is_held):
+    network = fleet()
+    disk = Disk() if is_empty else deepcopy(network.devices["a"].disk)
+    network.partition([("a", "c"), ("b", "c")])
+    network.publish("a", "t", b"lost", qos=1)
+    network.run(500)
+    network.kill("a")
+    network.devices["a"].disk = disk
+    network.partition([("a", "b")])
+    network.cut.discard(("a", "c"))
+    start_and_publish(network, [b"new"])
+    if not is_held:
+        network.kill("b")
+        network.restart("b")
+    network.run(3_000)
+    network.heal()
+    network.run(15_000)
+    assert network.payloads("c") == [b"first", b"new"] + [b"lost"] * is_held
+    assert bool(network.devices["c"].mesh.statistics().missing) != is_held
+
+
+def test_messages_that_a_lost_start_has_hidden_for_minutes_are_reported():
+    network = fleet()
+    backup = deepcopy(network.devices["a"].disk)
+    network.partition([("a", "c"), ("b", "c")])
+    start_and_publish(network, [b"lost 1", b"lost 2"])
+    network.kill("a")
+    network.devices["a"].disk = backup
+    network.partition([("a", "b")])
+    network.cut.discard(("a", "c"))
+    start_and_publish(network, [b"restored"])
+    network.run(70_000)
+    network.heal()
+    network.run(5_000)
+    assert network.devices["a"].mesh.statistics().counters["messages_stranded"] == 1
+
+
 def test_backup_with_an_unsent_message_does_not_repeat_it():
     network = fleet()
     network.partition(LINKS_OF_A)

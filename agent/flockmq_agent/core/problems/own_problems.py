@@ -360,6 +360,8 @@ _EVENTS: Final = (
      "give each a client id of its own"),
     ("clients_logins_refused", "last_login_refused", "logins refused",
      "correct the client's name or password; `flockmq user add` sets a new one"),
+    ("messages_stranded", "", "messages from this new or restored disk may have missed some devices",
+     "publish them again; start a new or restored disk with the right time"),
     ("steady_exceeded", "", "messages too long for steady links were visible to eavesdroppers", _STEADY),
     ("streams_refused", "", "messages of new devices refused: too many names are active at once",
      "let programs reuse their device names; a name is freed after ten minutes of silence"),

@@ -34,6 +34,7 @@ from flockmq_broker.mesh.wire.control import (
     Digest,
     Entries,
     EntryRequest,
+    Forks,
     GraftPrune,
     GraveRequest,
     Graves,
@@ -80,6 +81,7 @@ _CONTROLS: Final = (
     frame.ATTACHMENT,
     frame.GRAVE_REQUEST,
     frame.GRAVES,
+    frame.FORKS,
 )
 
 
@@ -135,6 +137,8 @@ class ControlHandler:
                 self._on_bundle_request(peer, ranges, now_ns)
                 if control.hops:
                     self._state.hole_search.forward(peer, control, now_ns)
+            case Forks():
+                self._state.forks.on_record(self._state, peer, control, now_ns)
             case TallyRequest():
                 self._state.tally_exchange.on_request(peer, control, now_ns)
             case Totals():
@@ -261,6 +265,7 @@ class ControlHandler:
         for request in self._reconciler.recall.requests(state.retained):
             peer.send(request)
         state.hole_search.on_new_neighbour(peer)
+        state.forks.on_new_neighbour(peer)
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state

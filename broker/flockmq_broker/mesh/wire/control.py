@@ -16,6 +16,7 @@ from flockmq_broker.mesh.limits import (
     CERTIFICATE_BYTES_MAX,
     CERTIFICATES_PER_RECORD_MAX,
     DIGEST_ENTRIES_MAX,
+    FORK_ENTRIES_MAX,
     GRAFT_PRUNE_ORIGINS_MAX,
     GRAVE_DAYS,
     GRAVES_PER_BUCKET,
@@ -39,6 +40,7 @@ from flockmq_broker.mesh.wire.frame import (
     DIGEST,
     ENTRIES,
     ENTRY_REQUEST,
+    FORKS,
     GRAFT_PRUNE,
     GRAVE_REQUEST,
     GRAVES,
@@ -70,6 +72,7 @@ __all__ = [
     "Entries",
     "EntryRequest",
     "EntryRow",
+    "Forks",
     "GraftPrune",
     "GraveRequest",
     "Graves",
@@ -247,6 +250,14 @@ class Graves(msgspec.Struct, array_like=True, frozen=True):
     ]
 
 
+class Forks(msgspec.Struct, array_like=True, frozen=True):
+    """Abandoned branches of streams, by origin, lane, the incarnation that follows, and the branch's last position."""
+
+    entries: Annotated[
+        list[tuple[str, Count, Count, Count, Count]], msgspec.Meta(max_length=FORK_ENTRIES_MAX)
+    ]
+
+
 class IHave(msgspec.Struct, array_like=True, frozen=True):
     """IHAVE of Plumtree: announces bundles by (origin, lane, incarnation, sequence, hops).
 
@@ -338,6 +349,7 @@ Control = (
     | EntryRequest
     | GraveRequest
     | Graves
+    | Forks
     | IHave
     | GraftPrune
     | Mutes
@@ -361,6 +373,7 @@ _KINDS: Final[dict[type, int]] = {
     EntryRequest: ENTRY_REQUEST,
     GraveRequest: GRAVE_REQUEST,
     Graves: GRAVES,
+    Forks: FORKS,
     IHave: IHAVE,
     GraftPrune: GRAFT_PRUNE,
     Mutes: MUTES,

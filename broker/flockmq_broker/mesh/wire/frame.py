@@ -72,6 +72,7 @@ SKIP: Final = 31
 ATTACHMENT: Final = 32
 GRAVE_REQUEST: Final = 33
 GRAVES: Final = 34
+FORKS: Final = 35
 
 RESENT: Final = 255
 """Value of `hops` in a bundle that was resent on request: it does not describe a path from the origin."""

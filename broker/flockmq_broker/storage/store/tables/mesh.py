@@ -44,7 +44,7 @@ RANDOM_INCARNATION_MAX: Final = 1 << 24
 TIMED_INCARNATION_MAX: Final = 1 << 30
 """The highest incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
 JITTER_S: Final = 32
-"""Range of the random part of such an incarnation. Two devices with one name that start together should differ."""
+"""Range of the random part of an incarnation. Two starts with one name, or from one backup, should differ."""
 
 _URGENT_LANE: Final = lane_of(1, kept=True)
 
@@ -65,7 +65,9 @@ def _next_incarnation(stored: int) -> int:
     least = stored + INCARNATION_STEP
     if max(RANDOM_INCARNATION_MAX, least) < seconds < TIMED_INCARNATION_MAX:
         return seconds + secrets.randbelow(JITTER_S)
-    return least if stored else secrets.randbelow(RANDOM_INCARNATION_MAX) + 1
+    if stored:
+        return least + secrets.randbelow(JITTER_S)
+    return secrets.randbelow(RANDOM_INCARNATION_MAX) + 1
 
 
 def unstored_incarnation(restored: RestoredState) -> int:
