@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 __all__ = ["StageInputs", "describe_misfit"]
 
-LASTING_S = 5.0
+LASTING_S: Final = 5.0
 """Time for which a value must be unusable before that is a problem. An estimate."""
 
 
