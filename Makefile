@@ -14,12 +14,12 @@ PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist works
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
-BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle memory watched durability backlog outage moving mosquitto clients broker mqtt5 amqtt tags attacks infer models together results learn
+BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle memory watched durability backlog outage moving mosquitto clients broker mqtt5 amqtt tags attacks infer models together placement sites results learn
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices check reference lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels clean
 
 help:
 	@echo "make demo      three robots and two cameras on this machine; at a terminal, Ctrl-C ends them"
@@ -32,7 +32,7 @@ help:
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
 	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
-	@echo "make sweep     simulated meshes, devices and robots under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
+	@echo "make sweep     simulated meshes, devices, lives and robots under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
 	@echo "make reference write docs/reference again after a change of keys, limits, metrics, options or the Python API"
 	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
@@ -164,9 +164,9 @@ wheels: develop
 	[ "$$built" ] || { echo "no wheel was built"; exit 1; }
 
 sweep: develop
-	$(MAKE) --jobs 3 --keep-going sweep-meshes sweep-devices sweep-loop
+	$(MAKE) --jobs 4 --keep-going sweep-meshes sweep-devices sweep-lives sweep-loop
 
-sweep-meshes sweep-devices sweep-loop:
+sweep-meshes sweep-devices sweep-lives sweep-loop:
 	$(BIN)/python -m sim $(filter-out --meshes,$(@:sweep-%=--%)) --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
 
 clean:

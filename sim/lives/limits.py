@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
 from sim.lives.fleet import DAY_S
+from sim.lives.view import PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -100,6 +101,15 @@ class _MixedCase(NamedTuple):
         return any(each.has_run_earlier_release for each in self._origins())
 
 
+def _has_no_status(fleet: Fleet, name: str) -> bool:
+    """Return whether a device is off, and no running one has ever had its status."""
+    topic = f"{PREFIX}/status/{name}"
+    return all(
+        each.name != name and each.device.node.retained_value(topic) is None
+        for each in fleet.running
+    )
+
+
 _OF_WRITES: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
     "a message is older than a new board's first link": ("order-lost", _Case.precedes_joining),
     "all devices that had a missed message have restarted": (
@@ -129,7 +139,8 @@ _OF_EARLIER_RELEASES: Final[dict[str, tuple[tuple[str, ...], Callable[[_MixedCas
     ),
 }
 """By its description: the kinds of values to which a limit applies, and its condition."""
-LIMITS: Final = *_OF_WRITES, *_OF_EARLIER_RELEASES
+_ONLY_HEARTBEATS: Final = "only heartbeats of a device have ever arrived"
+LIMITS: Final = *_OF_WRITES, _ONLY_HEARTBEATS, *_OF_EARLIER_RELEASES
 
 
 def limit_of(fleet: Fleet, finding: Finding) -> str:
@@ -144,6 +155,8 @@ def limit_of(fleet: Fleet, finding: Finding) -> str:
             and covers(_Case(fleet, finding.write, finding.boards))
         ):
             return name
+    if finding.check == "state-differs" and _has_no_status(fleet, finding.key.name):
+        return _ONLY_HEARTBEATS
     if {each.name for each in fleet.releases} > {PRESENT}:
         for name, (kinds, applies) in _OF_EARLIER_RELEASES.items():
             if finding.key.kind in kinds and applies(_MixedCase(fleet, finding)):
