@@ -115,3 +115,24 @@ def test_stored_hole_ends_at_the_stored_position():
     spans = [((1, 2), (1, 6)), ((1, 7), (1, 8))]
     holes = Holes(RestoredState(passed={STREAM: (1, 4)}, holes={STREAM: spans}), 0)
     assert holes.take_unstored() == {STREAM: [((1, 2), (1, 4))]}
+
+
+def test_gap_in_a_lost_start_does_not_block_the_messages_of_the_new_disk():
+    network = Network("ab", [("a", "b")])
+    network.run(4_000)
+    network.kill("b")
+    network.publish("a", "t", b"missed", qos=1)
+    network.kill("a")
+    network.restart("a")
+    network.publish("a", "t", b"waits", qos=1)
+    log = network.devices["a"].running._state.log
+    missed, waits = log.between(STREAM, (0, 0), (2**31, 0))
+    log.replace(STREAM, missed.position, (2**31, 0), [waits])
+    network.restart("b")
+    network.run(3_000)
+    assert not new_payloads(network, "b")
+    network.kill("a", disk_lost=True)
+    network.restart("a")
+    network.publish("a", "t", b"new", qos=1)
+    network.run(30_000)
+    assert new_payloads(network, "b") == [b"waits", b"new"]

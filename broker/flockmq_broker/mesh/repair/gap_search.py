@@ -88,15 +88,14 @@ class GapSearch:
     def holders(self) -> list[str]:
         """Return the neighbours that claim to hold the missing bundles, without those that failed too often.
 
-        The origin may fail any number of times: no other device knows better, and a false claim only harms its own
-        messages. But a bundle whose tag is refused must not hold back valid ones, whoever has it.
+        A bundle whose tag is refused must not hold back valid ones, whoever has it.
         """
-        gap, origin = self.gap, self.stream[0]
+        gap = self.gap
         candidates = [
             name
             for name, (_, floor) in self.ahead.items()
             if floor <= self.position
-            and (name == origin or gap.failed_requests[name] < REQUESTS_UNANSWERED_MAX)
+            and (gap.failed_requests[name] < REQUESTS_UNANSWERED_MAX or self._is_author(name))
         ]
         source = gap.source
         if (
@@ -111,6 +110,17 @@ class GapSearch:
         if self.mine is not None and self.mine.waiting:
             return [name for name in candidates if gap.refused.get(name) != self.position]
         return candidates
+
+    def _is_author(self, name: str) -> bool:
+        """Return whether a neighbour has published the missing bundles from its present disk.
+
+        It may then fail any number of times: no other device knows better, and a false claim only harms its own
+        messages. A waiting bundle that bypasses the gap shows that the gap belongs to a disk which the origin has lost.
+        """
+        waiting = self.mine.waiting.values() if self.mine else ()
+        return name == self.stream[0] and all(
+            each.header.previous > self.position for each in waiting
+        )
 
     def fallbacks(self) -> list[str]:
         """Return the neighbours to ask if none claims to hold the missing bundles.
