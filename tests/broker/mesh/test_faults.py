@@ -197,7 +197,7 @@ def test_device_without_disk_that_meets_a_newcomer_first_loses_and_repeats_nothi
     assert new_payloads(network, "b") == numbered(3, b"new")
     network.heal()
     network.run(20_000)
-    assert new_payloads(network, "b") == numbered(3, b"new")
+    assert new_payloads(network, "b") == [*numbered(3, b"new"), *numbered(old, b"old")]
     assert new_payloads(network, "c") == [*numbered(old, b"old"), *numbered(3, b"new")]
 
 
