@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.decision.coverage import is_within
-from flockmq_agent.world.decision.walking import way_m
+from flockmq_agent.world.decision.walking import DETOUR_M_MAX, way_m
 from flockmq_agent.world.floor.cautious import detected_place
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.decision.lost import LostTrack
     from flockmq_agent.world.floor.hall import Hall
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["CHECKED_M", "Checked"]
+__all__ = ["Checked", "checked_range_m"]
 
 CHECKED_M: Final = 5.0
 """How far around a robot an operator looks, unless its inputs reach further: a little beyond the recommended range."""
+
+
+def checked_range_m(ranges_m: Iterable[float]) -> float:
+    """Return the range of a release, given those of a robot's inputs. It ends where ways are no longer measured."""
+    return min(max(filter(math.isfinite, (CHECKED_M, *ranges_m))), DETOUR_M_MAX)
 
 
 class Checked(NamedTuple):

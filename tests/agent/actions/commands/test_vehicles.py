@@ -73,6 +73,18 @@ async def test_release_keeps_and_names_what_is_far_away_or_in_the_next_aisle():
         assert await release(robot, "all") == []
 
 
+async def test_release_keeps_what_is_far_away_although_an_input_reaches_it():
+    async with LocalFleet() as fleet:
+        await add_camera(fleet, [thing("person", 1, 3), thing("robot", 25, 0)])
+        robot = Vehicle("r1", shelves=[SHELF])
+        robot.tables["command"][0]["curve"].append([30, 1.5])
+        await robot.start(fleet)
+        await asyncio.sleep(3)
+        await fleet.kill("camera")
+        await asyncio.sleep(4)
+        assert await release(robot, "now") == ["a person at (1.0, 3.0)", "a robot at (25.0, 0.0)"]
+
+
 @pytest.mark.parametrize(("y_m", "has_watched"), [(1.5, True), (1.5, False), (-10, True)])
 async def test_impossible_pose_never_starts_a_waiting_robot(y_m, has_watched):
     async with LocalFleet() as fleet:

@@ -29,8 +29,8 @@ def release(
 ) -> None:
     """Release a held robot, once you have checked its way.
 
-    The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs, and says what
-    it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.
+    The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs up to 10 m, and
+    says what it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.
     """
     from flockmq_agent.cli.commands.release.release import release_robot
 
