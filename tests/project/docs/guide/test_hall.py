@@ -64,11 +64,6 @@ class Hall:
         line = f"mosquitto_sub -t robots/{robot}/speed -C 1"
         poll_until(lambda: float(self.office.shell(line)), lambda found: found == speed)
 
-    def wait_until_driving(self, robot):
-        """Only the robot's LiDAR detects robots, and it does not see behind the shelf. So the speed is not full."""
-        line = f"mosquitto_sub -t robots/{robot}/speed -C 1"
-        poll_until(lambda: float(self.office.shell(line)), lambda found: found > 1)
-
     def wait_for_coverage(self, camera):
         line = f"mosquitto_sub -t flock/v1/home/tracks/{camera}/aisle -C 1"
         poll_until(
@@ -140,7 +135,7 @@ def start_the_robots(hall):
         hall.start(name, run)
         hall.plug_in(name)
     for name in ROBOTS:
-        hall.wait_until_driving(name)
+        hall.wait_for_speed(name, 1.5)
     check, watch = commands(COMMISSION, "6. Walk the hall")
     # An overloaded machine has problems of its own, so "All is well" cannot be required.
     shown = wait_for(hall.office, f"{check} || true", "office reports")
@@ -199,7 +194,7 @@ def release_a_robot(hall):
     wait_for(hall.boards["r1"], "flockmq status", "a person is assumed at")
     hall.wait_for_speed("r1", 0)
     hall.office.shell(*commands(OPERATE, "Release a robot"))
-    hall.wait_until_driving("r1")
+    hall.wait_for_speed("r1", 1.5)
 
 
 def release_in_a_dead_spot(hall):
