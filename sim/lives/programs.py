@@ -13,26 +13,25 @@ if TYPE_CHECKING:
 
     from sim.devices.releases import Release
 
-__all__ = ["COUNTER", "ORDERS", "OrderReader", "Turnstile"]
+__all__ = ["ORDERS", "OrderReader", "Turnstile"]
 
-COUNTER: Final = "visitors"
 ORDERS: Final = "orders"
 
 
 class Turnstile:
-    """A sensor that adds each of its `amounts` to the fleet's COUNTER."""
+    """A sensor that reports each of its `counts`, as the name of a counter and an amount."""
 
     ttl_ms = 30_000
 
     def __init__(self, code: Release) -> None:
-        self.amounts: asyncio.Queue[int] = asyncio.Queue()
+        self.counts: asyncio.Queue[tuple[str, int]] = asyncio.Queue()
         self._observation = code.agent("core.interfaces.sensor").Observation
 
     async def observations(self) -> AsyncIterator[Any]:
-        """Yield an observation for each amount."""
+        """Yield an observation for each count."""
         while True:
-            amount = await self.amounts.get()
-            yield self._observation(time.monotonic_ns(), None, counts=((COUNTER, amount),))
+            count = await self.counts.get()
+            yield self._observation(time.monotonic_ns(), None, counts=(count,))
 
 
 class OrderReader(asyncio.Protocol):

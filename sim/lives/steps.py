@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
+from sim.devices.releases import PRESENT
 from sim.lives.board import UNSTORED_S
 from sim.lives.history import Write
 from sim.lives.programs import ORDERS
@@ -69,8 +70,8 @@ KINDS_SHARE: Final = 0.6
 PAUSES_S: Final = 0.01, 0.01, 0.1, 0.1, 0.3, 0.6, 2.5
 BOARDS_MAX: Final = 5
 TOPICS: Final = 5
-COUNTS_MAX: Final = 26
-"""The digits of the largest total that a counter can have."""
+COUNT_PLACES: Final = 10
+"""The counts that share a counter. A device refuses an amount above a million."""
 LEAF_SHARE: Final = 0.35
 SILENCE_S: Final = 8.0
 """How long an operator waits before removing a device that was switched off, so that it no longer counts as alive."""
@@ -149,14 +150,17 @@ class Step:
         board, number = board or self._running(), self._fleet.next_number()
         name = f"{board.name}/{self._pick(['door', 'door', 'window'])}"
         await board.publish(f"{PREFIX}/sensor/{name}", b'{"number": %d}' % number)
-        self._record(board, Key("reading", name), number)
+        write = self._record(board, Key("reading", name), number)
+        board.holdings[write] = write.at_s
 
     async def _count(self, board: Board | None = None) -> None:
         board = board or self._running()
-        place = sum(each.kind == "count" for each in self._fleet.history.writes)
-        if place < COUNTS_MAX:
-            board.turnstile.amounts.put_nowait(COUNT_BASE**place)
-            self._record(board, Key("count", str(place)), 1)
+        counted = sum(each.kind == "count" for each in self._fleet.history.writes)
+        name, place = f"gate-{counted // COUNT_PLACES}", counted % COUNT_PLACES
+        board.turnstile.counts.put_nowait((name, COUNT_BASE**place))
+        write = self._record(board, Key("count", f"{name}/{place}"), 1)
+        if board.release.name == PRESENT:  # earlier releases have a count only once they show it
+            board.holdings[write] = write.at_s
 
     async def _setting(self) -> None:
         name, number = self._pick(["speed", "load"]), self._fleet.next_number()

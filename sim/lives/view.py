@@ -7,7 +7,6 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
-from sim.lives.programs import COUNTER
 
 if TYPE_CHECKING:
     from flockmq_agent.device import Device
@@ -70,10 +69,10 @@ def written_values(device: Device) -> View:
     if (hall := getattr(world.floor("map"), "hall", None)) and hall.shelves:
         view[Key("hall", "map")] = round(hall.shelves[0].height_m * 100)
         view[Key("hall", "is confirmed")] = hall.is_confirmed
-    total = world.counts.get(COUNTER, 0)
-    for place in range(total.bit_length()):
-        if times := total // COUNT_BASE**place % COUNT_BASE:
-            view[Key("count", str(place))] = times
+    for name, total in world.counts.items():
+        for place in range(total.bit_length()):
+            if times := total // COUNT_BASE**place % COUNT_BASE:
+                view[Key("count", f"{name}/{place}")] = times
     return view
 
 
