@@ -4,13 +4,14 @@ import asyncio
 import os
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.publishing.rollback import AT_ONCE
-from flockmq_agent.inference.models.rollout import standby
+from flockmq_agent.inference.models.rollout import standby, trial_runner
 from tests.agent.inference.models.follow import (
     DENSE,
     OTHER,
@@ -105,6 +106,24 @@ async def test_revoked_operator_cannot_roll_back_to_a_loaded_version(tmp_path, m
         it.follower.on_manifest(back)
         await until(lambda: "revoked" in it.follower.last_refused, "the refusal")
         await decides_with(it, "2")
+
+
+@pytest.mark.slow
+async def test_standby_has_ended_when_the_memory_for_a_new_version_is_checked(
+    tmp_path, models, monkeypatch
+):
+    async with running_follower(tmp_path, models) as it:
+        worker, _ = await upgrade(it, models)
+        was_alive = []
+
+        def memory_free_mb():
+            was_alive.append(Path(f"/proc/{worker}").exists())
+            return 4000
+
+        monkeypatch.setattr(trial_runner, "memory_free_mb", memory_free_mb)
+        it.follower.on_manifest(payload(good(models, "3", DENSE + bytes(16)), 3))
+        await it.wait_for_status("3", "active")
+        assert set(was_alive) == {False}
 
 
 @pytest.mark.virtual_time
