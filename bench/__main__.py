@@ -54,7 +54,9 @@ NAMES: Final = (
     "results",
     "learn",
     "steady",
+    "placement",
     "sites",
+    "backbone",
     "walkers",
     "loop",
     "radio",
@@ -72,10 +74,6 @@ SPECIAL_OPTIONS: Final = {
 }
 """By option: the benchmarks that take it."""
 SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
-CONCLUDED: Final = {
-    "placement": "a decision took 1.3 ms on the device, and 13 ms in a central server at a network delay of 5 ms"
-}
-"""Finished experiments, with their conclusions."""
 
 
 async def _run(
@@ -115,7 +113,7 @@ def _as_arguments(options: dict[str, Any]) -> list[str]:
 def main() -> int:
     """Run the benchmark named on the command line; return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("name", choices=(*NAMES, *REPLAYS, *CONCLUDED))
+    parser.add_argument("name", choices=(*NAMES, *REPLAYS))
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument(
         "--quick",
@@ -142,8 +140,6 @@ def main() -> int:
         "--rounds", type=int, default=1, help="runs of each; the medians are shown"
     )
     arguments = parser.parse_args()
-    if conclusion := CONCLUDED.get(arguments.name):
-        parser.exit(0, f"{arguments.name} is a finished experiment: {conclusion}\n")
     options = {"quick": arguments.quick, "only": arguments.only}
     if arguments.name in REPLAYS:
         options["data"] = arguments.data or parser.error(f"{arguments.name} needs --data FOLDER")

@@ -29,7 +29,7 @@ import numpy as np
 from bench.common.figures import median, percentile, ratio
 from bench.common.obstacle_updates import OBSERVER, SITE, updates
 from bench.common.processes import Processes
-from bench.common.progress import note_position
+from bench.common.progress import in_parts, note_position
 from bench.common.result import BenchResult
 from bench.inference.deciding_device import JUNCTION
 from bench.inference.model_swaps import measure_swaps
@@ -58,6 +58,7 @@ DEVICES: Final = 100
 OBSTACLES: Final = 1_000
 TRAFFIC_PER_S: Final = 5_000
 CAPTURES_PER_S: Final = 50
+ALONE_FACTOR: Final = 5
 _BEAT: Final = Heartbeat(at_ms=1, incarnation=1, uptime_s=1.0, links=1, sequence=1)
 
 
@@ -69,7 +70,8 @@ class InferPlan:
     windows: int = 5
     seconds: float = 6.0
     rounds: int = 1_000
-    bad_models: int = 1_000
+    bad_models: int = 200
+    """Each takes a new worker and a few inferences. `--only "bad models"` offers ALONE_FACTOR times as many."""
 
 
 QUICK: Final = InferPlan(calls=50, windows=1, seconds=1.5, rounds=20, bad_models=25)
@@ -85,7 +87,8 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     if not only or "bad models" in only:
         async with Processes() as processes:
             note_position("part", 2, 2, "bad models")
-            await offer_all(processes, plan.bad_models, result)
+            factor = ALONE_FACTOR if only == ["bad models"] and not quick else 1
+            await offer_all(processes, factor * plan.bad_models, result)
     return result
 
 
@@ -155,7 +158,7 @@ async def _decisions(result: BenchResult, plan: InferPlan) -> None:
         quiet: list[dict[str, Any]] = []
         busy: list[dict[str, Any]] = []
         await _window(decider, plan.seconds)  # warms up
-        for number in range(plan.windows):
+        for number in in_parts(range(plan.windows), "window"):
             quiet.append(await _window(decider, plan.seconds))
             count = round(TRAFFIC_PER_S * plan.seconds)
             await near.ask("prepare", first=number * count, count=count)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import gc
+import sys
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bench.city.city import City
+import msgspec
+
+from bench.city.city import City, CityPlan, Traffic
 from bench.common.figures import percentile
 
 if TYPE_CHECKING:
-    from bench.city.city import CityPlan, Traffic
+    from bench.common.processes import Processes
 
-__all__ = ["Measured", "simulate"]
+__all__ = ["Measured", "simulate", "simulate_apart"]
 
 COLLECT_AFTER: Final = 100_000
 """Allocations between two garbage collections; there are few cycles."""
@@ -54,3 +57,17 @@ def simulate(plan: CityPlan, warm_up_s: float, seconds: float) -> Measured:
     city = City(plan)
     traffic = city.measure(warm_up_s, seconds)
     return Measured(seconds, traffic, city.gateways, city.asking, city.near_ms, city.far_ms)
+
+
+async def simulate_apart(
+    processes: Processes, plan: CityPlan, warm_up_s: float, seconds: float
+) -> Measured:
+    """Simulate a city in a process that ends with the benchmark."""
+    found = await processes.run_module(__name__, plan=plan, warm_up_s=warm_up_s, seconds=seconds)
+    return msgspec.convert(found, Measured)
+
+
+if __name__ == "__main__":
+    settings = msgspec.json.decode(sys.argv[1])
+    measured = simulate(msgspec.convert(settings.pop("plan"), CityPlan), **settings)
+    sys.stdout.buffer.write(msgspec.json.encode(measured) + b"\n")

@@ -1,7 +1,8 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `loop` and `amqtt` are goals; `docs/benchmarks.md` has their figures. All others
-guard a property against regressions: nothing is lost, a cost is bounded, or one load does not disturb another.
+Those of `radio`, `warehouse`, `board`, `loop` and `amqtt`, and the times of `models`, are goals; `docs/benchmarks.md`
+has their figures. All others guard a property against regressions: nothing is lost, a cost is bounded, or one load does
+not disturb another.
 Plain speed has no such target, since it depends on the machine. `--against` shows whether a change has cost any.
 """
 
@@ -91,9 +92,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "p99 decision time while a model is replaced, over the usual one", 2
         ),
         "decision_p99_over_quiet": RatioTarget("the same, with 5,000 messages/s", 1.5),
-        "bad_models_survived": RatioTarget(
-            "damaged models rejected, of 1,000", 1_000, at_least=True
-        ),
+        "bad_models_survived": RatioTarget("share of damaged models rejected", 1, at_least=True),
     },
     "cameras": {
         "four_over_one": RatioTarget(
@@ -101,6 +100,9 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
     },
     "models": {
+        "new_version_ms": RatioTarget("time until five devices run a new version of 4 MB", 1_500),
+        "rollback_ms": RatioTarget("the same for a rollback", 100),
+        "rollback_results_ms": RatioTarget("time until all give its results, at 10 Hz", 250),
         "publisher_copies": RatioTarget("copies that the publisher sends", 3),
         "obstacle_p99_over_quiet": RatioTarget(
             "p99 obstacle latency during this, over the usual one", 1.5
@@ -211,7 +213,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "kbit_s": RatioTarget("traffic of a steady link in each direction, kbit/s", 50),
         "delay_ms": RatioTarget("median delay that a steady link adds", 200),
     },
-    "sites": {
+    "backbone": {
         "devices_mbit_s": RatioTarget(
             "10,000 simulated devices, 36 a site, all forecasting: traffic each way, p99", 1.0
         ),

@@ -7,8 +7,6 @@ be harmless: a file that loads in a separate worker and gives what the manifest'
 next one is used.
 
 The device survives a file if it reports that it rejects it, and continues with exactly the outputs of the good version.
-The device has no neighbours, so no trial waits for its turn
-(`agent/flockmq_agent/inference/models/rollout/trial_runner.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
+from bench.common.progress import note_position
 from bench.models.model_device import GREY, MODEL
 from bench.models.onnx_file import HEAD, pooled, random_dense
 from bench.models.tflite_file import dense
@@ -148,6 +147,7 @@ async def offer_all(processes: Processes, files: int, result: BenchResult) -> No
                 harmless += 1
                 continue
             offered[kind] += 1
+            note_position("file", offered.total(), files)
             of_onnx[kind] += runtime is Kind.ONNX
             outcome = await _offer(victim, operator, folder, good_file.draft, number, data)
             if outcome["survived"]:
@@ -168,7 +168,7 @@ async def offer_all(processes: Processes, files: int, result: BenchResult) -> No
         wrong_outputs=counted["wrong_outputs"],
         longest_pause_ms=counted["longest_pause_ms"],
     )
-    result.ratios["bad_models_survived"] = survived.total()
+    result.ratios["bad_models_survived"] = survived.total() / files
 
 
 async def _offer(

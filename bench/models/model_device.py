@@ -9,6 +9,7 @@ latency.
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import time
 from typing import TYPE_CHECKING, Any, Final
@@ -30,14 +31,16 @@ from flockmq_agent.core.interfaces.observer import Observer
 from flockmq_agent.core.interfaces.sensor import Observation, Sighting
 from flockmq_agent.device import Device
 from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.topics.topic_names import inference_topic
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["GREY", "MODEL", "SITE", "ModelDevice", "features", "sensor"]
+__all__ = ["GREY", "MODEL", "SITE", "ModelDevice", "VersionedDevice", "features", "sensor"]
 
 SITE: Final = "city"
 MODEL: Final = "classes"
@@ -48,40 +51,8 @@ _SEEN: Final = "at-"
 _PRESENT: Final = "present"
 
 
-class ModelDevice(BenchRole):
-    """Runs a complete device and reports what it measured."""
-
-    async def open(
-        self, *, device: str, state: str, identity: str, models: str | None, rate: float
-    ) -> int:
-        """Start without neighbours; return the port that they dial. `models` is a folder of versions."""
-        self._recorder = DeviceRecorder()
-        self._device = Device(
-            Config(
-                device=device,
-                site=SITE,
-                state=state,
-                broker=BrokerConfig(port=0),
-                tls=TlsConfig(identity=identity, host="127.0.0.1", port=0),
-                sensor=SensorConfig("bench.models.model_device:sensor", {"rate": rate}),
-                model=ModelConfig(
-                    name=MODEL, directory=models, features="bench.models.model_device:features"
-                ),
-            ),
-            self._recorder,
-        )
-        await self._device.start()
-        return self._device.node.link_port
-
-    async def dial(self, *, neighbours: list[list[Any]]) -> None:
-        """Dial these neighbours (name, port)."""
-        for name, port in neighbours:
-            self._device.node.dial(Neighbour(name, "127.0.0.1", port))
-
-    async def linked(self, *, links: int) -> None:
-        """Wait until this many neighbours are connected."""
-        node = self._device.node
-        await until(lambda: sum(peer.established for peer in node.statistics().mesh.peers) >= links)
+class VersionedDevice(BenchRole):
+    """Base class of devices that publish model versions, and report when they run them."""
 
     async def publish(self, *, manifest: str) -> int:
         """Publish a version for the fleet; return the time just before."""
@@ -101,6 +72,81 @@ class ModelDevice(BenchRole):
             status = self._device.report()["models"].get(MODEL, {})
             raise BenchFailed(f"{status.get('state')}: {status.get('reason')}")
         return self._recorder.active[sha256]
+
+    async def forget_versions(self) -> None:
+        """Forget which versions have run, so that a return to one can be timed."""
+        self._recorder.active.clear()
+        self._recorder.first_results.clear()
+
+    async def close(self) -> None:
+        """Stop."""
+        await self._device.stop()
+
+    async def _start(self, config: Config) -> None:
+        self._recorder = DeviceRecorder()
+        self._device = Device(config, self._recorder)
+        await self._device.start()
+
+
+class ModelDevice(VersionedDevice):
+    """Runs a complete device and reports what it measured."""
+
+    async def open(
+        self,
+        *,
+        device: str,
+        state: str,
+        identity: str,
+        models: str | None,
+        rate: float,
+        obstacles: bool = True,
+    ) -> int:
+        """Start without neighbours; return the port that they dial. `models` is a folder of versions."""
+        await self._start(
+            Config(
+                device=device,
+                site=SITE,
+                state=state,
+                broker=BrokerConfig(port=0),
+                tls=TlsConfig(identity=identity, host="127.0.0.1", port=0),
+                sensor=SensorConfig(
+                    "bench.models.model_device:sensor", {"rate": rate, "obstacles": obstacles}
+                ),
+                model=ModelConfig(
+                    name=MODEL, directory=models, features="bench.models.model_device:features"
+                ),
+            )
+        )
+        return self._device.node.link_port
+
+    async def dial(self, *, neighbours: list[list[Any]]) -> None:
+        """Dial these neighbours (name, port)."""
+        for name, port in neighbours:
+            self._device.node.dial(Neighbour(name, "127.0.0.1", port))
+
+    async def linked(self, *, links: int) -> None:
+        """Wait until this many neighbours are connected."""
+        node = self._device.node
+        await until(lambda: sum(peer.established for peer in node.statistics().mesh.peers) >= links)
+
+    async def record_results(self) -> None:
+        """Record from now on when each version gives its first result."""
+        node = self._device.node
+        topic = inference_topic(site=SITE, device=node.device, name=MODEL)
+
+        def record(batch: list[Delivered]) -> None:
+            for message in batch:
+                version = json.loads(message.payload)["version"]
+                self._recorder.first_results.setdefault(version, time.monotonic_ns())
+
+        node.subscribe(record, prefixes=(topic,))
+
+    async def first_result(self, *, version: str, within_s: float) -> int:
+        """Return when a version gave its first result here."""
+        results = self._recorder.first_results
+        if not await until(lambda: version in results, within_s=within_s, every_s=0.05):
+            raise BenchFailed(f"no result: {self._device.report()['worker']['last_failure']}")
+        return results[version]
 
     async def window(self, *, after_ns: int, until_ns: int) -> dict[str, Any]:
         """Return the obstacles seen here between two times, and the latencies of others' obstacles, in ms.
@@ -129,10 +175,6 @@ class ModelDevice(BenchRole):
             "cpu_s": cpu_s(family({os.getpid()})[os.getpid()]) or 0.0,
         }
 
-    async def close(self) -> None:
-        """Stop."""
-        await self._device.stop()
-
 
 class DeviceRecorder(Observer):
     """Records what a device reports."""
@@ -146,6 +188,8 @@ class DeviceRecorder(Observer):
         """For each inference: when it finished, and its latency from capture, in ms."""
         self.active: dict[str, int] = {}
         """The time at which each model file came into use, by SHA-256."""
+        self.first_results: dict[str, int] = {}
+        """The time of each version's first result."""
 
     def obstacle_published(self, key: str, published_ns: int) -> None:
         """Record when the obstacle was due to be seen."""
@@ -178,11 +222,12 @@ def _due_ns(key: str) -> int | None:
 
 
 class _Sensor:
-    """Sees a new obstacle in each observation; the previous one is gone."""
+    """With `obstacles`, sees a new one in each observation; the previous one is gone."""
 
     ttl_ms = 60_000
 
-    def __init__(self, device: str, rate: float) -> None:
+    def __init__(self, device: str, rate: float, *, obstacles: bool = True) -> None:
+        self._has_obstacles = obstacles
         self._every_ns = round(1e9 / rate)
         self._offset_ns = crc32(device.encode()) % 1_000 * self._every_ns // 1_000
 
@@ -194,13 +239,13 @@ class _Sensor:
             await asyncio.sleep(max(0, due_ns - time.monotonic_ns()) / 1e9)
             reading = JunctionReading(float(tick_s), 1, (1, 2, 3, 4), (2, 3, 4, 5), (5.0,) * 4, 1)
             sighting = Sighting(f"{_SEEN}{due_ns}", "vehicle", "north", 10.0)
-            yield Observation(due_ns, reading, (sighting,))
+            yield Observation(due_ns, reading, (sighting,) if self._has_obstacles else ())
             due_ns, tick_s = due_ns + self._every_ns, tick_s + 1
 
 
 def sensor(device: str, options: Mapping[str, Any]) -> _Sensor:
     """Create the sensor for `[sensor] factory`."""
-    return _Sensor(device, options["rate"])
+    return _Sensor(device, **options)
 
 
 class _Features:

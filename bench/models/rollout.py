@@ -1,4 +1,4 @@
-"""The first part of `models`: ten devices fetch a version that one of them has, while all publish obstacles.
+"""The rollouts and rollbacks of `models`: devices switch to a version that one has, while all publish obstacles.
 
 Complete devices (`model_device.py`), each with its worker, form a ring in which each is also linked to the one after
 the next. The version is published on the first device, and the window ends when the last device runs it. Quiet windows
@@ -14,25 +14,27 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.figures import median, percentile
+from bench.common.progress import in_parts
 from bench.fleets.requests import ask_all, link_devices
+from bench.models.switches import as_rollback, switch
 from bench.models.versions import SignableVersion, VersionSigner, make_versions
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
+    from collections.abc import Callable, Iterator
 
     from bench.common.processes import Processes, RoleProcess
     from bench.common.result import BenchResult
 
-__all__ = ["roll_out"]
+__all__ = ["roll_out", "time_new_versions", "time_rollbacks"]
 
 SETTLE_S: Final = 1.0
 """Pause between two windows, so that one does not affect the next."""
 ARRIVAL_S: Final = 60.0
 """Time for obstacles to be acknowledged and to arrive everywhere; later ones count as missing."""
 POLL_S: Final = 0.3
-WITHIN_S: Final = 60.0
+REPEAT_S: Final = 60.0
+"""No further rollout starts after this time. Busy devices slow their fetch down, to half a minute for each version."""
 
 
 async def roll_out(
@@ -45,14 +47,10 @@ async def roll_out(
     rate: float,
 ) -> None:
     """Measure windows of both kinds; each device reports an obstacle and runs an inference `rate` times a second."""
-    folder, fleet = processes.directory("versions"), processes.directory("fleet")
-    versions = await asyncio.to_thread(make_versions, folder, network, windows + 1)
-    members = await _start(processes, devices, rate, folder, fleet)
-    operator = VersionSigner(fleet)
-    await _publish(members, operator, versions[0])  # warms up
+    members, operator, versions = await _start(processes, network, devices, rate, windows + 1)
     quiet: list[_RolloutWindow] = []
     busy: list[_RolloutWindow] = []
-    for version in versions[1:]:
+    for version in _while_there_is_time(versions[1:]):
         await asyncio.sleep(SETTLE_S)
         busy.append(await _publish(members, operator, version))
         await asyncio.sleep(SETTLE_S)
@@ -60,17 +58,73 @@ async def roll_out(
     _report(result, quiet, busy, versions[0].size_bytes)
 
 
+async def time_new_versions(
+    processes: Processes,
+    result: BenchResult,
+    network: Callable[[int], bytes],
+    *,
+    devices: int,
+    times: int,
+    rate: float,
+) -> None:
+    """Measure the time from a new version's manifest until all devices have switched."""
+    members, operator, versions = await _start(processes, network, devices, rate, times + 1)
+    switches = []
+    for version in _while_there_is_time(versions[1:]):
+        await asyncio.sleep(SETTLE_S)
+        switches.append(await switch(members, operator, version.draft))
+    result.ratios["new_version_ms"] = median(each.ms for each in switches)
+
+
+async def time_rollbacks(
+    processes: Processes,
+    result: BenchResult,
+    network: Callable[[int], bytes],
+    *,
+    devices: int,
+    times: int,
+    rate: float,
+) -> None:
+    """Go back and forth between two versions. Measure until all devices have switched, and until all give results."""
+    members, operator, versions = await _start(
+        processes, network, devices, rate, 2, obstacles=False
+    )
+    await switch(members, operator, versions[1].draft)
+    await ask_all(members, "record_results")
+    switched_ms, results_ms = [], []
+    for number in in_parts(range(times), "rollback"):
+        await asyncio.sleep(SETTLE_S)
+        draft = as_rollback(versions[number % 2].draft)
+        switched = await switch(members, operator, draft)
+        results_ns = await ask_all(
+            members, "first_result", version=draft.version, within_s=ARRIVAL_S
+        )
+        switched_ms.append(switched.ms)
+        results_ms.append((max(results_ns) - switched.began_ns) / 1e6)
+    result.ratios |= {"rollback_ms": median(switched_ms), "rollback_results_ms": median(results_ms)}
+
+
+def _while_there_is_time(versions: list[SignableVersion]) -> Iterator[SignableVersion]:
+    ends_s = time.monotonic() + REPEAT_S
+    return (each for each in in_parts(versions, "version") if time.monotonic() < ends_s)
+
+
+def _obstacle_ms(windows: list[_RolloutWindow], percent: float) -> float:
+    """Return a percentile over all windows, since a single one has too few obstacles."""
+    return percentile([ms for window in windows for ms in window.latencies_ms], percent)
+
+
 def _report(
     result: BenchResult, quiet: list[_RolloutWindow], busy: list[_RolloutWindow], size_bytes: int
 ) -> None:
-    """Add medians over the windows, and ratios and differences of neighbouring ones."""
+    """Add the figures of both kinds of windows, and compare them."""
     for name, windows in (("quiet", quiet), ("during a rollout", busy)):
         result.add(
             name,
             seconds=median([window.seconds for window in windows]),
             obstacles=sum(window.published for window in windows),
-            obstacle_p50_ms=median([percentile(window.latencies_ms, 50) for window in windows]),
-            obstacle_p99_ms=median([percentile(window.latencies_ms, 99) for window in windows]),
+            obstacle_p50_ms=_obstacle_ms(windows, 50),
+            obstacle_p99_ms=_obstacle_ms(windows, 99),
             decision_p99_ms=median(
                 [percentile(window.decision_latencies_ms, 99) for window in windows]
             ),
@@ -79,15 +133,13 @@ def _report(
             publisher_mb=median([window.publisher_bytes for window in windows]) / 1e6,
             cpu_cores=median([window.cpu_s / window.seconds for window in windows]),
         )
-    pairs = [
-        (percentile(before.latencies_ms, 99), percentile(during.latencies_ms, 99))
-        for before, during in zip(quiet, busy, strict=True)
-    ]
+    quiet_ms, busy_ms = _obstacle_ms(quiet, 99), _obstacle_ms(busy, 99)
     result.ratios |= {
         "all_swapped_s": median([window.seconds for window in busy]),
         "publisher_copies": median([window.publisher_bytes for window in busy]) / size_bytes,
-        "obstacle_p99_over_quiet": median([during / before for before, during in pairs]),
-        "obstacle_p99_more_ms": median([during - before for before, during in pairs]),
+        "obstacle_p99_ms": busy_ms,
+        "obstacle_p99_over_quiet": busy_ms / quiet_ms,
+        "obstacle_p99_more_ms": busy_ms - quiet_ms,
     }
     if missing := sum(window.missing for window in (*quiet, *busy)):
         result.problems.append(f"{missing} obstacles did not arrive")
@@ -116,9 +168,17 @@ class _RolloutWindow:
 
 
 async def _start(
-    processes: Processes, devices: int, rate: float, folder: Path, fleet: Path
-) -> list[RoleProcess]:
-    """Start all devices, and return when every link is up. The first device has the versions."""
+    processes: Processes,
+    network: Callable[[int], bytes],
+    devices: int,
+    rate: float,
+    count: int,
+    *,
+    obstacles: bool = True,
+) -> tuple[list[RoleProcess], VersionSigner, list[SignableVersion]]:
+    """Start all devices, and return when they run the first of `count` versions. The first device has them all."""
+    folder, fleet = processes.directory("versions"), processes.directory("fleet")
+    versions = await asyncio.to_thread(make_versions, folder, network, count)
     names = [f"d{number}" for number in range(devices)]
     await asyncio.to_thread(make_fleet, fleet, "bench", names)
     members = [
@@ -130,12 +190,15 @@ async def _start(
             identity=str(identity_of(fleet, name)),
             models=str(folder) if name == names[0] else None,
             rate=rate,
+            obstacles=obstacles,
         )
         for name in names  # one after the other, because each start needs the CPU
     ]
     edges = {frozenset((n, (n + step) % devices)) for n in range(devices) for step in (1, 2)}
     await link_devices(members, [(min(edge), max(edge)) for edge in edges])
-    return members
+    operator = VersionSigner(fleet)
+    await switch(members, operator, versions[0].draft)
+    return members, operator, versions
 
 
 async def _publish(
@@ -143,10 +206,7 @@ async def _publish(
 ) -> _RolloutWindow:
     """Publish a version on the first device; the window ends when all devices run it."""
     before = await ask_all(devices, "counted")
-    manifest = operator.sign(version.draft).decode()
-    began_ns: int = await devices[0].ask("publish", manifest=manifest)
-    active: list[int] = await ask_all(devices, "active", sha256=version.sha256, within_s=WITHIN_S)
-    return await _finish_window(devices, before, began_ns, max(active))
+    return await _finish_window(devices, before, *await switch(devices, operator, version.draft))
 
 
 async def _quiet(devices: list[RoleProcess], seconds: float) -> _RolloutWindow:

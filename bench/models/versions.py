@@ -31,7 +31,6 @@ class SignableVersion(NamedTuple):
     """A version whose files are in the folder."""
 
     draft: Draft
-    sha256: str
     size_bytes: int
 
 
@@ -49,7 +48,7 @@ def _make(folder: Path, version: str, data: bytes) -> SignableVersion:
     draft, contents = pack(described, [("network.tflite", data)])
     write_package(folder / f"{MODEL}-{version}", draft, contents)
     content = draft.variants[0].content
-    return SignableVersion(draft, content.sha256, content.size_bytes)
+    return SignableVersion(draft, content.size_bytes)
 
 
 class VersionSigner:

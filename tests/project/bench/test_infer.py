@@ -29,7 +29,7 @@ async def test_infer_measures_everything():
     busy = found["systems"]["5,000 messages a second"]
     assert busy["decisions"] > 0
     assert busy["messages_per_s"] > 0
-    assert found["ratios"]["bad_models_survived"] == infer.QUICK.bad_models
+    assert found["ratios"]["bad_models_survived"] == 1
     bad = found["systems"]["bad models"]
     assert bad["wrong_outputs"] == 0
     assert bad["inferences"] > bad["files"]

@@ -19,14 +19,21 @@ async def test_version_reaches_every_device_without_loss():
     assert set(found["ratios"]) == {
         "all_swapped_s",
         "publisher_copies",
+        "obstacle_p99_ms",
         "obstacle_p99_over_quiet",
         "obstacle_p99_more_ms",
     }
     busy = found["systems"]["during a rollout"]
-    assert busy["obstacles"] > 0
-    assert busy["obstacle_p99_ms"] > 0
+    assert (busy["obstacle_p99_ms"] > 0) == (busy["obstacles"] > 0)  # a quick rollout may have none
     assert busy["inferences_failed"] == 0
     assert 1 <= found["ratios"]["publisher_copies"] <= 3
+
+
+@pytest.mark.long
+async def test_new_version_and_rollback_are_timed():
+    ratios = (await measured("new", "rollback"))["ratios"]
+    assert set(ratios) == {"new_version_ms", "rollback_ms", "rollback_results_ms"}
+    assert min(ratios.values()) > 0, "the earlier run of a version does not count"
 
 
 @pytest.mark.long

@@ -15,18 +15,19 @@ Before.
 | heal `other` | without a target | 1 | 0.1.0 |
 | slow `other` | of another benchmark | 1 | 0.1.0 |
 """
+TABLE = "| `heal`, taken with 0.1.0 | a | b |\n|---|---:|---:|\n| `p50_ms`: median | 1 | 2 |\n\nAfter.\n"
 
 
 @pytest.fixture
 def update(tmp_path, monkeypatch):
-    def update(ratios, problems=()):
+    def update(ratios, problems=(), systems=None, old=OLD):
         machine = {"flockmq": "0.7.0", "load_before": 0.21}
         result = {"name": "heal", "machine": machine, "ratios": ratios, "problems": problems}
-        (tmp_path / "heal.json").write_text(json.dumps(result))
+        (tmp_path / "heal.json").write_text(json.dumps(result | {"systems": systems}))
         (tmp_path / "failed.json").touch()
         monkeypatch.setattr(page, "PAGE", tmp_path / "page.md")
         monkeypatch.setattr("sys.argv", ["page", *map(str, tmp_path.glob("*.json"))])
-        page.PAGE.write_text(OLD)
+        page.PAGE.write_text(old)
         assert page.main() == 0
         return page.PAGE.read_text()
 
@@ -40,6 +41,15 @@ def test_results_replace_their_own_rows_only(update):
         "| heal `other` | without a target | 1.25 | 0.7.0, load 0.2 |",
         OLD.splitlines()[-1],
     ]
+
+
+def test_table_of_systems_is_filled_in_as_a_whole_or_not_at_all(update):
+    systems = {"b": {"p50_ms": 7.5}, "a": {}}
+    new = TABLE.replace("0.1.0", "0.7.0, load 0.2").replace("1 | 2", "- | 7.5")
+    assert update({}, systems=systems, old=TABLE) == new
+    assert update({}, systems={"b": systems["b"]}, old=TABLE) == TABLE
+    by_hand = TABLE.replace("`p50_ms`: ", "")
+    assert update({}, systems=systems, old=by_hand) == by_hand
 
 
 def test_figures_that_were_not_measured_stay(update):

@@ -1,12 +1,18 @@
-"""`sites` with few devices: the simulated city works as a whole, and each figure can be measured."""
+"""`sites` and `backbone` with few devices: the simulated city works as a whole, and each figure can be measured."""
 
 import pytest
 
-from bench.benchmarks import sites
+from bench.benchmarks import backbone, sites
 from bench.city.city import CityPlan
 from bench.city.export_traffic import sent_bytes
+from bench.city.real_junction import difference_percent
+from bench.city.scaling import queue_waits_ms
 from bench.city.simulated import simulate
+from bench.city.split_model import history_at, model_file, quantised, run_whole
+from bench.city.split_roles import Forecast
 from bench.common.targets import TARGETS
+from bench.radio import namespaces
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from tests.broker.bridge.brokers import needs_mosquitto
 
 
@@ -27,9 +33,32 @@ def test_site_sends_everything_once_however_many_want_it():
     assert sent_bytes(10, 60) < 1.1 * sent_bytes(1, 60)
 
 
+def test_simulated_server_agrees_with_queueing_theory():
+    waits_ms = queue_waits_ms(per_ms=0.25, service_ms=2, cores=1)
+    assert sum(waits_ms) / len(waits_ms) == pytest.approx(1, rel=0.05)  # Pollaczek-Khinchine
+
+
+@pytest.mark.slow
+def test_difference_shows_another_input_of_the_light_or_the_camera():
+    queues = [1, 2, 3, 4]
+    values = run_whole(find_runtime().load(model_file(), 1), quantised(history_at(5)), queues)
+    assert difference_percent([Forecast(5, 0, values, [queues])]) == 0
+    assert difference_percent([Forecast(5, 0, values, [[9, 2, 3, 4]])]) > 1
+    assert difference_percent([Forecast(50, 0, values, [queues])]) > 1
+
+
+@pytest.mark.long
+async def test_split_forecaster_gives_the_results_of_the_whole_one():
+    if reason := namespaces.missing():
+        pytest.skip(reason)
+    split, central, city = (await sites.run(quick=True)).systems.values()
+    assert split["difference_percent"] == central["difference_percent"] == 0
+    assert split["light_mbit_s"] < split["gateway_mbit_s"] < city["split_max_mbit_s"]
+
+
 @needs_mosquitto
 @pytest.mark.long
 async def test_each_figure_is_measured():
-    found = (await sites.run(quick=True)).json()
-    assert set(found["ratios"]) == set(TARGETS["sites"])
+    found = (await backbone.run(quick=True)).json()
+    assert set(found["ratios"]) == set(TARGETS["backbone"])
     assert found["ratios"]["model_bytes"] < 1.5

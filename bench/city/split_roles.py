@@ -1,0 +1,183 @@
+"""The machines of one real junction: three devices that each run a stage, or a client and its central server.
+
+Capture number n is due at n / FORECASTS_PER_S on the monotonic clock, which all processes share.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import numpy as np
+
+from bench.city.junction import FORECASTS_PER_S
+from bench.city.split_model import history_at, quantised, queues_at, run_whole
+from bench.common.processes import BenchFailed, run_flockmq
+from bench.common.role import BenchRole
+from bench.common.waiting import until
+from bench.models.model_device import SITE
+from bench.placement.central import CentralServer, ServerConnection
+from bench.radio.namespaces import enter
+from flockmq_agent.apps.traffic.features import APPROACHES, INPUT_SHAPE
+from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.device import Device
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Forecast", "ForecastServer", "Light", "RecordedCamera", "ServerClient", "StageDevice"]
+
+FORECAST_S: Final = 60.0
+
+
+class Forecast(NamedTuple):
+    """A result, as it has reached the junction."""
+
+    number: int
+    at_s: float
+    values: list[float]
+    queues: list[list[int]]
+    """The values that the light's input had between the capture and the result."""
+
+    @property
+    def captured_s(self) -> float:
+        """When the capture was due."""
+        return self.number / FORECASTS_PER_S
+
+
+async def _captures() -> AsyncIterator[int]:
+    """Yield the number of each capture when it is due."""
+    await asyncio.to_thread(history_at, 0)  # reads the recordings
+    for number in count(int(time.monotonic() * FORECASTS_PER_S) + 1):
+        await asyncio.sleep(number / FORECASTS_PER_S - time.monotonic())
+        yield number
+
+
+class RecordedCamera:
+    """The camera's sensor, and its features. A reading's `tick_s` is the number of its capture."""
+
+    ttl_ms = 60_000
+    horizon_s = 0.0
+
+    def __init__(self, _device: str, _options: Mapping[str, Any]) -> None:
+        self._number = 0
+
+    async def observations(self) -> AsyncIterator[Observation]:
+        """Yield a reading for each capture."""
+        async for number in _captures():
+            reading = JunctionReading(float(number), 0, (0,) * 4, (0,) * 4, (0.0,) * 4, 1)
+            yield Observation(time.monotonic_ns(), reading, ())
+
+    def note(self, observation: Observation, _world: Snapshot) -> None:
+        """Record the capture's number."""
+        assert isinstance(observation.reading, JunctionReading)
+        self._number = int(observation.reading.tick_s)
+
+    def fill(self, into: FloatArray) -> None:
+        """Write the capture's history."""
+        into[...] = history_at(self._number)
+
+    def state_age_ns(self) -> int:
+        """Return 0, since no state of other devices is used."""
+        return 0
+
+
+class _Receiver(BenchRole):
+    """Records forecasts."""
+
+    def __init__(self) -> None:
+        self._forecasts: list[Forecast] = []
+
+    async def forecasts(self) -> list[Forecast]:
+        """Wait for the forecast of a capture that is not yet due, and return all so far."""
+        now_s, found = time.monotonic(), self._forecasts
+        if not await until(
+            lambda: bool(found) and found[-1].captured_s > now_s, within_s=FORECAST_S
+        ):
+            raise BenchFailed(f"no forecast within {FORECAST_S:g} s")
+        return found
+
+
+class StageDevice(BenchRole):
+    """A device that runs a stage."""
+
+    async def open(self, *, namespace: str, config: dict[str, Any]) -> None:
+        """Start."""
+        enter(namespace)
+        self._device = Device(load(config))
+        await self._device.start()
+
+    async def publish_model(self, *, package: str, identity: str) -> None:
+        """Upload and publish a version."""
+        await run_flockmq("model", "publish", package, "--identity", identity)
+
+    async def close(self) -> None:
+        """Stop."""
+        await self._device.stop()
+
+
+class Light(StageDevice, _Receiver):
+    """The device with the last stage. It measures its queues once a second."""
+
+    async def open(self, *, namespace: str, config: dict[str, Any]) -> None:
+        """Start."""
+        await super().open(namespace=namespace, config=config)
+        self._queues: list[tuple[float, list[int]]] = []
+        self._device.node.subscribe(self._on_messages)
+        self._measuring = asyncio.create_task(self._measure())
+
+    async def _measure(self) -> None:
+        for second in count(int(time.monotonic())):
+            reading = json.dumps({"queues": queues_at(second)}).encode()
+            self._device.node.publish_nowait(f"flock/v1/{SITE}/sensor/light/loops", reading)
+            await asyncio.sleep(1)
+
+    def _on_messages(self, batch: list[Delivered]) -> None:
+        now_s = time.monotonic()
+        for message in batch:
+            if message.topic.endswith("/sensor/light/loops"):
+                self._queues.append((now_s, json.loads(message.payload)["queues"]))
+            elif "/inference/light/" in message.topic:
+                result = json.loads(message.payload)
+                number, (values,) = int(result["tick_s"]), result["outputs"]["expected"]
+                changes = sum(at_s > number / FORECASTS_PER_S for at_s, _ in self._queues)
+                queues = [each for _, each in self._queues[-changes - 1 :]]
+                self._forecasts.append(Forecast(number, now_s, values, queues))
+
+
+class ForecastServer(CentralServer):
+    """Runs the whole model. A request has a byte for each queue, and then the quantised history."""
+
+    def _answer(self, request: bytes) -> list[float]:
+        history = np.frombuffer(request[APPROACHES:], np.int8).reshape(INPUT_SHAPE)
+        return run_whole(self._backend, history, list(request[:APPROACHES]))
+
+
+class ServerClient(_Receiver):
+    """Stands for both camera and light: it sends their inputs to the server, and gets the forecast."""
+
+    async def open(self, *, namespace: str) -> None:
+        """Start."""
+        enter(namespace)
+        self._server = ServerConnection()
+        await self._server.open()
+        self._capturing = asyncio.create_task(self._capture())
+
+    async def _capture(self) -> None:
+        async with asyncio.TaskGroup() as requests:
+            async for number in _captures():
+                requests.create_task(self._ask(number))
+
+    async def _ask(self, number: int) -> None:
+        queues = queues_at(number // FORECASTS_PER_S)
+        values = await self._server.ask(bytes(queues) + quantised(history_at(number)).tobytes())
+        self._forecasts.append(Forecast(number, time.monotonic(), values, [queues]))

@@ -1,0 +1,1 @@
+"""The parts of `placement`, and the central server that `sites` shares with it."""
