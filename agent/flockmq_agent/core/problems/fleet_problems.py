@@ -73,6 +73,25 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
                 "model", f"{name} version {status.version} {state_phrase(status.state)}, and {runs}", status.reason,
                 "publish a corrected version, or the previous one again", NOTE, device, name,
             )  # fmt: skip
+    yield from _unread_versions(world, states)
+
+
+def _unread_versions(world: Snapshot, states: Mapping[str, str]) -> Iterator[ProblemFinding]:
+    """Yield the devices that cannot read the manifest that others follow. Their own status still says `active`."""
+    statuses = [
+        (device, each)
+        for (device, _), each in world.model_status.items()
+        if states.get(device) == "up"
+    ]
+    followed = {each.name: each for _, each in statuses if "unreadable" not in each.refused}
+    for device, status in statuses:
+        other = followed.get(status.name, status)
+        if "unreadable" in status.refused and other.manifest != status.manifest:
+            yield ProblemFinding(
+                "model", f"{status.name} stays at version {status.version}, while other devices have {other.version}",
+                "this device cannot read a published version", "upgrade flockmq on it", NOTE, device,
+                f"{status.name}/unreadable", after_s=UNHEARD_S,
+            )  # fmt: skip
 
 
 def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[ProblemFinding]:

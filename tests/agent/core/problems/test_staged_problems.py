@@ -64,6 +64,14 @@ def failed_model():
     return delivered("b", clock(), topic, made)
 
 
+def active_model(device, version, **refused):
+    topic = topic_names.model_status_topic(site=SITE, device=device, name="pump")
+    made = messages.ModelStatus(
+        "pump", version, version * 64, version * 64, "active", "", WALL_MS, version, refused
+    )
+    return delivered(device, clock(), topic, made)
+
+
 class Staged(NamedTuple):
     """A problem, and what people should read."""
 
@@ -150,6 +158,10 @@ STAGED = [
         {"retained": {"not_retained": 3, "last_not_retained": "home/x"}},
     ),
     Staged("b: pump version 2 has failed", "it needs 4 inputs", "publish a corrected version", heard=(failed_model(),)),
+    Staged(
+        "b: pump stays at version 1", "cannot read", "upgrade flockmq",
+        heard=(active_model("a", "2"), active_model("b", "1", unreadable=1)),
+    ),
     Staged("b: the CPU is too hot", "is 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
     Staged(
         "a: the bridge plant is away", "refused", "check that the broker",
