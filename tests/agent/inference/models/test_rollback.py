@@ -154,3 +154,21 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
         "the broker closed the connection; version 1 may be published all the same, so repeat this with "
         "`flockmq model rollback forecast --to 1`: without --to, it could return to the version that you replace"
     )
+
+
+def test_operator_overrules_the_readers_for_one_rollback(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", "active")
+    desk.publish("2", "active")
+    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, ignores_readers=True))
+    rollout = prepared.earlier.signed.manifest.rollout
+    assert rollout.ignores_readers and rollout.is_urgent
+
+
+def test_rollback_undoes_a_version_that_has_only_another_usage(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    for version, rate in (("1", 16_000), ("2", 8_000)):
+        draft = manifest(version=version).with_usage(constants={"sr": rate})
+        signer = Signer(desk.identity, desk.fleet.retained)
+        desk.add(sign_version(draft, desk.fleet, signer, days=1), "active")
+    assert desk.roll_back() == "1"

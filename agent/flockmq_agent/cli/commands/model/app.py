@@ -353,6 +353,7 @@ def rollback(
         str | None, typer.Option(help="Version to go back to; by default the previous one.")
     ] = None,
     days: Days = 365,
+    ignore_readers: IgnoreReaders = False,
     json: Json = False,
 ) -> None:
     """Publish an earlier version again.
@@ -364,7 +365,10 @@ def rollback(
     from flockmq_agent.cli.output.text import print_result
 
     target = connection.target()
-    print_result(lambda: model_publish.rollback(name, to, target, days), as_json=json)
+    print_result(
+        lambda: model_publish.rollback(name, to, target, days, ignores_readers=ignore_readers),
+        as_json=json,
+    )
 
 
 @app.command()

@@ -146,7 +146,9 @@ def _publish_to_sites(package: Package, target: Target, settings: PublishSetting
     return published[0]
 
 
-def rollback(name: str, version: str | None, target: Target, days: float) -> PublishResult:
+def rollback(
+    name: str, version: str | None, target: Target, days: float, *, ignores_readers: bool = False
+) -> PublishResult:
     """Publish an earlier version with a new counter.
 
     Raises:
@@ -162,7 +164,9 @@ def rollback(name: str, version: str | None, target: Target, days: float) -> Pub
         )
 
     async def run() -> RollbackResult:
-        prepared = await prepare_rollback(name, target, identity, version=version, days=days)
+        prepared = await prepare_rollback(
+            name, target, identity, version=version, days=days, ignores_readers=ignores_readers
+        )
         return await prepared.publish()
 
     published, lines = asyncio.run(run())

@@ -121,6 +121,7 @@ async def prepare_rollback(
     version: str | None = None,
     replaces: str | None = None,
     days: float = ROLLBACK_DAYS,
+    ignores_readers: bool = False,
 ) -> PreparedRollback:
     """Sign an earlier version again, and upload its files.
 
@@ -133,6 +134,7 @@ async def prepare_rollback(
         replaces: Precondition: this version must be current, and its predecessor must be in the identity folder. None
             accepts any.
         days: For how long devices may adopt the version.
+        ignores_readers: See `RolloutPolicy`. The choice at the first publication does not count.
 
     Raises:
         ModelMissing: The operator's identity folder has no such version.
@@ -142,7 +144,16 @@ async def prepare_rollback(
         NoDevice: No device answers.
     """
     fleet = await fetch_retained(access, topics_of(name))
-    earlier = await asyncio.to_thread(_sign_earlier, name, fleet, identity, version, replaces, days)
+    earlier = await asyncio.to_thread(
+        _sign_earlier,
+        name,
+        fleet,
+        identity,
+        version,
+        replaces,
+        days,
+        ignores_readers=ignores_readers,
+    )
     signed, _, package = earlier
     try:
         uploaded = await upload(access, fleet, signed.payload, signed.manifest, package)
@@ -158,6 +169,8 @@ def _sign_earlier(
     version: str | None,
     replaces: str | None,
     days: float,
+    *,
+    ignores_readers: bool,
 ) -> _Earlier:
     """Find the version to go back to, and sign it with a new counter."""
     known = _with_states(read_published(identity, fleet.site, name), fleet, name)
@@ -178,8 +191,9 @@ def _sign_earlier(
         )
     package = _package_of(old, folder)
     draft = old if package is not None else msgspec.structs.replace(old, deltas=())
-    if not unused and old.counter != current.counter:
-        draft = msgspec.structs.replace(draft, rollout=AT_ONCE)
+    rollout = AT_ONCE if not unused and old.counter != current.counter else old.rollout
+    rollout = msgspec.structs.replace(rollout, ignores_readers=ignores_readers or msgspec.UNSET)
+    draft = msgspec.structs.replace(draft, rollout=rollout)
     return _Earlier(sign_version(draft, fleet, signer, days, replace_cases=True), folder, package)
 
 
@@ -243,8 +257,8 @@ def _is_rejected(version: PublishedVersion, known: list[PublishedVersion]) -> bo
 
 
 def _used_files(manifest: Manifest) -> tuple[object, ...]:
-    """Return the files of a version that a device uses: the variants and the labels."""
-    return manifest.variants, manifest.labels
+    """Return what determines the results of a version: its variants, its labels and its usage."""
+    return manifest.variants, manifest.labels, manifest.usage
 
 
 def _package_of(old: Manifest, folder: Path | None) -> Package | None:
