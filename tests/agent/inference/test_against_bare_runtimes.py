@@ -191,7 +191,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
         helper = (await stack.enter_async_context(workbench.device(shares, "helper", pi))).device
         await until(lambda: runner(helper).served("m").id, "the helper's model")
         answers = [await over_http(helper, each) for each in kind.given]
-        if kind.streams:
+        if draft.usage.feedback:
             assert "runs only in [model]" in printed and "runs only in [model]" in answers[0]
         else:
             kind.check(answers)
@@ -202,7 +202,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
                 await pi.device.infer("m", [0])
             return
         await offered(pi.device, "m", "helper")
-        for inputs in (kind.given, kind.readings):
+        for inputs in (kind.given,) if kind.streams else (kind.given, kind.readings):
             kind.check(
                 [
                     {"y": (await pi.device.infer("m", each["x"], timeout=60)).output}
@@ -213,6 +213,10 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
             "flockmq_agent.inference.offload.client.OffloadingClient.own_ms", 10_000
         )
         results = [await pi.ask(each) for each in kind.readings]
+        if kind.streams:
+            assert "[ask] does not offload it" in printed
+            assert all(each.get("by") != "helper" for each in results)
+            return
         assert {each["by"] for each in results} == {"helper"}
         kind.check([each["outputs"] for each in results])
 

@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.errors import ConfigError, NoAnswer
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
@@ -17,6 +17,7 @@ from flockmq_agent.inference.local.input_adapter import Trigger
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX, ReadingQueue
 from flockmq_agent.inference.models.rollout.trial import sample_features
 from tests.agent.inference import model_kinds as kinds
+from tests.agent.inference.offload.fleet import offered
 from tests.agent.inference.workbench import MODEL
 from tests.support.waiting import until
 
@@ -88,6 +89,33 @@ async def test_lstm_in_a_package_of_an_earlier_release_passes_its_trial_and_is_c
         for _ in range(2):
             outputs = (await pi.ask({"x": x}))["outputs"]
             assert np.array(outputs["y"]) == pytest.approx(kinds.bare(kinds.lstm())({"x": x})["y"])
+
+
+@pytest.mark.slow
+async def test_program_continues_its_own_state_on_one_helper_or_is_told(workbench):
+    """The package declares no state, like those up to release 0.7.0."""
+    draft = msgspec.structs.replace(workbench.version(kinds.accumulator()), declared=msgspec.UNSET)
+    shares = '[share]\nmodels = ["m"]'
+
+    async def add_one(running):
+        return (await running.device.infer("m", [[1]], timeout=60)).output.item()
+
+    async with (
+        workbench.device(f"{TABLE}[ask]") as pi,
+        workbench.device(f"{TABLE}[ask]", "other", pi) as other,
+    ):
+        await pi.publish(draft)
+        async with workbench.device(shares, "a", pi):
+            for each in (pi, other):
+                await offered(each.device, "m", "a")
+            assert [await add_one(each) for each in (pi, pi, pi, other, other)] == [1, 2, 3, 1, 2]
+            with pytest.raises(NoAnswer, match="one caller at a time"):
+                await add_one(pi)
+            assert await add_one(pi) == 1
+            async with workbench.device(shares, "b", pi):
+                await offered(pi.device, "m", "a", "b")
+                assert [await add_one(pi) for _ in range(20)] == list(range(2, 22))
+        assert await totals(pi, 5) == [5]
 
 
 def test_pause_restarts_the_state_only_behind_the_waiting_readings():

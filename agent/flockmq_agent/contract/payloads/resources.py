@@ -29,7 +29,7 @@ from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
 __all__ = ["Offer", "Resources"]
 
 
-class Offer(msgspec.Struct, frozen=True, gc=False):
+class Offer(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A model, or a stage of a model, that a device serves to other devices."""
 
     id: Sha256
@@ -41,6 +41,8 @@ class Offer(msgspec.Struct, frozen=True, gc=False):
     """Typical duration of an inference."""
     waiting: Annotated[int, Meta(ge=0, le=10_000)]
     """The number of queued and running requests."""
+    streams: bool = False
+    """Whether the model keeps its state between requests, so that a caller must stay with this device."""
 
 
 class Resources(Payload, frozen=True, omit_defaults=True):

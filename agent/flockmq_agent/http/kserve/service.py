@@ -12,7 +12,6 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.version import version
-from flockmq_agent.core.interfaces.backend import StateKind
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX
 from flockmq_agent.http.kserve.tensors import FLOAT, datatype_of
@@ -98,7 +97,7 @@ class OpenInference:
         except InferenceRefusedError:
             return False
         manifest = self._manifest(name, version)
-        if manifest.usage.state is StateKind.KEPT:
+        if manifest.usage.feedback:
             return False
         if not manifest.plain:
             return self._local_model(name) is not None
@@ -148,7 +147,7 @@ class OpenInference:
             InferenceRefusedError: The request is invalid, or no device answered.
         """
         manifest = self._manifest(name, version)
-        if manifest.usage.state is StateKind.KEPT:
+        if manifest.usage.feedback:
             raise InferenceRefusedError(InferenceErrorCode.INVALID, manifest.why_not_shared)
         if manifest.tensors is not None:
             return await self._infer_named(manifest, inputs, outputs, _timeout_s(timeout_us))

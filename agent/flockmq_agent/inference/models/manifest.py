@@ -36,7 +36,7 @@ from msgspec import Meta
 from flockmq_agent.contract.limits import AT_MS_MAX
 from flockmq_agent.contract.payloads.base import Id, Sha256, Version
 from flockmq_agent.contract.text.printable import one_line
-from flockmq_agent.core.interfaces.backend import StateKind, TensorInfo
+from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
@@ -53,7 +53,6 @@ __all__ = [
     "MANIFEST_BYTES_MAX",
     "NOT_SHARED",
     "STAGES_MAX",
-    "STREAM_NOT_SHARED",
     "TENSOR_NAMES_MAX",
     "TENSOR_NAME_MAX",
     "Delta",
@@ -117,9 +116,7 @@ NOT_SHARED: Final = (
     "devices share only models with one input and one output of float32 or 8 bits, in fixed shapes"
 )
 """The reason why a model that is not plain cannot be offloaded to other devices."""
-STREAM_NOT_SHARED: Final = (
-    "a streaming model runs only in [model], on the device that has its state"
-)
+FEEDBACK_NOT_SHARED: Final = "a model whose outputs are fed back runs only in [model]"
 """The reason why such a model is neither offloaded nor served to programs."""
 
 GUARD: Final = {"kind": "this version needs flockmq 0.8.0"}
@@ -369,8 +366,8 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def why_not_shared(self) -> str:
         """Why other devices and `fleet.infer` cannot ask for the whole model; empty if they can."""
-        if self.usage.state is StateKind.KEPT:
-            return STREAM_NOT_SHARED
+        if self.usage.feedback:
+            return FEEDBACK_NOT_SHARED
         return "" if self.plain else NOT_SHARED
 
     def runs_like(self, other: "Draft") -> bool:

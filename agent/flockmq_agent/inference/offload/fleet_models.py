@@ -6,6 +6,8 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import numpy as np
+
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
@@ -78,7 +80,13 @@ class SharedModels:
         self.asked[name] = None
         tensor = manifest.inputs[0]
         try:
-            array = array_for(values, tensor.info, f"the input for {name}")
+            given = np.asarray(values)
+            if given.dtype.kind not in "biuf":  # such as a row from a CSV file or a database
+                given = given.astype(np.float64)
+        except (TypeError, ValueError, OverflowError) as error:
+            raise NoAnswer(f"the input for {name} is not an array of numbers: {error}") from None
+        try:
+            array = array_for(given, tensor.info, f"the input for {name}")
         except InputRefused as refused:
             raise NoAnswer(refused.reason) from None
         # The caller may reuse its array while the job waits.

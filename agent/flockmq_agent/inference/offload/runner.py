@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.inference.offload.limits import REFRESH_S, REMOTE_WORKERS_MAX
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
+from flockmq_agent.inference.offload.streams import OpenStreams
 from flockmq_agent.inference.offload.wire.messages import (
     SERVICE,
     DelegatedDecision,
     InferenceAnswer,
     InferenceRequest,
     StageReport,
+    StreamStep,
 )
 from flockmq_agent.inference.offload.wire.tensors import (
     InvalidTensorError,
@@ -80,6 +82,13 @@ class InferenceJob(NamedTuple):
     purpose: DelegatedDecision | None = None
     output_shape: tuple[int, ...] | None = None
     """The shape of the answer, if `stages` fix it."""
+    stream: StreamStep | None = None
+    """For a streaming model: the step that the sender of a relayed job has stated."""
+
+    @property
+    def stream_key(self) -> tuple[str, str]:
+        """What the jobs of one stream have in common."""
+        return self.wanted, self.caller
 
     @property
     def wanted(self) -> str:
@@ -135,6 +144,7 @@ class JobRunner:
         self._selector = selector
         self._served = served
         self._privacy = privacy
+        self._streams = OpenStreams()
         self.helped: dict[str, int] = {}
         """Number of requests answered, by requesting device."""
         self._refreshed_s = 0.0
@@ -188,12 +198,10 @@ class JobRunner:
                 where = f"{self._device} does not run" if job.here else "no device answers for"
                 raise JobRefusedError("unknown", f"{where} {job.wanted[:32]}")
             try:
-                packed, step, cached = await served.run(
-                    job.packed, job.due_s, own=job.own, caller=job.caller
-                )
+                packed, step, cached = await self._run_here(served, job)
             except JobRefusedError as refusal:
                 remote = None
-                if refusal.failure == "busy" and not job.here:
+                if refusal.failure == "busy" and not (job.here or served.streams):
                     remote = await self._try_remote_workers(job, None)
                 if remote is None:
                     raise
@@ -206,7 +214,17 @@ class JobRunner:
                     served.publish(packed, step.version, job.purpose, latency_ms)
                 return JobResult(packed, steps, kind)
             here = max(0, job.here - 1)
-            job = job._replace(packed=packed, stages=job.stages[1:], here=here)
+            job = job._replace(packed=packed, stages=job.stages[1:], here=here, stream=None)
+
+    async def _run_here(
+        self, served: ServedModel, job: InferenceJob
+    ) -> tuple[PackedTensor, StageReport, bool]:
+        """Run one stage on this device, which also numbers the steps of senders up to release 0.7.0."""
+        is_unnumbered = served.streams and job.stream is None
+        with self._streams.step(job.stream_key, self._device, streams=is_unnumbered) as step:
+            return await served.run(
+                job.packed, job.due_s, own=job.own, caller=job.caller, stream=job.stream or step
+            )
 
     async def run_remotely(self, job: InferenceJob) -> JobResult:
         """Run a job on remote workers only.
@@ -232,6 +250,14 @@ class JobRunner:
         Raises:
             JobRefusedError: The worker refuses, or does not answer in time.
         """
+        with self._streams.step(
+            job.stream_key, worker.device, streams=worker.offer.streams
+        ) as step:
+            return await self._send(worker, job, step, alone=alone)
+
+    async def _send(
+        self, worker: RemoteWorker, job: InferenceJob, step: StreamStep | None, *, alone: bool
+    ) -> JobResult:
         if self._privacy is not None and not job.relayed:
             _left_ms(job)  # raises if the deadline has passed, before any budget is spent
             job = job._replace(packed=await self._privacy.protect(job.packed))
@@ -243,6 +269,7 @@ class JobRunner:
             model=job.model,
             age_ms=max(0.0, (sent_s - job.captured_s) * 1000),
             purpose=job.purpose,
+            stream=step,
         )
         body = join(request, job.packed.data)
         self._selector.on_request_sent(device)
@@ -324,8 +351,11 @@ class JobRunner:
         tried: list[str] = []
         refusal: JobRefusedError | None = None
         at = job.purpose.at if job.purpose is not None and len(job.stages) < 2 else ""
-        if at == self._device:
+        holder = self._streams.holder(job.stream_key)
+        if at == self._device or (holder == self._device and served is not None):
             return None
+        if holder:
+            return await self._continue_stream(holder, job)
         for _ in range(TRIES_MAX):
             ranked = self.ranked(job.wanted, job.packed.size_bytes, tried)
             if at:
@@ -353,6 +383,17 @@ class JobRunner:
                 raise JobRefusedError("unreachable", refusal.reason)
             raise refusal
         return None
+
+    async def _continue_stream(self, holder: str, job: InferenceJob) -> JobResult:
+        """Send a job to the device that has its stream's state, and to no other. Raises JobRefusedError."""
+        for worker in self.ranked(job.wanted, job.packed.size_bytes):
+            if worker.device == holder:
+                return await self.ask(worker, job)
+        self._streams.end(job.stream_key)
+        raise JobRefusedError(
+            "unreachable",
+            f"{holder} had the model's state and is gone; the next request begins anew",
+        )
 
     def _refresh(self, now_s: float) -> None:
         """Reload the offers and round-trip times from the world, at most once per REFRESH_S."""
@@ -395,6 +436,7 @@ class JobRunner:
             here=1,
             purpose=request.purpose,
             caller=call.sender,
+            stream=request.stream,
         )
         served = self.served(job.wanted, own=False)
         if served is None:

@@ -42,9 +42,9 @@ from flockmq_agent.inference.offload.scheduling.worker_selection import (
     RemoteWorkerSelector,
     SelectionPenalties,
 )
+from flockmq_agent.inference.offload.serving.joined_inputs import JoinedInputs, describe_misfit
 from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
 from flockmq_agent.inference.offload.serving.served_model import ServedModel
-from flockmq_agent.inference.offload.serving.stage_inputs import StageInputs, describe_misfit
 from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
 from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLatencyPlan
 from flockmq_agent.inference.offload.strategies.staged import StagedPlan
@@ -91,6 +91,7 @@ class OffloadManager:
         world: The device's world.
         models: Tracks and rolls out model versions.
         main: The follower of the model in `[model]`; None if there is no such model.
+        stage_inputs: The `inputs` of `[share]`, if it has any.
     """
 
     def __init__(
@@ -101,15 +102,13 @@ class OffloadManager:
         world: World,
         models: DeviceModels,
         main: ModelFollower | None,
+        stage_inputs: JoinedInputs | None,
     ) -> None:
         self._device = config.device
         self._models = models
         self._config = config
         self._here = here
-        share = config.share
-        self.stage_inputs = (
-            StageInputs(share, world) if share is not None and share.inputs else None
-        )
+        self._stage_inputs = stage_inputs
         self._main = main
         self._main_name = config.model.name if config.model is not None else ""
         self._ask = config.ask
@@ -145,8 +144,8 @@ class OffloadManager:
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield what is wrong with the inputs and the results of last stages."""
-        if self.stage_inputs is not None:
-            yield from self.stage_inputs.problems()
+        if self._stage_inputs is not None:
+            yield from self._stage_inputs.problems()
         for served in self._served:
             yield from served.problems()
 
@@ -292,7 +291,7 @@ class OffloadManager:
     ) -> None:
         nice = NICE if shared else 0
         readers = Readers(self._config, model)
-        for path in self.stage_inputs.fields.paths if self.stage_inputs else ():
+        for path in self._stage_inputs.paths if self._stage_inputs else ():
             readers.add("an input of [share]", path)
 
         def describe_silenced(info: ModelInfo, running: ModelInfo | None) -> str:
@@ -315,7 +314,7 @@ class OffloadManager:
                 model,
                 stage,
                 describe_misfit=lambda info: (
-                    describe_misfit(self.stage_inputs, info) if stage else ""
+                    describe_misfit(self._stage_inputs, info) if stage else ""
                 ),
                 describe_silenced=describe_silenced,
             )
@@ -328,7 +327,7 @@ class OffloadManager:
             running,
             waiting_max,
             shared=shared,
-            inputs=self.stage_inputs,
+            inputs=self._stage_inputs,
             results=ResultTopic(self._here, model, readers),
         )
         self._clients.append(client)

@@ -53,6 +53,7 @@ def test_model_that_others_can_never_help_with_is_explained(stages, changes, why
         "name": "forecaster",
         "plain": True,
         "why_not_shared": "",
+        "usage": DRAFT.usage,
         "inputs": DRAFT.inputs,
         "stages": DRAFT.stages,
     }

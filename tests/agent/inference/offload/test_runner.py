@@ -86,6 +86,7 @@ class Model:
 
     expected_ms = 1_000.0
     stage = ""
+    streams = False
     waiting = 0
 
     def __init__(self, name, why_not=""):
@@ -99,7 +100,7 @@ class Model:
     def offer(self):
         return None if self.why_not else OFFER
 
-    async def run(self, packed, due_s, *, own, caller=""):
+    async def run(self, packed, due_s, *, own, caller="", stream=None):
         if time.monotonic() > due_s:
             raise JobRefusedError("late", "the deadline has passed")
         return packed, StageReport("a", self.name, "1", 0.0, 0.0), False
@@ -162,7 +163,7 @@ async def test_others_are_asked_while_the_own_version_does_not_run(device):
 
 
 def test_others_are_asked_if_the_own_queue_is_full(device):
-    async def refuse(packed, due_s, *, own, caller):
+    async def refuse(packed, due_s, *, own, caller, stream):
         raise JobRefusedError("busy", "5 requests are waiting")
 
     full = Model("m")
@@ -306,6 +307,16 @@ async def test_input_that_does_not_fit_is_refused_here(device, values):
     with pytest.raises(NoAnswer):
         await SharedModels(published, made.runner).infer("m", values, deadline_ms=1_000)
     assert made.calls.asked == []
+
+
+@pytest.mark.parametrize("values", [[["1", "2.5"]], np.array([[1, 2.5]], object)])
+async def test_program_may_give_numbers_as_text_or_objects(device, values):
+    tensors = [Tensor(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)]
+    manifest = SimpleNamespace(why_not_shared="", inputs=tensors, outputs=tensors)
+    models = SharedModels(
+        SimpleNamespace(manifest=lambda _: manifest), device(Model("m"), others=()).runner
+    )
+    assert (await models.infer("m", values, deadline_ms=1_000)).output.tolist() == [[1, 2.5]]
 
 
 @pytest.mark.parametrize(("here", "others"), [((), ("b", "c")), (("m",), ("b",))])

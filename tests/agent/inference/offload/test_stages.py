@@ -78,11 +78,12 @@ class SlowStage:
     """A stage that this device runs slowly, so that any other device seems quicker."""
 
     expected_ms = 1_000.0
+    streams = False
 
     def __init__(self, name):
         self.id = self.name = name
 
-    async def run(self, packed, due_s, *, own, caller=""):
+    async def run(self, packed, due_s, *, own, caller="", stream=None):
         return packed, StageReport("camera", self.name, "1", 0.0, 0.0), False
 
 

@@ -136,6 +136,8 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
         yield f"its state is cleared before each inference; for a streaming model, add --state {KEEP}"
     if usage.state is StateKind.KEPT:
         yield "it keeps its state between inferences, so devices give it every reading in order"
+        if not usage.feedback:
+            yield "[ask] does not offload it, and a device with [share] keeps the state of one caller at a time"
     if usage.joined:
         yield f"stage {draft.stages[-1].name} takes {', '.join(usage.joined)} from inputs in [share] of its device"
     if draft.why_not_shared:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from flockmq_agent.core.interfaces.backend import StateKind
 from flockmq_agent.core.reports.fields import OffloadedModelStatus
 from flockmq_agent.inference.models.manifest import status_name
 
@@ -46,6 +47,8 @@ def offload_targets(
     """
     if manifest is not None and manifest.why_not_shared and not (ask.stages and manifest.stages):
         return [OffloadTarget(manifest.name, "", why_not=manifest.why_not_shared)]
+    if manifest is not None and manifest.usage.state is StateKind.KEPT:
+        return [OffloadTarget(manifest.name, "", why_not="only this device has the model's state")]
     dtype = manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
     if ask.teacher is not None:
         return [OffloadTarget(ask.teacher, ask.teacher, dtype=dtype)]

@@ -13,12 +13,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused, ModelInfo, WorkerLost
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.engine.tensors.outputs import split_outputs
-from flockmq_agent.inference.models.manifest import (
-    NOT_SHARED,
-    STREAM_NOT_SHARED,
-    needs_of,
-    status_name,
-)
+from flockmq_agent.inference.models.manifest import NOT_SHARED, needs_of, status_name
 from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
 from flockmq_agent.inference.offload.serving.answer_cache import AnswerCache
 from flockmq_agent.inference.offload.serving.worker_queue import (
@@ -31,6 +26,7 @@ from flockmq_agent.inference.offload.wire.messages import (
     Failure,
     InferenceAnswer,
     StageReport,
+    StreamStep,
 )
 from flockmq_agent.inference.offload.wire.tensors import (
     InvalidTensorError,
@@ -47,7 +43,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import InferenceResult
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
-    from flockmq_agent.inference.offload.serving.stage_inputs import StageInputs
+    from flockmq_agent.inference.offload.serving.joined_inputs import JoinedInputs
     from flockmq_agent.inference.result_topic import ResultTopic
 
     Infer: TypeAlias = Callable[[], Coroutine[Any, Any, tuple[None, InferenceResult]]]
@@ -106,7 +102,7 @@ class ServedModel:
         waiting_max: int,
         *,
         shared: bool,
-        inputs: StageInputs | None = None,
+        inputs: JoinedInputs | None = None,
         results: ResultTopic | None = None,
     ) -> None:
         self._inputs = inputs
@@ -124,6 +120,8 @@ class ServedModel:
         self._queue = WorkerQueue(waiting_max)
         self._cache = AnswerCache()
         self._cached_id = ""
+        self._next_step: StreamStep | None = None
+        """The only request that may continue the state of a streaming model."""
         self._usual = LatencyEstimate(forgets=True)
         self._inferring: asyncio.Task[_TimedInference | JobRefusedError] | None = None
         """The current or most recent inference task."""
@@ -161,6 +159,12 @@ class ServedModel:
         return info.runtime if info is not None else ""
 
     @property
+    def streams(self) -> bool:
+        """Whether the running version keeps its state between requests."""
+        info = self._client.in_use
+        return info is not None and info.streams
+
+    @property
     def why_not(self) -> str:
         """Why the running version is not offered to other devices; empty if it is offered."""
         manifest, info = self.manifest, self._client.in_use
@@ -168,8 +172,6 @@ class ServedModel:
             return "no version runs"
         if not self.shared:
             return "it is not in models of [share]"
-        if info.streams:
-            return STREAM_NOT_SHARED
         if not (manifest.plain or self.stage):
             return NOT_SHARED
         needs = needs_of(manifest)
@@ -187,10 +189,18 @@ class ServedModel:
         if manifest is None or self.why_not:
             return None
         usual_ms = self._usual.ms(time.monotonic())
-        return Offer(_id(manifest), self.name, manifest.version, usual_ms, self._queue.waiting)
+        return Offer(
+            _id(manifest), self.name, manifest.version, usual_ms, self._queue.waiting, self.streams
+        )
 
     async def run(
-        self, packed: PackedTensor, due_s: float, *, own: bool, caller: str = ""
+        self,
+        packed: PackedTensor,
+        due_s: float,
+        *,
+        own: bool,
+        caller: str = "",
+        stream: StreamStep | None = None,
     ) -> tuple[PackedTensor, StageReport, bool]:
         """Run one inference.
 
@@ -199,6 +209,7 @@ class ServedModel:
             due_s: When the answer is due, on the monotonic clock.
             own: Whether the request is this device's own.
             caller: The requester. The cache is partitioned by caller, or one caller could probe the inputs of others.
+            stream: The request's position, for a streaming model.
 
         Returns:
             The output, the timings, and whether the output came from the cache.
@@ -207,7 +218,7 @@ class ServedModel:
             JobRefusedError: The inference cannot run, or cannot finish in time.
         """
         try:
-            answer = await self._run(packed, due_s, own=own, caller=caller)
+            answer = await self._run(packed, due_s, own=own, caller=caller, stream=stream)
         except JobRefusedError as refusal:
             if not own:
                 self.refused[refusal.failure] = self.refused.get(refusal.failure, 0) + 1
@@ -222,7 +233,7 @@ class ServedModel:
         info, flat = self._answered, answer.values()
         if self._results is None or info is None:
             return
-        own_age_ns = self._inputs.fields.state_age_ns() if self._inputs and info.joined else 0
+        own_age_ns = self._inputs.state_age_ns() if self._inputs and info.joined else 0
         self._has_published = True
         self._results.publish(
             flat,
@@ -255,7 +266,13 @@ class ServedModel:
         return await self._in_time(infer, manifest, due_s, own=False)
 
     async def _run(
-        self, packed: PackedTensor, due_s: float, *, own: bool, caller: str
+        self,
+        packed: PackedTensor,
+        due_s: float,
+        *,
+        own: bool,
+        caller: str,
+        stream: StreamStep | None,
     ) -> tuple[PackedTensor, StageReport, bool]:
         manifest = self.manifest
         if manifest is None:
@@ -276,13 +293,16 @@ class ServedModel:
                 "invalid", f"{self.name} takes a tensor of shape {shape}, not {packed.form.shape}"
             )
         version = _id(manifest)
-        key = b"" if manifest.usage.joined else self._key(packed, version, caller)
+        key = b"" if manifest.usage.joined or self.streams else self._key(packed, version, caller)
         cached = self._cache.get(key) if key else None
         if cached is not None:
             self._answered = self._client.in_use
             step = StageReport(self._device, self.name, manifest.version, 0.0, 0.0, self.runtime)
             return PackedTensor(output, cached), step, True
-        inference, step = await self._in_time(partial(infer, packed), manifest, due_s, own=own)
+        run = partial(infer, packed)
+        if stream is not None and self.streams:
+            run = partial(self._infer_step, stream, run)
+        inference, step = await self._in_time(run, manifest, due_s, own=own)
         self._answered = inference.model
         answer = PackedTensor(output, values=inference.output)
         if key and version == self._cached_id:
@@ -293,8 +313,6 @@ class ServedModel:
         self, infer: Infer, manifest: Manifest, due_s: float, *, own: bool
     ) -> tuple[InferenceResult, StageReport]:
         """Queue for the worker, then run one inference before the deadline. Raises JobRefusedError."""
-        if (info := self._client.in_use) is not None and info.streams:
-            raise JobRefusedError("invalid", STREAM_NOT_SHARED)
         queued_s = time.monotonic()
         await self._wait_for_worker(due_s, own=own)
         waited_ms = (time.monotonic() - queued_s) * 1000
@@ -352,6 +370,20 @@ class ServedModel:
             raise JobRefusedError("busy", f"{self._queue.waiting} requests are waiting") from None
         except QueueDeadlineError:
             raise JobRefusedError("late", "the deadline would pass before the answer") from None
+
+    def _infer_step(
+        self, step: StreamStep, infer: Infer
+    ) -> Coroutine[Any, Any, tuple[None, InferenceResult]]:
+        if step.number == 0:
+            self._client.stream.restart()
+        elif step != self._next_step:
+            raise JobRefusedError(
+                "busy",
+                f"{self.name} keeps the state of one caller at a time, and has lost this caller's; the next request "
+                "begins anew",
+            )
+        self._next_step = step.following()
+        return infer()
 
     def _infer(self, packed: PackedTensor) -> Coroutine[Any, Any, tuple[None, InferenceResult]]:
         def fill(into: InputArray) -> None:

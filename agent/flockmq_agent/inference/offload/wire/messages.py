@@ -21,6 +21,7 @@ __all__ = [
     "InferenceAnswer",
     "InferenceRequest",
     "StageReport",
+    "StreamStep",
 ]
 
 SERVICE: Final = "infer"
@@ -42,6 +43,17 @@ class DelegatedDecision(msgspec.Struct, frozen=True):
     state_age_ms: DurationMs
 
 
+class StreamStep(msgspec.Struct, frozen=True):
+    """The position of a request among its caller's requests to a streaming model (`streams.py`)."""
+
+    id: Annotated[str, Meta(max_length=64)]
+    number: Annotated[int, Meta(ge=0)]
+
+    def following(self) -> "StreamStep":
+        """Return the position of the next request."""
+        return StreamStep(self.id, self.number + 1)
+
+
 class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """Header of an inference request; the input tensor follows it."""
 
@@ -54,6 +66,7 @@ class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     age_ms: DurationMs = 0.0
     """Time since the capture of the reading."""
     purpose: DelegatedDecision | None = None
+    stream: StreamStep | None = None
 
 
 class StageReport(msgspec.Struct, frozen=True):

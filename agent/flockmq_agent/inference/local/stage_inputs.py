@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.offload import ShareConfig
     from flockmq_agent.core.interfaces.backend import TensorInfo
-    from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["StageInputs", "describe_misfit"]
+__all__ = ["StageInputs"]
 
 LASTING_S: Final = 5.0
 """Time for which a value must be unusable before that is a problem. An estimate."""
@@ -33,7 +33,9 @@ class StageInputs:
 
     def __init__(self, share: ShareConfig, world: World) -> None:
         try:
-            self.fields = fields = make(world.device, {"inputs": share.inputs}, needs_trigger=False)
+            self._fields = fields = make(
+                world.device, {"inputs": share.inputs}, needs_trigger=False
+            )
         except ConfigError as error:
             raise ConfigError(str(error).replace("[model]", "[share]")) from None
         if fields.picture or fields.has_step:
@@ -42,6 +44,7 @@ class StageInputs:
             )
         fields.limit_pauses(share.state_age_max_ms)
         fields.look(world, time.monotonic_ns())  # declares what is needed of the floor
+        self.paths: Sequence[ValuePath] = fields.paths
         self._world = world
         self._age_max_ms = share.state_age_max_ms
         self._matchers = [
@@ -58,15 +61,27 @@ class StageInputs:
     def hear(self, message: Delivered, outcome: Outcome) -> None:
         """Feed a message to the windows."""
         if (
-            isinstance(self.fields, WindowFields)
+            isinstance(self._fields, WindowFields)
             and outcome is Outcome.APPLIED
             and self.reads(message.topic)
         ):
-            self.fields.hear([message], self._world.snapshot())
+            self._fields.hear([message], self._world.snapshot())
+
+    def describe_misfit(self, tensors: Sequence[TensorInfo]) -> str:
+        """See `JoinedInputs.describe_misfit`."""
+        try:
+            self._fields.fit(tensors)
+        except InputRefused as refused:
+            return f"[share]: {refused.reason}"
+        return ""
+
+    def state_age_ns(self) -> int:
+        """See `JoinedInputs.state_age_ns`."""
+        return self._fields.state_age_ns()
 
     def values(self, tensors: Sequence[TensorInfo]) -> dict[str, Any]:
-        """Return the present values of some inputs, by name. Raises InputRefused."""
-        fields, self._problem = self.fields, ""
+        """See `JoinedInputs.values`."""
+        fields, self._problem = self._fields, ""
         try:
             fields.look(self._world, time.monotonic_ns())
             fields.fit(tensors)
@@ -82,22 +97,9 @@ class StageInputs:
         return {tensor.name: array for tensor, array in zip(tensors, arrays, strict=True)}
 
     def problems(self) -> Iterator[ProblemFinding]:
-        """Yield a problem if the last request has found no usable values."""
+        """See `JoinedInputs.problems`."""
         if self._problem:
             yield ProblemFinding(
                 "model", "the last stage of a model gives no results", self._problem,
                 "correct inputs in [share], or the readings that they name", about="stage", after_s=LASTING_S,
             )  # fmt: skip
-
-
-def describe_misfit(inputs: StageInputs | None, stage: ModelInfo) -> str:
-    """Return why a device cannot fill the further inputs of a stage; empty if it can."""
-    if not stage.joined:
-        return ""
-    if inputs is None:
-        return f"the stage takes {', '.join(stage.joined)} from this device; add inputs.{stage.joined[0]} to [share]"
-    try:
-        inputs.fields.fit(stage.inputs[1:])
-    except InputRefused as refused:
-        return f"[share]: {refused.reason}"
-    return ""
