@@ -1,4 +1,4 @@
-"""Writes the table of rights in docs/guide/security.md from `acl/rights.py`: `python -m tools.rights`."""
+"""Writes the table of rights in docs/features/access.md from `acl/rights.py`: `python -m tools.rights`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flockmq_broker.security.acl.rights import RIGHTS, Right
 
 __all__ = ["PAGE", "table", "with_table"]
 
-PAGE: Final = Path(__file__).parent.parent / "docs" / "guide" / "security.md"
+PAGE: Final = Path(__file__).parent.parent / "docs" / "features" / "access.md"
 START: Final = "| what |"
 
 

@@ -1,7 +1,7 @@
 """The access-control table for all interfaces of a device, and for the backbone broker between sites.
 
 A client's kind follows from its certificate, its password or where it connects from, never from its name.
-`permissions.py` determines which right a topic needs. docs/guide/security.md shows this table, the backbone's access
+`permissions.py` determines which right a topic needs. docs/features/access.md shows this table, the backbone's access
 rules are generated from it (`cli/commands/fleet/backbone_acl.py`), and a test tries each cell at each interface.
 """
 

@@ -1,4 +1,4 @@
-"""Every cell of the table in docs/guide/security.md, tried at every door of a device."""
+"""Every cell of the table in docs/features/access.md, tried at every door of a device."""
 
 import pytest
 

@@ -17,9 +17,10 @@ from tests.agent.sensors.camera.pinhole import ASPECT, Pinhole
 from tests.project.docs.pages import blocks, section
 from tests.support.waiting import DEADLINE_S
 
+SEQUELS = [f"docs/features/{name}.md" for name in ("access", "cameras", "commands", "first-robot")]
 TOMLS = [
     each.text
-    for page in sorted(FILE.parent.glob("*.md"))
+    for page in (*sorted(FILE.parent.glob("*.md")), *SEQUELS)
     for each in blocks(page)
     if each.language == "toml"
 ]
@@ -67,7 +68,7 @@ async def test_robot_stands_until_it_has_evidence_and_then_follows_its_curve(
 
 
 def test_cameras_cover_what_the_plan_says():
-    text = section("docs/guide/plan.md", "Work out what one camera covers")
+    text = section("docs/features/cameras.md", "Work out what one camera covers")
     rows = re.findall(r"(?m)^\| \d.*", text)
     assert rows
     for row in rows:

@@ -1,4 +1,4 @@
-"""The robot of docs/guide/try.md is built as printed, and then gets a model as docs/guide/models.md describes."""
+"""The robot of docs/features/first-robot.md is built as printed, and then gets the model of commands.md."""
 
 import json
 import re
@@ -23,7 +23,7 @@ from tests.project.docs.pages import (
 from tests.support.networks import two_machines
 from tests.support.program import poll_until
 
-PAGE = "docs/guide/try.md"
+PAGE = "docs/features/first-robot.md"
 RUN_ROBOT, RUN_DRIVE = commands(PAGE, "1. Start the robot")
 RUN_CAMERA, RUN_DETECTOR = commands(PAGE, "2. Start the camera")
 SEEN_LIVE = ("heartbeat", "status", "link", "obstacle", "tracks", "model-status", "inference")
@@ -85,7 +85,7 @@ def test_model_takes_the_place_of_the_curve(machine):
     onnx = pytest.importorskip("onnx", reason="the model is built with onnx")
     onnx.save(onnx.parser.parse_model(SLOWS_FOR_ANYBODY), machine.folder / "speed.onnx")
     where, file = (
-        ("docs/guide/models.md", "A model that drives a robot"),
+        ("docs/features/commands.md", "A model that drives a robot"),
         machine.folder / "robot.toml",
     )
     low, high, old_reach, new_reach = re.findall(r"`(\w+ = [^`]+)`", section(*where))

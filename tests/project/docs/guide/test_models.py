@@ -30,7 +30,7 @@ pytest.importorskip("onnx", reason="the model is built with onnx")
 pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 
 PAGE = "docs/guide/models.md"
-MODEL, _, TEXT, WINDOW, _ = (each.text for each in blocks(PAGE) if each.language == "toml")
+MODEL, _, TEXT, WINDOW = (each.text for each in blocks(PAGE) if each.language == "toml")
 TOML = f'device = "pump"\n{MODEL}unsigned = true\n'
 TOPIC, READING = "flock/v1/home/sensor/pump/motor", '{"rms": 0.4, "peak": 2.5}'
 

@@ -7,7 +7,7 @@ import pytest
 from tests.support.paths import ROOT
 from tools.rights import with_table
 
-PAGE = (ROOT / "docs" / "guide" / "security.md").read_text()
+PAGE = (ROOT / "docs" / "features" / "access.md").read_text()
 THREATS = (ROOT / "docs" / "developers" / "threats.md").read_text()
 
 

@@ -138,7 +138,8 @@ def _message_path() -> Finding:
     if is_compiled():
         return Finding("ok", "broker and mesh run as machine code")
     return Finding(
-        "ok", "broker and mesh run as plain Python; docs/guide/install.md has the faster build"
+        "ok",
+        "broker and mesh run as plain Python; docs/features/raspberry-pi.md#machine-code has the faster build",
     )
 
 

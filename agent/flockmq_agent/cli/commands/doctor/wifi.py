@@ -29,8 +29,8 @@ def check_wifi() -> Iterator[Finding]:
             yield Finding(
                 "warn",
                 f"Wi-Fi power saving is on for {name}, which can delay messages by seconds",
-                f"`sudo iw dev {name} set power_save off` lasts until the next connection; docs/guide/install.md#wi-fi "
-                "has the permanent setting",
+                f"`sudo iw dev {name} set power_save off` lasts until the next connection; "
+                "docs/features/raspberry-pi.md#wi-fi has the permanent setting",
             )
         else:
             yield Finding(

@@ -351,7 +351,7 @@ def calibrate(
     """Let a camera calibrate itself from the other observers.
 
     Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
-    docs/guide/commission.md.
+    docs/features/cameras.md.
     """
     import asyncio
 
