@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+from contextlib import ExitStack
 from itertools import count, permutations
 from math import isqrt
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from sim.devices.disk import simulated_disks
+from sim.devices.disk import folder_for_disks, simulated_disks
 from sim.devices.ledger import Ledger
 from sim.devices.logs import LogRecorder
-from sim.devices.machines import Machine
+from sim.devices.machines import Machine, running
 from sim.devices.releases import PRESENT, release
 from sim.devices.tcp import Network
 from sim.lives.board import Board
@@ -19,8 +21,7 @@ from sim.lives.office import Office
 from sim.lives.system import simulated_system
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from contextlib import ExitStack
+    from collections.abc import Awaitable, Callable, Sequence
     from pathlib import Path
 
     from sim.devices.disk import Disk
@@ -28,7 +29,9 @@ if TYPE_CHECKING:
     from sim.devices.releases import Release
     from sim.lives.programs import OrderReader
 
-__all__ = ["DAY_S", "Fleet"]
+__all__ = ["DAY_S", "Fleet", "run_fleet"]
+
+T = TypeVar("T")
 
 DAY_S: Final = 86_400
 ALL_LINKED_MAX: Final = 8
@@ -126,9 +129,36 @@ class Fleet:
         """Let days pass, in which the devices run only for moments."""
         for left in range(days, 0, -STEP_DAYS):
             await self.wait(AWAKE_S)
-            cast("MachineLoop", self.network.loop).skip(min(left, STEP_DAYS) * DAY_S)
+            self.skip_days(min(left, STEP_DAYS))
         await self.wait(AWAKE_S)
+
+    def skip_days(self, days: float) -> None:
+        """Let days pass in one step."""
+        cast("MachineLoop", self.network.loop).skip(days * DAY_S)
 
     def _cut(self) -> None:
         for one, other in permutations(self._disks, 2):
             self.network.cuts[one, other] = self._parts.get(one) != self._parts.get(other)
+
+
+def run_fleet(
+    story: Callable[[Fleet], Awaitable[T]],
+    seed: int,
+    releases: Sequence[Release],
+    *,
+    tags: str,
+    log_level: int = logging.WARNING,
+) -> T:
+    """Run a story with a new fleet, on virtual time. The other arguments are those of `Fleet`."""
+
+    async def run() -> T:
+        return await story(
+            Fleet(folder, seed, releases, tags=tags, log_level=log_level, cleanup=stack)
+        )
+
+    with ExitStack() as stack:
+        folder, loop = stack.enter_context(folder_for_disks()), stack.enter_context(running(seed))
+        try:
+            return loop.run_until_complete(run())
+        finally:
+            loop.end_processes()

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import logging
-from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sim.checkers.checker import Violation
-from sim.devices.disk import folder_for_disks
-from sim.devices.machines import running
 from sim.devices.releases import PRESENT, WITH_AGENT, release
 from sim.devices.simulation import chosen
 from sim.lives.check import check
-from sim.lives.fleet import DAY_S, Fleet
+from sim.lives.fleet import DAY_S, Fleet, run_fleet
 from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, WRITES, Step, draw_steps
 from sim.lives.view import KINDS
 from sim.randomness import stream
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from random import Random
 
-    from sim.devices.releases import Release
 
 __all__ = ["Options", "Result", "simulate"]
 
@@ -76,26 +73,23 @@ def simulate(options: Options) -> Result:
     if options.faults != "swarm":
         named = chosen(options.faults, [*WRITES, *EVENTS, CHECK], "step")
         steps = [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
-    result = Result(options, steps)
-    with ExitStack() as stack:
-        folder = stack.enter_context(folder_for_disks())
-        loop = stack.enter_context(running(options.seed))
-        try:
-            loop.run_until_complete(_live(result, releases, folder, stack))
-        finally:
-            loop.end_processes()
+    result, random = Result(options, steps), stream(options.seed, "fleet")
+    level = logging.INFO if options.log else logging.WARNING
+    run_fleet(
+        partial(_live, result, random),
+        options.seed,
+        releases,
+        tags=random.choice(TAGS),
+        log_level=level,
+    )
     return result
 
 
-async def _live(result: Result, releases: list[Release], folder: Path, stack: ExitStack) -> None:
-    options = result.options
-    seed, random = options.seed, stream(options.seed, "fleet")
+async def _live(result: Result, random: Random, fleet: Fleet) -> None:
+    options, seed, ledger = result.options, result.options.seed, fleet.ledger
     kinds = KINDS if options.checks == "all" else chosen(options.checks, KINDS, "check")
-    level = logging.INFO if options.log else logging.WARNING
-    fleet = Fleet(folder, seed, releases, tags=random.choice(TAGS), log_level=level, cleanup=stack)
-    ledger = fleet.ledger
     for number in range(1, options.nodes + 1):
-        code = stream(seed, f"release {number}").choice(releases)
+        code = stream(seed, f"release {number}").choice(fleet.releases)
         fleet.add(f"d{number}", code, is_leaf=random.random() < LEAF_SHARE)
     ledger.tell(f"{', '.join(map(str, fleet.boards))} start; tags: {fleet.tags or 'no identities'}")
     for board in fleet.boards:

@@ -62,8 +62,8 @@ def written_values(device: Device) -> View:
     world, view = device.world.snapshot(), View()
     for topic, payload, _ in device.node.retained_matching("kept/#"):
         view[Key("retained", topic)] = int(payload)
-    for name, reading in world.all_readings.items():
-        view[Key("reading", "/".join(name))] = reading.message["number"]
+    for sensor, reading in world.all_readings.items():
+        view[Key("reading", "/".join(sensor))] = reading.message["number"]
     view |= {Key("setting", name): n for name, n in world.settings.items() if isinstance(n, int)}
     view |= {Key("model", name): int(each.version) for name, each in world.models.items()}
     if (hall := getattr(world.floor("map"), "hall", None)) and hall.shelves:

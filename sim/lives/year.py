@@ -13,27 +13,22 @@ import asyncio
 import gc
 import logging
 import sys
-from contextlib import ExitStack
 from contextvars import Context
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Final
 
-from sim.devices.disk import folder_for_disks
-from sim.devices.machines import Machine, Process, running
+from sim.devices.machines import Machine, Process
 from sim.devices.releases import PRESENT, WITH_AGENT, release
 from sim.devices.tcp import Endpoint
-from sim.lives.fleet import DAY_S, Fleet
+from sim.lives.fleet import Fleet, run_fleet
 from sim.lives.view import PREFIX
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
-    from sim.devices.machines import MachineLoop
     from sim.lives.board import Board
 
 __all__ = ["main"]
 
-MONTH_S: Final = 365 * DAY_S / 12
+MONTH_DAYS: Final = 365 / 12
 SETTLE_S: Final = 30
 IDLE_S: Final = 15
 """A multiple of the intervals of heartbeats and resources."""
@@ -59,7 +54,7 @@ class _Year:
         self._fleet, self._sensors = fleet, sensors
         self._readings: dict[tuple[str, str], int] = {}
 
-    async def run(self, loop: MachineLoop, months: int) -> int:
+    async def run(self, months: int) -> int:
         """Print the measurements, and return the number of readings that devices lack in the end."""
         boards = self._fleet.boards
         for board in boards:
@@ -68,7 +63,7 @@ class _Year:
         await self._change(range(self._sensors))
         await self._measure_traffic()
         for month in range(1, months + 1):
-            loop.skip(MONTH_S)
+            self._fleet.skip_days(MONTH_DAYS)
             await asyncio.sleep(1)
             await self._change(range(month % 12, self._sensors, 12))
             await self._fleet.office.rotate_key(boards[0])
@@ -133,18 +128,12 @@ def main() -> int:
     code = release(arguments.release)
     gc.set_threshold(1_000_000)  # the fleet has millions of objects, and few cycles
 
-    async def live(folder: Path) -> int:
-        fleet = Fleet(folder, 1, [code], tags="mac", log_level=logging.ERROR, cleanup=stack)
+    async def live(fleet: Fleet) -> int:
         for number in range(arguments.devices):
             fleet.add(f"d{number}", code, is_leaf=False)
-        return await _Year(fleet, arguments.sensors).run(loop, arguments.months)
+        return await _Year(fleet, arguments.sensors).run(arguments.months)
 
-    with ExitStack() as stack:
-        folder, loop = stack.enter_context(folder_for_disks()), stack.enter_context(running(1))
-        try:
-            lacking = loop.run_until_complete(live(folder))
-        finally:
-            loop.end_processes()
+    lacking = run_fleet(live, 1, [code], tags="mac")
     print(f"readings that devices lack: {lacking}")
     return 1 if lacking else 0
 
