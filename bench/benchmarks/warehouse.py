@@ -15,7 +15,8 @@ nodes with an imitated agent, of which only the device's neighbours get the hall
 has a camera that shows it somebody new ten times a second.
 
 `disk_gb_day` is the kernel's count of dirtied pages, so the temporary folder must be on a real disk. In rows other than
-`disk` it covers only the window; give `--seconds 60` to include a checkpoint.
+`disk` it covers only the window; give `--seconds 60` to include a checkpoint. Unlike the other counts, it
+rises on a busy machine, since a page counts again after each writeback. One page a second is 0.35 GB a day.
 """
 
 from __future__ import annotations

@@ -148,6 +148,41 @@ def test_messages_that_a_dead_uplink_has_swallowed_arrive_once(qos):
     assert sorted(network.payloads("b")) == sorted(network.payloads("r")) == [b"b", b"r"]
 
 
+def publish_across_a_hang(network, origin, victim):
+    """Publish numbers on one topic while a device hangs, and return them."""
+    payloads = [b"%d" % number for number in range(24)]
+    for payload in payloads:
+        if payload == b"8":
+            network.kill(victim, silent=True)
+        network.publish(origin, "t", payload)
+        network.run(50)
+    return payloads
+
+
+def test_way_over_a_distant_device_overtakes_nothing_that_a_hung_uplink_has_swallowed():
+    network = hall([*TRIANGLE, ("b", "pc"), ("r", "pc")])
+    for ends in [("b", "pc"), ("pc", "b"), ("r", "pc"), ("pc", "r")]:
+        network.path(*ends).conditions = PathConditions(14 if "b" in ends else 13, 0)
+    network.run(25_000)
+    assert uses(network) == {"a": "uplink", "b": "spare", "pc": ""}
+    assert publish_across_a_hang(network, "r", "a") == network.payloads("b")
+
+
+def test_hung_relay_of_a_backbone_loses_no_message_at_qos_0():
+    network = hall(graphs.line("abcdea"))
+    assert publish_across_a_hang(network, "a", "b") == network.payloads("c")
+
+
+def test_subtree_of_a_backbone_reattaches_without_waiting_for_announcements():
+    network = hall(graphs.line("abcdefga"))
+    network.publish("a", "t", b"before")
+    network.run(300)
+    network.kill("b", silent=False)
+    network.publish("a", "t", b"after")
+    network.run(50)
+    assert network.payloads("c") == [b"before", b"after"]
+
+
 @pytest.mark.parametrize("stalls_ms", [(100, 150), (100, 400), (150, 100), (400, 0)])
 def test_stalled_radio_loses_no_message_at_qos_0(stalls_ms):
     """Each TCP connection resumes at its own time."""

@@ -5,8 +5,6 @@ import pytest
 from sim.faults.plants import planted
 from sim.swarm import FLEETS, PLANTS, Comparison
 
-OVERTAKEN = pytest.mark.xfail(reason="a newer reading overtakes those that a spare repeats")
-
 
 @pytest.mark.slow
 def test_distant_office_changes_nothing_in_a_swarm():
@@ -28,9 +26,11 @@ def test_swarm_loses_no_time_to_any_wired_device(name):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=OVERTAKEN), 1, 3, 4])
-def test_leaves_cost_nothing_in_a_hall(seed):
-    assert list(Comparison(FLEETS["hall"], seed).violations()) == []
+@pytest.mark.parametrize(
+    ("name", "seed"), [("hall", 0), ("hall", 1), ("hall", 3), ("hall", 4), ("large hall", 0)]
+)
+def test_leaves_cost_nothing_in_a_hall(name, seed):
+    assert list(Comparison(FLEETS[name], seed).violations()) == []
 
 
 @pytest.mark.long

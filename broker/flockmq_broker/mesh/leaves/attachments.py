@@ -20,7 +20,6 @@ from flockmq_broker.mesh.leaves.link_role import (
 )
 from flockmq_broker.mesh.leaves.plan import Plan, plan_wired, plan_wireless
 from flockmq_broker.mesh.leaves.shared_frames import AwaitedLanes
-from flockmq_broker.mesh.leaves.withheld import WITHHELD_MS
 from flockmq_broker.mesh.limits import MS, WORK_REQUEST
 from flockmq_broker.mesh.ticks import next_tick_ns
 from flockmq_broker.mesh.wire.control import Attachment
@@ -176,6 +175,9 @@ class Attachments:
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)
             _tell(peer, plan, use, awaited if use == UPLINK else 0)
+            role.keeps_withheld = peer.window.is_paced and (
+                bool(plan.uplinks) or WIRED in {self.medium, role.medium}
+            )
             if (agreed := max(use, role.received.use)) != role.use:
                 changed.append((peer, role.use))
                 role.use = agreed
@@ -189,12 +191,9 @@ class Attachments:
         if peer.role.use == SPARE:
             state.routes.forget_peer(peer.name)
         elif former == SPARE:
-            # What the former uplink has not passed on is repaired, or repeated.
+            # The digest repairs the kept bundles that the former uplink has not passed on.
             state.counters["spares_used"] += 1
             peer.digest_due = state.timers_changed = True
-            peer.role.repeats_until_ns = now_ns + WITHHELD_MS * MS
-            for stored in peer.role.withheld.take(now_ns):
-                peer.outbox.add(stored)
             if peer in self.uplinks:
                 state.origin.sampler.hurry_all()
                 self.probe(now_ns)

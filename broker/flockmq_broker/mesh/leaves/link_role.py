@@ -53,10 +53,10 @@ class LinkRole:
     __slots__ = (
         "asked_ns",
         "is_overdue",
+        "keeps_withheld",
         "medium",
         "probed_ns",
         "received",
-        "repeats_until_ns",
         "rtt_ms",
         "sent",
         "use",
@@ -72,11 +72,16 @@ class LinkRole:
         self.rtt_ms: int | None = None
         """The least recent round trip; None until it is measured."""
         self.withheld = Withheld()
-        self.repeats_until_ns = 0
-        """Until when a former spare may bring what the neighbour has withheld."""
+        self.keeps_withheld = False
+        """Whether the link fills `withheld` also while it is lazy, because a leaf's bundles may come to take it."""
         self.probed_ns = 0
         """When this device last probed the neighbour."""
         self.asked_ns: int | None = None
         """Since when a probe is unanswered. Any frame is an answer."""
         self.is_overdue = False
         """Whether the link must answer before it is fit to be an uplink."""
+
+    def is_within_backbone(self) -> bool:
+        """Return whether both ends are wired devices of one backbone."""
+        sent, received = self.sent, self.received
+        return sent.root == received.root and max(sent.hops, received.hops) < HOPS_MAX

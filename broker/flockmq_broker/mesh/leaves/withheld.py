@@ -1,16 +1,15 @@
-"""Keeps the newest best-effort bundles that a spare has not carried, so that a failed uplink loses none of them."""
+"""Keeps the newest best-effort bundles that a link has not carried, so that a change of path loses none of them."""
 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.wire.frame import RESENT
 
-if TYPE_CHECKING:
-    from flockmq_broker.mesh.spread.log import EncodedBundle
-
-__all__ = ["WITHHELD_MS", "Withheld"]
+__all__ = ["Withheld"]
 
 WITHHELD_MS: Final = 700
 """A leaf replaces a silent uplink within 400 ms. The rest is for one retransmission on the spare."""
@@ -19,27 +18,39 @@ WITHHELD_BYTES_MAX: Final = 128 * 1024
 
 
 class Withheld:
-    """The bundles that one link would have carried lately, had it not been a spare."""
+    """The bundles that one link would have carried lately, had it not been a spare or lazy."""
 
     __slots__ = ("_bundles", "_size_bytes")
 
     def __init__(self) -> None:
-        self._bundles: deque[tuple[int, int, EncodedBundle]] = deque()
-        """The time and weight of each bundle, oldest first."""
+        self._bundles: deque[tuple[int, EncodedBundle]] = deque()
+        """Each bundle with the time until which it is worth repeating, oldest first."""
         self._size_bytes = 0
 
     def add(self, stored: EncodedBundle, now_ns: int) -> None:
         """Keep a bundle."""
-        size_bytes = stored.weight_bytes
-        self._bundles.append((now_ns, size_bytes, stored))
-        self._size_bytes += size_bytes
-        while self._size_bytes > WITHHELD_BYTES_MAX:
-            self._size_bytes -= self._bundles.popleft()[1]
+        bundles = self._bundles
+        bundles.append((now_ns + WITHHELD_MS * MS, stored))
+        self._size_bytes += stored.weight_bytes
+        while bundles and (bundles[0][0] < now_ns or self._size_bytes > WITHHELD_BYTES_MAX):
+            self._size_bytes -= bundles.popleft()[1].weight_bytes
 
-    def take(self, now_ns: int) -> list[EncodedBundle]:
-        """Return the bundles of the last WITHHELD_MS in their order, and forget all."""
-        since_ns = now_ns - WITHHELD_MS * MS
-        recent = [stored for at_ns, _, stored in self._bundles if at_ns >= since_ns]
-        self._bundles.clear()
-        self._size_bytes = 0
+    def take(self, origin: str | None, now_ns: int) -> list[EncodedBundle]:
+        """Remove the bundles of one origin, or of all. Return the recent ones in their order, marked as resent."""
+        bundles, recent = self._bundles, []
+        self._bundles = deque()
+        for until_ns, stored in bundles:
+            if origin is not None and stored.header.origin != origin:
+                self._bundles.append((until_ns, stored))
+                continue
+            self._size_bytes -= stored.weight_bytes
+            if until_ns >= now_ns:
+                recent.append(_as_resent(stored))
         return recent
+
+
+def _as_resent(stored: EncodedBundle) -> EncodedBundle:
+    """Return a copy that changes no tree: a duplicate would otherwise prune the link that has just taken over."""
+    copy = EncodedBundle(stored.header, stored.head, stored.body, stored.expires_ns, RESENT)
+    copy.is_hidden, copy.is_untimed = stored.is_hidden, stored.is_untimed
+    return copy
