@@ -26,8 +26,8 @@ def write_published_files(folder):
     x, y = graph.tensor("input", (1, 8, 8, 3), **form), graph.tensor("scores", (1, 3), **form)
     graph.operator(kinds.OPERATOR.CUSTOM, [x], [y], custom="edgetpu-custom-op")
     folder.mkdir()
-    (folder / "mobilenet_v2_1.0_224_quant_edgetpu.tflite").write_bytes(graph.finish([x], [y]))
-    (folder / "mobilenet_v2_1.0_224_quant.tflite").write_bytes(kinds.tflite_colour_means())
+    (folder / "mobilenet_v1_0.75_192_quant_edgetpu.tflite").write_bytes(graph.finish([x], [y]))
+    (folder / "mobilenet_v1_0.75_192_quant.tflite").write_bytes(kinds.tflite_colour_means())
     (folder / "imagenet_labels.txt").write_text("hotdog\nlime\njay\n")
     cv2.imwrite(str(folder / "hot_dog.jpg"), np.full((48, 64, 3), (0, 100, 250), np.uint8))
 
