@@ -9,6 +9,8 @@ import threading
 from collections import deque
 from typing import Final, TextIO
 
+from flockmq_agent.contract.text.printable import for_terminal
+
 __all__ = ["BackgroundLogHandler"]
 
 WAITING_BYTES_MAX: Final = 1024 * 1024
@@ -32,7 +34,7 @@ class BackgroundLogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Queue a record, or drop it if too many wait."""
         try:
-            line = f"{self.format(record)}\n".encode(errors="backslashreplace")
+            line = for_terminal(f"{self.format(record)}\n").encode(errors="backslashreplace")
         except Exception:  # noqa: BLE001 - as in every handler, a bad record must not reach the caller
             self.handleError(record)
             return
