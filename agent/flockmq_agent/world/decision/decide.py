@@ -231,7 +231,7 @@ def _known_value(settings: Settings, memory: Memory, result: Result, now_ns: int
 def _note_fallback(
     settings: Settings, memory: Memory, result: Result, value: float, *, has_pose: bool
 ) -> Memory:
-    """Let the fallback follow a result. One that may not know of an earlier reason to stop can only make it safer."""
+    """Let the fallback follow a result. An unreliable one cannot make it less safe than the last reliable one did."""
     if memory.is_proven or (result.has_floor_inputs and has_pose and not memory.is_starting):
         fallback = settings.safer(settings.fallback, value)
         return memory._replace(fallback=fallback, reliable=fallback)

@@ -141,7 +141,7 @@ class FloorConfig(ConfigTable, frozen=True):
     """Polygons in which nobody can stand and that end every view, such as shelves, for this device alone. The `solid`
     of the site's hall replaces them."""
     ambiguous_keys: dict[str, Literal["ignore", "read"]] = msgspec.field(default_factory=dict)
-    """Settles the keys of scans and poses to which only release 0.6.0 gave a meaning, as in `{ age_s = "ignore" }`.
+    """Settles the keys of scans and poses that had a meaning in one earlier release, as in `{ age_s = "ignore" }`.
     `ignore` takes a key for the program's own, and `read` gives it that meaning. Default: commands take the safer."""
 
     def __post_init__(self) -> None:
