@@ -88,3 +88,9 @@ def test_printed_json_keeps_its_control_characters_as_escapes(capsys):
     printed = capsys.readouterr().out
     assert printed.strip().isprintable()
     assert json.loads(printed) == ["\x1b\x7f\x9b ä"]
+
+
+@pytest.mark.parametrize("place", ["nowhere", "device.name", "floor.zones"])
+def test_unknown_key_may_look_like_the_place_of_an_error(place):
+    with pytest.raises(AgentError, match="unknown key"):
+        load({"device": "a", f"x` - at `$.{place}": 1})
