@@ -20,6 +20,7 @@ __all__ = [
     "PORT",
     "TLS_PORT_OFFSET",
     "PortUnavailableError",
+    "amqtt_port",
     "first_port",
 ]
 
@@ -50,7 +51,7 @@ def first_port(devices: Sequence[str], wanted: int | None) -> int:
     for port in range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART) if wanted is None else (wanted,):
         try:
             for index, name in enumerate(devices):
-                for offset in (0, TLS_PORT_OFFSET, HTTP_PORT_OFFSET, AMQTT_PORT_OFFSET):
+                for offset in (0, TLS_PORT_OFFSET, HTTP_PORT_OFFSET):
                     _check(port + index + offset, name, len(devices))
         except PortUnavailableError as error:
             errors.append(error)
@@ -59,10 +60,19 @@ def first_port(devices: Sequence[str], wanted: int | None) -> int:
     raise errors[0]
 
 
+def amqtt_port(plain_port: int) -> int:
+    """Return the port for a device's amqtt; 0, for any free one, if the usual one is invalid or in use."""
+    try:
+        _check(plain_port + AMQTT_PORT_OFFSET, "amqtt", 1)
+    except PortUnavailableError:
+        return 0
+    return plain_port + AMQTT_PORT_OFFSET
+
+
 def _check(port: int, name: str, devices: int) -> None:
     if not 0 < port <= PORT_MAX:
         raise PortUnavailableError(
-            f"{port} is not a valid port; choose --port between 1 and {PORT_MAX - AMQTT_PORT_OFFSET - devices + 1}"
+            f"{port} is not a valid port; choose --port between 1 and {PORT_MAX - TLS_PORT_OFFSET - devices + 1}"
         )
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

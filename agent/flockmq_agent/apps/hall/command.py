@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
-from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, HOST, HTTP_PORT_OFFSET, first_port
+from flockmq_agent.apps.demo.ports import HOST, HTTP_PORT_OFFSET, first_port
 from flockmq_agent.apps.demo.process import (
     SignalHandler,
     exit_status,
@@ -135,8 +135,9 @@ class _Demo:
         async def tell() -> None:
             write_line(f"Starting two cameras and three robots, with the settings in {FILES}")
             await get_ready(fleet, hall, ROBOTS[:1])
-            watch = f"mosquitto_sub -p {self.port + AMQTT_PORT_OFFSET} -v -t 'flock/v1/#'"
-            write_line(f"Each device runs amqtt, where any client sees the fleet: {watch}")
+            if amqtt_port := next(filter(None, fleet.amqtt_ports.values()), 0):
+                watch = f"mosquitto_sub -p {amqtt_port} -v -t 'flock/v1/#'"
+                write_line(f"Each device runs amqtt, where any client sees the fleet: {watch}")
             page = f"http://{HOST}:{self.port + HTTP_PORT_OFFSET}"
             if self.options.headless or not audience.has_terminal:
                 write_line(f"Open {page} to see the map.")

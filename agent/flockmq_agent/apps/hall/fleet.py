@@ -18,7 +18,7 @@ from flockmq_agent.apps.demo.device_messages import DeviceReady, ModelActive
 from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq_agent.apps.demo.fleet.process_group import POLL_S, ProcessGroup
-from flockmq_agent.apps.demo.ports import HOST, PORT, TLS_PORT_OFFSET
+from flockmq_agent.apps.demo.ports import HOST, PORT, TLS_PORT_OFFSET, amqtt_port
 from flockmq_agent.apps.demo.scenario import OUTAGE_S
 from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS, SITE
 
@@ -49,6 +49,7 @@ class HallFleet:
         self.directory = directory
         self.ports = {name: port + DEVICES.index(name) for name in names}
         """The plain port of each device."""
+        self.amqtt_ports = {name: amqtt_port(each) for name, each in self.ports.items()}
         self.processes = ProcessGroup(names, directory)
         self.ready: set[str] = set()
         """The devices that have started."""
@@ -63,7 +64,9 @@ class HallFleet:
         directory.chmod(0o700)  # `copytree` has given it the mode of the shipped folder
         make_fleet(directory, SITE, names)
         for name in names:
-            (directory / f"{name}.toml").write_text(device_toml(name, port))
+            text = device_toml(name, port)
+            text = re.sub(r"(?<=\[amqtt]\nport = )\d+", str(self.amqtt_ports[name]), text)
+            (directory / f"{name}.toml").write_text(text)
 
     async def run(self) -> None:
         """Start the devices, and follow their records until cancelled. The caller stops `processes` afterwards.

@@ -32,7 +32,7 @@ def free(port):
 
 @pytest.fixture
 def port():
-    return free_ports(10, beside=TLS_PORT_OFFSET)
+    return free_ports(5, beside=TLS_PORT_OFFSET)
 
 
 @pytest.fixture
@@ -261,7 +261,7 @@ def test_port_beyond_the_valid_range_is_rejected(start):
     _, errors = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == 2
     assert errors == (
-        "flockmq demo: 65633 is not a valid port; choose --port between 1 and 65426\n"
+        "flockmq demo: 65633 is not a valid port; choose --port between 1 and 65431\n"
     )
 
 

@@ -1,5 +1,6 @@
 """The files that the hall ships: settings, hall and models."""
 
+import socket
 import tomllib
 
 import numpy as np
@@ -31,6 +32,13 @@ def test_every_device_of_a_copied_folder_has_valid_settings(tmp_path):
     HallFleet(tmp_path, PORT, shares=True, revive=False)
     assert [load(tmp_path / f"{name}.toml").device for name in DEVICES] == list(DEVICES)
     assert tmp_path.stat().st_mode & 0o077 == 0
+
+
+def test_amqtt_takes_any_port_if_its_own_is_invalid_or_in_use(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        for port in 65_431, other.getsockname()[1] - AMQTT_PORT_OFFSET:
+            fleet = HallFleet(tmp_path / str(port), port, shares=True, revive=False)
+            assert load(fleet.directory / f"{DEVICES[0]}.toml").amqtt.port == 0
 
 
 def test_all_ports_move_together():
