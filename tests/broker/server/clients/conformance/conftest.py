@@ -1,9 +1,12 @@
-"""Repeats the conformance tests at a device's amqtt, among the slow tests."""
+"""Repeats the conformance tests at a device's amqtt, as slow tests. docs/guide/connect.md lists its departures."""
+
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 from flockmq_broker.mqtt import packets
-from tests.broker.server.clients.harness import RawClient
+from tests.broker.server.clients.conformance.broker import serving
+from tests.broker.server.clients.harness import RawClient, client
 
 ALL = ()
 TOLERATED = {
@@ -24,14 +27,12 @@ TOLERATED = {
     "client_id_with_a_control_character_is_refused_and_such_a_will_is_ignored": ALL,
     "malformed_packet_closes": ALL,
     "invalid_filter_closes": ALL,
-    "mqtt_31_is_served": ALL,
-    "subprotocol_of_mqtt_3_1_is_accepted": ALL,
-    "text_frame_closes": ALL,
 }  # fmt: skip
-"""The tests, or some of their cases, that amqtt's port fails harmlessly. docs/guide/connect.md describes each kind."""
+"""The tests, or some of their cases, whose mistakes amqtt tolerates. A bystander judges them instead."""
+SKIPPED = {"mqtt_31_is_served", "subprotocol_of_mqtt_3_1_is_accepted", "text_frame_closes"}
 
 BARRIER_ID = 54_321
-_rest = RawClient.rest
+_rest, _closed = RawClient.rest, RawClient.closed
 
 
 async def rest_behind_the_node(client):
@@ -44,11 +45,37 @@ async def rest_behind_the_node(client):
     return found + await _rest(client)
 
 
+async def hang_up(offender):
+    """End the connection from this side, and wait until the broker has handled all of it."""
+    offender.writer.write_eof()
+    await _closed(offender)
+    return []
+
+
+@asynccontextmanager
+async def serving_a_bystander():
+    """Whatever the offender gets, a subscriber of everything must stay served, and see only valid topics."""
+    async with serving() as node, client(node, "bystander") as bystander:
+        await bystander.subscribe("#")
+        with suppress(AssertionError):  # the test expects the offender to be closed
+            yield node
+        bystander.send(packets.encode_publish("bystander", b"served"))
+        *others, last = await bystander.messages()
+        assert last == (0, "bystander", b"served")
+        assert all(
+            topic and topic.isprintable() and not {"#", "+"} & set(topic) for _, topic, _ in others
+        )
+
+
 @pytest.fixture(autouse=True, params=["own", pytest.param("amqtt", marks=pytest.mark.slow)])
 def port(request, monkeypatch):
     if request.param == "amqtt":
-        cases = TOLERATED.get(request.function.__name__.removeprefix("test_"))
+        name = request.function.__name__.removeprefix("test_")
+        if name in SKIPPED:
+            pytest.skip("amqtt refuses MQTT 3.1, and accepts text frames")
+        cases = TOLERATED.get(name)
         if cases is not None and (cases is ALL or request.node.callspec.params["name"] in cases):
-            pytest.skip("amqtt departs from this harmlessly")
+            monkeypatch.setattr(request.module, "serving", serving_a_bystander)
+            monkeypatch.setattr(RawClient, "closed", hang_up)
         monkeypatch.setenv("CONFORMANCE_BROKER", "amqtt-port")
         monkeypatch.setattr(RawClient, "rest", rest_behind_the_node)
