@@ -29,7 +29,7 @@ from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
-from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour
+from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour, ask_ports
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic, topic_names
 
@@ -179,7 +179,7 @@ async def join(
     if trust is not None:
         check_device_identity(own, expanded(str(identity)), trust)
     deadline_s = time.monotonic() + timeout_s
-    report = await _fetch_world_report(host, port, trust, deadline_s)
+    report, port = await _fetch_world_report(host, port, trust, deadline_s)
     site, neighbour = report["site"], Neighbour(report["device"], host, port)
     held = ExitStack()
     own = own or held.enter_context(borrowed_name(site, neighbour.name))
@@ -227,13 +227,15 @@ async def _wait_for(node: broker_node.Node, neighbour: Neighbour, deadline_s: fl
 
 async def _fetch_world_report(
     host: str, port: int, trust: Trust | None, deadline_s: float
-) -> dict[str, Any]:
-    """Fetch the world report of the device at an address.
+) -> tuple[dict[str, Any], int]:
+    """Return the world report of the device at an address, and its port, which differs if amqtt has taken `port`.
 
     Raises:
         NoDevice: No device answers there in time.
     """
     while True:
+        if trust is None and (notice := await ask_ports(host, port, deadline_s - time.monotonic())):
+            port = notice.plain_port or port
         left_s = deadline_s - time.monotonic()
         client = DeviceClient(
             host,
@@ -249,7 +251,7 @@ async def _fetch_world_report(
             async with asyncio.timeout(max(left_s, RETRY_S)), client:
                 await client.subscribe(WORLD_TOPIC)
                 report: dict[str, Any] = orjson.loads((await anext(client)).payload)
-                return report
+                return report, port
         except (ConnectionEndedError, TimeoutError) as error:
             if isinstance(error, ConnectionEndedError) and error.code == NOT_AUTHORIZED:
                 raise NoDevice(

@@ -69,6 +69,7 @@ UNIDENTIFIED_WAIT_S: Final = 3.0
 """Timeout for the report if the broker has not identified itself. Release 0.1.0 sends its report immediately."""
 LIMITED_HINT: Final = "; if an ACL or a plugin hides the device's topics, connect as an operator"
 """Advice for a broker that sends nothing, since a client cannot tell an idle broker from missing rights."""
+_DEFAULT_PORT: Final = 1883
 _UNSUPPORTED_VERSION: Final = 132
 _WRONG_PASSWORD: Final = 134
 _NOT_AUTHORIZED: Final = 135
@@ -176,10 +177,10 @@ async def connect(
         NotAcceptedError: `mqtt5_for` is given, and the device does not support MQTT 5.
     """
 
-    def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - the callback is called by position
+    def client(port: int, mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - the callback is called by position
         return DeviceClient(
             target.host,
-            target.port,
+            port,
             identifier=client_id or _random_id(),
             mqtt5=mqtt5,
             timeout=target.timeout_s,
@@ -215,11 +216,15 @@ async def listen(
     if session.expiry_s not in {None, NEVER_S}:
         mqtt5_for = "--session-expiry-interval"
 
-    def client(mqtt5: bool, password: str | None) -> AbstractAsyncContextManager[ListeningClient]:  # noqa: FBT001 - the callback is called by position
+    def client(
+        port: int,
+        mqtt5: bool,  # noqa: FBT001 - the callback is called by position
+        password: str | None,
+    ) -> AbstractAsyncContextManager[ListeningClient]:
         return listening(
             mqtt5=mqtt5,
             hostname=target.host,
-            port=target.port,
+            port=port,
             identifier=session.client_id or _random_id(),
             expiry_s=session.expiry_s,
             timeout=target.timeout_s,
@@ -242,7 +247,7 @@ def _random_id() -> str:
 @asynccontextmanager
 async def _connected(
     target: Target,
-    create: Callable[[bool, str | None], AbstractAsyncContextManager[ClientT]],
+    create: Callable[[int, bool, str | None], AbstractAsyncContextManager[ClientT]],
     *,
     mqtt5: bool,
     mqtt5_for: str,
@@ -250,9 +255,11 @@ async def _connected(
 ) -> AsyncIterator[ClientT]:
     """Connect, falling back to MQTT 3.1.1 and to the next candidate password if the device refuses.
 
+    If amqtt has taken the default port, the client moves to flockmq's own, which has reason codes and past messages.
+
     Args:
         target: The device.
-        create: Creates the client, given whether to use MQTT 5, and a password.
+        create: Creates the client, given the port, whether to use MQTT 5, and a password.
         mqtt5: As in `listen`.
         mqtt5_for: As in `connect`.
         quiet: As in `listen`.
@@ -266,7 +273,7 @@ async def _connected(
         if not quiet:
             progress_line.enter_context(waiting(f"connecting to {target}"))
         try:
-            async with create(mqtt5, passwords[0]) as client:
+            async with create(target.port, mqtt5, passwords[0]) as client:
                 progress_line.close()
                 connected = True
                 yield client
@@ -275,6 +282,9 @@ async def _connected(
             if connected:
                 raise _closed(target, error, client.closing_reason, mqtt5=mqtt5) from None
             if mqtt5 and error.code == _UNSUPPORTED_VERSION:
+                if own_port := await _moved_port(target):
+                    target = target._replace(port=own_port)
+                    continue
                 if mqtt5_for:
                     raise NotAcceptedError(
                         f"the broker on {target} does not support MQTT 5, which {mqtt5_for} requires"
@@ -286,6 +296,16 @@ async def _connected(
                 raise _no_device(target, error) from None
         finally:
             progress_line.close()
+
+
+async def _moved_port(target: Target) -> int:
+    """Return the port to which flockmq has moved from the default port; 0 if it has not."""
+    if target.port != _DEFAULT_PORT or target.tls is not None:
+        return 0
+    from flockmq_broker.api.node import ask_ports
+
+    notice = await ask_ports(target.host, target.port, TIMEOUT_S)
+    return 0 if notice is None or notice.plain_port == target.port else notice.plain_port
 
 
 async def first_payload(target: Target, topics: Sequence[str], wait_s: float) -> bytes | None:

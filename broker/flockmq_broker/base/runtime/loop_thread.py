@@ -23,7 +23,7 @@ class LoopThread:
         """Return when the loop runs."""
         self._loop, self._stopping = Future(), asyncio.Event()
         run = self._run(self._stopping)
-        threading.Thread(target=lambda: asyncio.run(run), name=self._name, daemon=True).start()
+        threading.Thread(target=_run_on_asyncio, args=(run,), name=self._name, daemon=True).start()
         await asyncio.wrap_future(self._loop)
 
     def call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
@@ -37,3 +37,9 @@ class LoopThread:
     async def _run(self, stopping: asyncio.Event) -> None:
         self._loop.set_result(asyncio.get_running_loop())
         await stopping.wait()
+
+
+def _run_on_asyncio(work: Coroutine[Any, Any, None]) -> None:
+    """Run asyncio's own loop, even if a program has installed uvloop's policy: amqtt's port relies on asyncio's TLS."""
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(work)

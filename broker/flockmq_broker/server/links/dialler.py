@@ -28,6 +28,7 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS, PORTS_MIXED_UP_HINT, explain
 from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError, Unwelcome
+from flockmq_broker.server.links.port_notice import ask_ports
 from flockmq_broker.server.transport.tls_handshake import client_handshake
 
 if TYPE_CHECKING:
@@ -239,7 +240,7 @@ class Dialler:
             if isinstance(error, DISCONNECT_ERRORS):
                 self._record_failure(OSError(_DISCONNECTS))
                 return
-            results.append(Unwelcome(explain(error)))
+            results.append(Unwelcome(await self._explain(error)))
             self._wake_up.set()
         except (OSError, TimeoutError, ValueError, OverflowError) as error:
             pipe.abandon()
@@ -258,6 +259,15 @@ class Dialler:
             self._wake_up.set()
         finally:
             self._handshakes -= answered
+
+    async def _explain(self, error: ssl.SSLError) -> str:
+        """Return why a handshake has failed. A port that has answered in plain text is asked whether it is amqtt's."""
+        reason, (name, host, port) = explain(error), self.neighbour
+        if PORTS_MIXED_UP_HINT in reason and (
+            notice := await ask_ports(host, port, self._timeout_s)
+        ):
+            return notice.advice(name)
+        return reason
 
     async def _introduced(self, pipe: DialledPipe) -> None:
         try:

@@ -28,8 +28,8 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
 
     config_file: str | None = None
     """amqtt's own configuration, in YAML, with its listeners and plugins; by default anybody on 127.0.0.1:1884. Its
-    paths are relative to the working directory. Plugins see those of the fleet's messages to which a session
-    subscribes, under the client id `flockmq`; they can subscribe with `context.add_subscription`."""
+    paths are relative to the working directory. Plugins see the fleet's messages under the client id `flockmq`. One
+    that handles the events of messages subscribes the device to all of `out`."""
     inward: Crossings = EVERYTHING
     """Messages from amqtt's clients into the mesh; default: all. Entries that are written out cross at QoS 1 at
     most."""

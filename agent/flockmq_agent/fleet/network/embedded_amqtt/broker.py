@@ -18,6 +18,8 @@ from __future__ import annotations
 import asyncio
 import resource
 import time
+from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from amqtt.adapters import WebSocketsWriter
@@ -25,7 +27,7 @@ from amqtt.broker import Broker
 from amqtt.events import BrokerEvents
 
 from flockmq_agent.fleet.network.embedded_amqtt.client import shown_id
-from flockmq_agent.fleet.network.embedded_amqtt.client_loop import ClientLoop, link_port_notice
+from flockmq_agent.fleet.network.embedded_amqtt.client_loop import ClientLoop
 from flockmq_agent.fleet.network.embedded_amqtt.connection import CONNECT_S, Connection, LoopWatch
 from flockmq_agent.fleet.network.embedded_amqtt.crossing import DeviceUser, TopicRights
 from flockmq_agent.fleet.network.embedded_amqtt.decoding import read_connect
@@ -33,7 +35,13 @@ from flockmq_agent.fleet.network.embedded_amqtt.routing import Routing
 from flockmq_agent.fleet.network.embedded_amqtt.session_table import SessionTable
 from flockmq_agent.fleet.network.embedded_amqtt.streams import WebSocketReader
 from flockmq_broker.api.mqtt import packets
-from flockmq_broker.api.node import Message, claimed_device
+from flockmq_broker.api.node import (
+    PORT_QUERY_PREFIX,
+    Message,
+    PortNotice,
+    claimed_device,
+    port_query_id,
+)
 from flockmq_broker.api.runtime import get_logger, root_reason
 
 if TYPE_CHECKING:
@@ -51,12 +59,23 @@ __all__ = ["FleetBroker"]
 
 logger = get_logger(__name__)
 
-_CONNECTIONS_MAX: Final = max(256, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 768)
-"""Leaves 768 of the process's open files, usually 1024, to the node's connections and files."""
+_NODE_FILES: Final = 768
+"""The process's open files that are left to the node's connections and files."""
+_CONNECTIONS_MIN: Final = 256
+_START_POLL_S: Final = 0.05
 _CHECK_S: Final = 1.0
 """Interval for checking the limits of sessions."""
 _LOGIN_CHECKS: Final = 10
 """Checks after which a refused password is tried again."""
+
+
+@cache
+def _connections_max() -> int:
+    """Raise the limit of open files by the node's share, so that amqtt serves as many clients as it would alone."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft + _NODE_FILES, hard), hard))
+    return max(_CONNECTIONS_MIN, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _NODE_FILES)
 
 
 class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
@@ -70,8 +89,8 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self.user = DeviceUser(self.rights, filters, username, settings.passwords)
         self.routing = Routing(self, node, filters, self.user, self.rights)
         self.table = SessionTable(self, self.routing, self.rights, node.is_exclusive)
-        self.link_port = 0
-        """The node's port for neighbours; 0 until the node has started."""
+        self.own_ports: PortNotice | None = None
+        """None until the node has started."""
         self._is_used = asyncio.Event()
         self.is_open = asyncio.Event()
         """Set while clients are served."""
@@ -85,6 +104,13 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         """Return the port of each listener that is open."""
         servers = {name: each.instance for name, each in self._servers.items() if each.instance}
         return {name: next(iter(each.sockets)).getsockname()[1] for name, each in servers.items()}
+
+    @property
+    def has_message_plugin(self) -> bool:
+        """Whether a plugin's class has a method for the events of messages."""
+        events = BrokerEvents.MESSAGE_RECEIVED, BrokerEvents.MESSAGE_BROADCAST
+        plugins = self.plugins_manager.plugins
+        return any(hasattr(type(each), f"on_{event}") for each in plugins for event in events)
 
     @property
     def has_unsent(self) -> bool:
@@ -133,9 +159,9 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self._connections.add(connection)
         self._is_used.set()
         try:
-            if len(self._connections) > _CONNECTIONS_MAX:
+            if len(self._connections) > _connections_max():
                 surplus = self._silent.pop(0) if self._silent else connection
-                surplus.abort(f"{_CONNECTIONS_MAX} clients are connected already")
+                surplus.abort(f"{_connections_max()} clients are connected already")
                 if surplus is connection:
                     return
             await self.is_open.wait()
@@ -160,12 +186,15 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             if connection in self._silent:
                 self._silent.remove(connection)
         connection.name = shown_id(session)
+        if session.client_id.startswith(PORT_QUERY_PREFIX):
+            await self._tell_ports(connection, session.client_id)
+            return
         if session.keep_alive:
             session.keep_alive += self.config.timeout_disconnect_delay or 0
         handler.attach(session, None, connection)
         if not await self._is_admitted(session, listener_name):
             if claimed_device(session.client_id) and session.username is None:
-                await link_port_notice(self.link_port).to_stream(connection)
+                await self._tell_ports(connection, session.client_id)
             await handler.mqtt_connack_authorize(authorize=False)
             return
         if connection.fault or not self.is_open.is_set():
@@ -175,10 +204,19 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             await self.plugins_manager.fire_event(BrokerEvents.CLIENT_CONNECTED, **about)
             connection.start_keep_alive(session.keep_alive)
             await ClientLoop(
-                self, self.routing, self.rights, client, connection, self.link_port
+                self, self.routing, self.rights, client, connection, self._tell_ports
             ).run()
         handler.detach()  # the stored session must not keep the connection's buffers
         await self.plugins_manager.fire_event(BrokerEvents.CLIENT_DISCONNECTED, **about)
+
+    async def _tell_ports(self, connection: Connection, client_id: str) -> None:
+        """Send the port notice. Behind a tunnel, the plain port might lead to another device, and is left out."""
+        while self.own_ports is None and self.is_open.is_set():  # noqa: ASYNC110 - the node's thread sets it
+            await asyncio.sleep(_START_POLL_S)
+        if (notice := self.own_ports) is not None:
+            if client_id != port_query_id(connection.get_peer_info()[1], connection.own_host):
+                notice = PortNotice(notice.link_port)
+            connection.write(notice.encode())
 
     async def _is_admitted(self, session: Session, listener_name: str) -> bool:
         try:

@@ -24,7 +24,6 @@ from amqtt.mqtt.connack import CONNECTION_ACCEPTED, ConnackPacket
 from amqtt.mqtt.pingresp import PingRespPacket
 from amqtt.mqtt.puback import PubackPacket
 from amqtt.mqtt.pubcomp import PubcompPacket
-from amqtt.mqtt.publish import PublishPacket
 from amqtt.mqtt.pubrec import PubrecPacket
 from amqtt.mqtt.pubrel import PubrelPacket
 from amqtt.mqtt.suback import SubackPacket
@@ -34,9 +33,11 @@ from amqtt.session import IncomingApplicationMessage
 from flockmq_agent.fleet.network.embedded_amqtt.connection import LINGER_S
 from flockmq_agent.fleet.network.embedded_amqtt.decoding import read_packet
 from flockmq_broker.api.mqtt import MIB, packets
-from flockmq_broker.api.node import LINK_PORT_TOPIC, Message, is_link_request
+from flockmq_broker.api.node import Message, is_link_request
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from amqtt.broker import Broker
     from amqtt.mqtt.packet import MQTTPacket
 
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicRights
     from flockmq_agent.fleet.network.embedded_amqtt.routing import Routing
 
-__all__ = ["ClientLoop", "link_port_notice"]
+__all__ = ["ClientLoop"]
 
 _REQUESTS_BYTES: Final = MIB
 """Requests that are read and not handled. Beyond it, the client is not read from."""
@@ -53,13 +54,6 @@ _PACKET_BYTES: Final = 1000
 """Memory of amqtt's objects for a packet. An estimate."""
 _REPLIES_MAX: Final = 65_536
 """Replies that the socket does not take: more than a client has packet ids. Beyond it, the client is closed."""
-
-
-def link_port_notice(port: int) -> PublishPacket:
-    """Return the packet that tells the right port to a neighbour that has dialled amqtt."""
-    return PublishPacket.build(
-        LINK_PORT_TOPIC, port.to_bytes(2), None, dup_flag=False, qos=0, retain=False
-    )
 
 
 class ClientLoop:
@@ -72,7 +66,7 @@ class ClientLoop:
         rights: TopicRights,
         client: Client,
         connection: Connection,
-        link_port: int,
+        tell_ports: Callable[[Connection, str], Awaitable[None]],
     ) -> None:
         self._broker = broker
         self._routing = routing
@@ -81,7 +75,7 @@ class ClientLoop:
         self._session = client.session
         self._outbox = client.outbox
         self._connection = connection
-        self._link_port = link_port
+        self._tell_ports = tell_ports
         self._fire = broker.plugins_manager.fire_event
         self._uplink = routing.uplink()
         self._requests: asyncio.Queue[tuple[MQTTPacket, int, int] | None] = asyncio.Queue()
@@ -202,14 +196,12 @@ class ClientLoop:
 
     async def _on_subscribe(self, packet_id: int, filters: list[tuple[str, int]]) -> None:
         client_id, codes = self._session.client_id, []
-        await (
-            self._uplink.flush()
-        )  # the retained values include what this client has just published
+        await self._uplink.flush()  # so that the retained values include its own
         self._outbox.hold(is_held=True)  # they follow the SUBACK
         for topic_filter, asked in filters:
             qos, code = min(asked, 2), packets.SUBACK_REFUSED
             if is_link_request(client_id, topic_filter):
-                self._reply(link_port_notice(self._link_port))
+                await self._tell_ports(self._connection, client_id)
             else:
                 code = await self._broker.add_subscription((topic_filter, qos), self._session)
             if code != packets.SUBACK_REFUSED:

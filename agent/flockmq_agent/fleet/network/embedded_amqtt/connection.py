@@ -28,8 +28,8 @@ __all__ = ["CONNECT_S", "LINGER_S", "Connection", "LoopWatch"]
 
 logger = get_logger(__name__)
 
-_PACKET_BYTES_MAX: Final = 16 * MIB
-"""The largest message between amqtt's clients. amqtt holds three copies of it while reading."""
+_PACKET_BYTES_MAX: Final = 256 * MIB - 1
+"""MQTT's own limit, since stock amqtt has no other. It holds three copies of a packet while reading."""
 CONNECT_S: Final = 60.0
 """Time from connecting to being served, as for the node's own clients."""
 _KEEP_ALIVE_FACTOR: Final = 1.5  # MQTT 3.1.1, 3.1.2.10
@@ -213,6 +213,12 @@ class Connection(WriterAdapter):  # type: ignore[misc]  # amqtt ships no types, 
     def get_peer_info(self) -> Any:
         """Return the client's address and port."""
         return self._peer
+
+    @property
+    def own_host(self) -> str:
+        """The address at which the client has reached this machine; empty if it is unknown."""
+        address = self._transport and self._transport.get_extra_info("sockname")
+        return address[0] if address else ""
 
     def get_ssl_info(self) -> Any:
         """Return the TLS connection, if there is one."""

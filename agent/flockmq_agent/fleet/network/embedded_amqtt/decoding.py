@@ -28,6 +28,9 @@ _CONNECT_BYTES_MAX: Final = 10 + 5 * 65_537
 """The longest CONNECT of MQTT 3.1.1: its header and five fields."""
 _OTHER_VERSIONS: Final = (b"\x00\x04MQTT\x05", b"\x00\x06MQIsdp")
 """How a CONNECT of MQTT 5 or 3.1 begins. Asking for them is no fault: flockmq's commands try MQTT 5 first."""
+_TLS_START: Final = b"\x16\x03"
+_NO_TLS: Final = b"no TLS\n"
+"""Any answer in plain text tells a TLS client that the port is wrong. A bare close could also mean overload."""
 _CODEC_ERRORS: Final = (AMQTTError, MQTTError, NoDataError)
 
 
@@ -40,6 +43,9 @@ async def read_connect(
         raise _refuse(connection, "its address is unknown")
     if header.packet_type != CONNECT:
         raise _refuse(connection, "its first packet is no CONNECT")
+    if header.to_bytes() == _TLS_START:
+        connection.write(_NO_TLS)
+        raise _refuse(connection, "it uses TLS at a listener without ssl")
     if body.startswith(_OTHER_VERSIONS):
         await ConnackPacket.build(0, UNACCEPTABLE_PROTOCOL_VERSION).to_stream(connection)
         raise EOFError

@@ -26,7 +26,7 @@ from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink
 from flockmq_agent.fleet.network.embedded_amqtt.roster import Roster
 from flockmq_agent.fleet.network.embedded_amqtt.session_table import ABSENT_MAX
 from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
-from flockmq_broker.api.node import InProcessClient
+from flockmq_broker.api.node import InProcessClient, PortNotice
 from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, start_task
 from flockmq_broker.api.security import Anonymous
 
@@ -94,7 +94,7 @@ class AmqttPart(Part):
                 self._end_thread()
         self._own_broker.guests = Roster(self._broker, self._thread)
         for each in self._table.outward:
-            if each.retain:  # amqtt retains these messages for clients that come later
+            if each.retain or self._broker.has_message_plugin:  # these need no subscriber
                 self._client.add_filter(each.filter)
         for name, port in self.ports.items():
             host = self._settings.addresses[name][0]
@@ -119,7 +119,10 @@ class AmqttPart(Part):
 
     async def _run(self) -> None:
         if self._broker is not None:
-            self._broker.link_port = self._own_broker.link_port
+            own = self._own_broker
+            # Only `port` can have moved flockmq's port. With a file, clients may be meant for amqtt's plugins.
+            plain_port = 0 if self._table.port is None else own.port
+            self._broker.own_ports = PortNotice(own.link_port, plain_port)
         await self._client.run()
 
     async def stop(self) -> None:

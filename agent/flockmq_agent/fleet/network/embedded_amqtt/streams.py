@@ -44,11 +44,11 @@ def keep_data_on_loss(transport: Any) -> None:
 
     A client that closes with unread messages resets its connection. asyncio then discards what it and the kernel have
     buffered, which may be the client's last messages and its DISCONNECT. asyncio has no public way to the layer below
-    TLS.
+    TLS; the attributes that are used here are the same in Python 3.11 to 3.14, and `LoopThread` never runs uvloop.
     """
     protocol, tls = transport.get_protocol(), getattr(transport, "_ssl_protocol", None)
     session = transport.get_extra_info("ssl_object")
-    if session is not None and tls is None:  # another event loop's TLS
+    if session is not None and tls is None:  # a later Python may differ
         return
     lowest = tls or protocol
     on_lost, plain = lowest.connection_lost, tls._transport if tls else transport  # noqa: SLF001 - see the docstring

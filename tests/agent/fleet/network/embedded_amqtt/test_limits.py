@@ -121,7 +121,7 @@ def test_full_buffer_keeps_the_newest_command():
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     "sent",
-    [b"\x30\xff\xff\xff\x7f\x00\x01t", publish("a/#", b""), publish("a\0", b""), b"\x30\3\0\1\xff"],
+    [b"\x30\xff\xff\xff\xff\x00\x01t", publish("a/#", b""), publish("a\0", b""), b"\x30\3\0\1\xff"],
 )
 async def test_oversized_or_invalid_publish_closes_its_client(tmp_path, sent):
     async with device_with(tmp_path) as device, client_at(device, reads=False) as client:

@@ -123,7 +123,9 @@ async def test_one_of_simultaneous_logins_keeps_the_session(tmp_path):
 
 
 async def test_connection_without_a_login_makes_room_for_a_client(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.fleet.network.embedded_amqtt.broker._CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(
+        "flockmq_agent.fleet.network.embedded_amqtt.broker._connections_max", lambda: 1
+    )
     async with device_with(tmp_path) as device:
         reader, writer = await asyncio.open_connection("127.0.0.1", port_of(device))
         await asyncio.sleep(0.1)
