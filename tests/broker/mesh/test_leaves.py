@@ -159,11 +159,12 @@ def publish_across_a_hang(network, origin, victim):
     return payloads
 
 
-def test_way_over_a_distant_device_overtakes_nothing_that_a_hung_uplink_has_swallowed():
+@pytest.mark.parametrize("phase_ms", [0, 100, 200])
+def test_way_over_a_distant_device_overtakes_nothing_that_a_hung_uplink_has_swallowed(phase_ms):
     network = hall([*TRIANGLE, ("b", "pc"), ("r", "pc")])
     for ends in [("b", "pc"), ("pc", "b"), ("r", "pc"), ("pc", "r")]:
         network.path(*ends).conditions = PathConditions(14 if "b" in ends else 13, 0)
-    network.run(25_000)
+    network.run(25_000 + phase_ms)
     assert uses(network) == {"a": "uplink", "b": "spare", "pc": ""}
     assert publish_across_a_hang(network, "r", "a") == network.payloads("b")
 
