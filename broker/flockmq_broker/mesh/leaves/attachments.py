@@ -175,9 +175,8 @@ class Attachments:
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)
             _tell(peer, plan, use, awaited if use == UPLINK else 0)
-            role.keeps_withheld = peer.window.is_paced and (
-                bool(plan.uplinks) or WIRED in {self.medium, role.medium}
-            )
+            if plan.distance_ms is not None and role.received.distance_ms is not None:
+                role.keeps_withheld = peer.window.is_paced
             if (agreed := max(use, role.received.use)) != role.use:
                 changed.append((peer, role.use))
                 role.use = agreed

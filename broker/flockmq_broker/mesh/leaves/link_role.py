@@ -73,7 +73,7 @@ class LinkRole:
         """The least recent round trip; None until it is measured."""
         self.withheld = Withheld()
         self.keeps_withheld = False
-        """Whether the link fills `withheld` also while it is lazy, because a leaf's bundles may come to take it."""
+        """Whether the link fills `withheld` also while it is lazy: since both ends have been leaves or wired."""
         self.probed_ns = 0
         """When this device last probed the neighbour."""
         self.asked_ns: int | None = None
