@@ -23,6 +23,7 @@ from flockmq_broker.mesh.limits import (
     WORK_RESEND,
 )
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
+from flockmq_broker.mesh.repair import forks
 from flockmq_broker.mesh.retained.restamp import restamp
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
@@ -138,7 +139,7 @@ class ControlHandler:
                 if control.hops:
                     self._state.hole_search.forward(peer, control, now_ns)
             case Forks():
-                self._state.forks.on_record(self._state, peer, control, now_ns)
+                forks.on_record(self._state, peer, control, now_ns)
             case TallyRequest():
                 self._state.tally_exchange.on_request(peer, control, now_ns)
             case Totals():
@@ -265,7 +266,7 @@ class ControlHandler:
         for request in self._reconciler.recall.requests(state.retained):
             peer.send(request)
         state.hole_search.on_new_neighbour(peer)
-        state.forks.on_new_neighbour(peer)
+        forks.on_new_neighbour(state, peer)
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state

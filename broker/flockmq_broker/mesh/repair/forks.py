@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX, FORK_INCARNATIONS_MAX, STREAMS_MAX
+from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX, FORK_INCARNATIONS_MAX
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
 from flockmq_broker.mesh.wire.control import Forks
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
@@ -23,91 +23,71 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["ForkRepair"]
+__all__ = ["on_new_incarnation", "on_new_neighbour", "on_record"]
 
 
-class ForkRepair:
-    """Spreads the latest fork of each stream, and opens a hole for what this device has missed of it."""
+def on_new_incarnation(
+    state: MeshState, first: Header, before: Position, now_ns: int, *, is_repeat: bool
+) -> None:
+    """Note that a stream has moved from `before` to the first bundle of an incarnation.
 
-    __slots__ = ("_entered_from", "_latest")
+    If that bundle `is_repeat`, the origin has moved the branch instead of abandoning it.
+    """
+    stream = first.stream
+    is_history = before == START and (
+        state.joining or state.departures.may_have_forgotten(first.origin)
+    )
+    # The control lane has only retained values, which are reconciled.
+    if is_history or first.lane < CONTROL_LANES or first.origin == state.device:
+        return
+    entered = state.forks.entered_from.setdefault(stream, {})
+    entered[first.incarnation] = before
+    if len(entered) > FORK_INCARNATIONS_MAX:
+        del entered[min(entered)]
+    _open_hole(state, stream, now_ns)
+    before_large, last_piece = state.kept[stream].large
+    end = before_large if before_large < before < last_piece else before
+    if end > first.previous and not is_repeat and state.forks.learn(stream, first.incarnation, end):
+        _announce(state, list(state.peers.values()), [stream])
 
-    def __init__(self) -> None:
-        self._latest: dict[Stream, tuple[int, Position]] = {}
-        """By stream: the incarnation that has abandoned a branch, and the end of that branch."""
-        self._entered_from: dict[Stream, dict[int, Position]] = {}
-        """By stream and recent incarnation: up to where earlier bundles were delivered or are in a hole."""
 
-    def on_new_incarnation(
-        self, state: MeshState, first: Header, before: Position, now_ns: int, *, is_repeat: bool
-    ) -> None:
-        """Note that a stream has moved from `before` to the first bundle of an incarnation.
+def on_new_neighbour(state: MeshState, peer: Peer) -> None:
+    """Send all known forks over a new link."""
+    _announce(state, [peer], list(state.forks.latest))
 
-        If that bundle `is_repeat`, the origin has moved the branch instead of abandoning it.
-        """
-        stream = first.stream
-        is_history = before == START and (
-            state.joining or state.departures.may_have_forgotten(first.origin)
-        )
-        # The control lane has only retained values, which are reconciled.
-        if is_history or first.lane < CONTROL_LANES or first.origin == state.device:
-            return
-        entered = self._entered_from.setdefault(stream, {})
-        entered[first.incarnation] = before
-        if len(entered) > FORK_INCARNATIONS_MAX:
-            del entered[min(entered)]
-        self._open_hole(state, stream, now_ns)
-        before_large, last_piece = state.kept[stream].large
-        end = before_large if before_large < before < last_piece else before
-        if end > first.previous and not is_repeat and self._learn(stream, first.incarnation, end):
-            self._announce(list(state.peers.values()), [stream])
 
-    def on_new_neighbour(self, peer: Peer) -> None:
-        """Send all known forks over a new link."""
-        self._announce([peer], list(self._latest))
+def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
+    """Apply and forward the forks that are new.
 
-    def on_record(self, state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
-        """Apply and forward the forks that are new.
+    Raises:
+        InvalidFrameError: A fork is invalid, or the neighbour sends too many.
+    """
+    peer.work_budget.charge(1 + len(record.entries), "forks", now_ns)
+    new: list[Stream] = []
+    for origin, lane, incarnation, last, sequence in record.entries:
+        if not (lane & KEPT and lane < 2 * PRIORITIES and last < incarnation):
+            raise InvalidFrameError("fork with an invalid stream or position")
+        stream = (origin, lane)
+        if state.knows_origin(origin) and state.forks.learn(stream, incarnation, (last, sequence)):
+            new.append(stream)
+            _open_hole(state, stream, now_ns)
+    _announce(state, [other for other in state.peers.values() if other is not peer], new)
 
-        Raises:
-            InvalidFrameError: A fork is invalid, or the neighbour sends too many.
-        """
-        peer.work_budget.charge(1 + len(record.entries), "forks", now_ns)
-        new: list[Stream] = []
-        for origin, lane, incarnation, last, sequence in record.entries:
-            if not (lane & KEPT and lane < 2 * PRIORITIES and last < incarnation):
-                raise InvalidFrameError("fork with an invalid stream or position")
-            stream = (origin, lane)
-            if state.knows_origin(origin) and self._learn(stream, incarnation, (last, sequence)):
-                new.append(stream)
-                self._open_hole(state, stream, now_ns)
-        self._announce([other for other in state.peers.values() if other is not peer], new)
 
-    def forget(self, stream: Stream) -> None:
-        """Drop what is known of a forgotten stream."""
-        self._latest.pop(stream, None)
-        self._entered_from.pop(stream, None)
+def _open_hole(state: MeshState, stream: Stream, now_ns: int) -> None:
+    incarnation, end = state.forks.latest.get(stream, (0, START))
+    entered = state.forks.entered_from.get(stream, {})
+    if (after := entered.get(incarnation, end)) < end:
+        entered[incarnation] = end
+        state.open_hole(stream, after, end, now_ns)
 
-    def _learn(self, stream: Stream, incarnation: int, end: Position) -> bool:
-        """Record a fork. Returns whether it is later or longer than the known one."""
-        has_room = stream in self._latest or len(self._latest) < STREAMS_MAX
-        if not has_room or (incarnation, end) <= self._latest.get(stream, (0, START)):
-            return False
-        self._latest[stream] = (incarnation, end)
-        return True
 
-    def _open_hole(self, state: MeshState, stream: Stream, now_ns: int) -> None:
-        incarnation, end = self._latest.get(stream, (0, START))
-        entered = self._entered_from.get(stream, {})
-        if (after := entered.get(incarnation, end)) < end:
-            entered[incarnation] = end
-            state.open_hole(stream, after, end, now_ns)
-
-    def _announce(self, peers: list[Peer], streams: list[Stream]) -> None:
-        rows: list[tuple[str, int, int, int, int]] = []
-        for stream in streams:
-            incarnation, end = self._latest[stream]
-            rows.append((stream[0], stream[1], incarnation, end[0], end[1]))
-        for at in range(0, len(rows), FORK_ENTRIES_MAX):
-            for peer in peers:
-                if peer.hello is not None:
-                    peer.send(Forks(rows[at : at + FORK_ENTRIES_MAX]))
+def _announce(state: MeshState, peers: list[Peer], streams: list[Stream]) -> None:
+    rows: list[tuple[str, int, int, int, int]] = []
+    for stream in streams:
+        incarnation, end = state.forks.latest[stream]
+        rows.append((stream[0], stream[1], incarnation, end[0], end[1]))
+    for at in range(0, len(rows), FORK_ENTRIES_MAX):
+        for peer in peers:
+            if peer.hello is not None:
+                peer.send(Forks(rows[at : at + FORK_ENTRIES_MAX]))

@@ -7,6 +7,7 @@ so one that the log holds at an earlier position is a repetition. If the log no 
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.wire.bundle import START
@@ -25,12 +26,16 @@ class RepeatFilter:
 
     def __init__(self, upto: Position) -> None:
         self._upto = upto
-        self._hashes: set[int] | None = None
-        """Those of the earlier bodies. They are computed only after a repetition, which few incarnations begin with."""
+        self._hashes: set[bytes] | None = None
+        """Digests of the earlier bodies. They are computed only after a repetition, which is rare."""
 
     def is_repeat(self, stored: EncodedBundle, log: BundleLog) -> bool:
         """Return whether an unexpired bundle was delivered before. If not, none that follows was either."""
         if self._hashes is None:
             bodies = [body for _, body in log.encoded(stored.stream, START, self._upto)]
-            self._hashes = {hash(body) for body in bodies} if stored.body in bodies else set()
-        return hash(stored.body) in self._hashes
+            self._hashes = {_digest(body) for body in bodies} if stored.body in bodies else set()
+        return _digest(stored.body) in self._hashes
+
+
+def _digest(body: bytes) -> bytes:
+    return blake2b(body, digest_size=16).digest()
