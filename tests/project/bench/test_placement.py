@@ -3,11 +3,12 @@
 import numpy as np
 import pytest
 
-from bench.benchmarks import placement
 from bench.common.processes import BenchFailed
 from bench.models.mobilenet_file import mobilenet_v2
 from bench.radio import namespaces
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+
+placement = pytest.importorskip("bench.benchmarks.placement", reason="it needs OpenCV")
 
 
 @pytest.mark.slow

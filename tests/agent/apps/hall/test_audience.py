@@ -40,7 +40,7 @@ def fleet_with(reports):
         )
         for name, report in reports.items()
     }
-    return Mock(ports=reports, ready=set(reports), processes=Mock(running=running))
+    return Mock(ports=reports, amqtt_ports={}, ready=set(reports), processes=Mock(running=running))
 
 
 @pytest.fixture

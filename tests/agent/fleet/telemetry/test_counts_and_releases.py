@@ -8,10 +8,10 @@ import pytest
 from sim.devices.machines import running
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import Fleet
-from sim.lives.programs import COUNTER
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
+COUNTER = "entry"
 COUNTED_S = 7
 """Virtual seconds within which a device of either release has linked and published a count."""
 
@@ -41,7 +41,7 @@ async def go_back_and_forth(fleet, old, new):
         board.release = code
         await board.start()
         for amount in (3 * 4**place, -(4**place)):
-            door.turnstile.amounts.put_nowait(amount)
+            door.turnstile.counts.put_nowait((COUNTER, amount))
             total += amount
         await fleet.wait(COUNTED_S)
         assert totals(door, office) == {total}

@@ -19,7 +19,13 @@ def heartbeats(others, *, releases=()):
     here = SimpleNamespace(
         device="a",
         site="s",
-        node=SimpleNamespace(incarnation=1, joining=False, rise_above=None, set_fleet_size=bool),
+        node=SimpleNamespace(
+            incarnation=1,
+            joining=False,
+            rise_above=None,
+            set_fleet_size=bool,
+            recall=SimpleNamespace(take=list),
+        ),
         now_ms=lambda: 0,
         publish=lambda topic, _: topics.append(topic),
     )

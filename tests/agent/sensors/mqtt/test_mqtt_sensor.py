@@ -136,6 +136,7 @@ async def test_values_from_before_a_restart_give_no_reading(tmp_path):
     async with Device(config(tmp_path, mapped)) as device, client(device) as board:
         await board.publish("esp/old", "1", qos=1, retain=True)
         await until(lambda: "house-old" in readings(device), "its reading")
+    next(tmp_path.rglob("readings.bin")).unlink()  # so that only the retained value is left
     async with Device(config(tmp_path, mapped)) as device, client(device) as board:
         assert device.node.retained_value("esp/old") == b"1"
         await board.publish("esp/new", "1", qos=1, retain=True)
