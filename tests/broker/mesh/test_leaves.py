@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, UNKNOWN, WIRED, WIRELESS
-from flockmq_broker.mesh.limits import MS, TICK_MS
+from flockmq_broker.mesh.limits import MS, PING_INTERVAL_MS, TICK_MS
 from flockmq_broker.mesh.wire.control import Attachment, IHave, encode_control
 from flockmq_broker.mesh.wire.frame import ATTACHMENT, encode_frame, encode_record
 from sim import graphs
@@ -228,6 +228,30 @@ def test_device_that_hears_of_a_shorter_path_keeps_its_parent_until_that_path_de
     network.turn("e")
     assert mesh._state.counters["optimised"] == 1
     assert mesh._tree._is_parent("a", "r")
+
+
+def test_one_delayed_answer_does_not_decide_the_roles():
+    media = {"a": WIRED, "b": WIRED, "r": WIRELESS}
+    network = Network(list(media), TRIANGLE, media=media, latency_ms=(1, 1))
+    network.run(PING_INTERVAL_MS - 50)
+    for ends in ("ab", "ba"):
+        network.clog(*ends, network.now_ns + 200 * MS)
+    network.run(500)
+    assert uses(network) == {"a": "uplink", "b": "spare"}
+
+
+def test_mute_that_crosses_a_report_causes_no_graft():
+    """The mute of c reaches its parent a before a report does, and its lazy neighbour b after that report."""
+    network = hall(graphs.line("abca"))
+    network.path("c", "b").conditions = PathConditions(30, 0)
+    network.devices["a"].running.sample("report", 2_000)
+    network.devices["b"].running.muting.readers.append(lambda _: True)
+    for _ in range(200):
+        network.publish("a", "report", b"", lifetime_ms=2_500)
+        network.run(20)
+    mesh = network.devices["c"].running
+    assert mesh.muting.muted
+    assert not mesh.statistics().counters.get("grafts")
 
 
 def test_lost_attachment_is_repeated():

@@ -43,6 +43,9 @@ PROBE_MS: Final = 150
 """The least time between two probes of an uplink: one with each report at 5 Hz, and with every second at 10 Hz."""
 QUIET_MS: Final = 200
 """An uplink that is silent for this long is probed at the next tick. In a busy hall it brings a frame at each tick."""
+BURST_PINGS: Final = 3
+"""How often a link's first measurement is repeated at once, as with NTP's iburst. Otherwise one delayed answer would
+decide the roles until the next measurement, 5 s later."""
 
 
 class Attachments:
@@ -81,7 +84,12 @@ class Attachments:
             role.asked_ns, self._state.timers_changed = now_ns, True
 
     def on_pong(self, peer: Peer) -> None:
-        """Follow the least round trip of a link."""
+        """Follow the least round trip of a link. Where roles depend on it, the first measurement is a burst."""
+        has_roles = self.medium in {WIRED, WIRELESS} and peer.window.is_paced
+        if has_roles and peer.role.burst_pings < BURST_PINGS:
+            peer.role.burst_pings += 1
+            peer.send_ping(peer.last_received_ns)
+            return
         rtt_ms = (peer.window.least_rtt_ns + MS // 2) // MS
         if rtt_ms != peer.role.rtt_ms:
             peer.role.rtt_ms, self.needs_review = rtt_ms, True

@@ -52,6 +52,7 @@ class LinkRole:
 
     __slots__ = (
         "asked_ns",
+        "burst_pings",
         "is_overdue",
         "keeps_withheld",
         "medium",
@@ -71,6 +72,8 @@ class LinkRole:
         """The greater of the uses that the two ends have asked for."""
         self.rtt_ms: int | None = None
         """The least recent round trip; None until it is measured."""
+        self.burst_pings = 0
+        """How many pings have repeated the first measurement."""
         self.withheld = Withheld()
         self.keeps_withheld = False
         """Whether the link fills `withheld` also while it is lazy: since both ends have been leaves or wired."""
