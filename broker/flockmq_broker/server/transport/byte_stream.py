@@ -437,7 +437,9 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """
         self._set_deadline(_LINGER_S, transport.abort)
         if not reason_sent:
-            transport.close()
+            # If asyncio's TLS transport is closed while it is closing, its other methods raise from then on.
+            if isinstance(transport, LostTransport) or not transport.is_closing():
+                transport.close()
             return
         self._connections.add_lingering(self, transport)
         if transport.can_write_eof():  # not with TLS

@@ -1,6 +1,7 @@
 """Commands that connect with TLS accept only devices of their fleet, or only the expected device."""
 
 import asyncio
+import contextlib
 import json
 
 import pytest
@@ -17,6 +18,7 @@ from flockmq_broker.security.users.users_file import Users, UsersAt
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import run, running
 from tests.support.users import STORED, written
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -124,3 +126,15 @@ async def test_commands_that_listen_check_the_device_too(fleet, tmp_path, expect
         else:
             with pytest.raises(NoDevice, match="expected device b"):
                 await first()
+
+
+async def test_device_may_close_a_tls_connection_that_is_just_ending(fleet, tmp_path):
+    """In newer Pythons, a second `close` makes asyncio's TLS transport unusable."""
+    async with running(("a", tmp_path, fleet.tls("a"))) as (a,):
+        target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), "a"))
+        with contextlib.suppress(NoDevice):
+            async with listen(target):
+                (stream,) = streams = a._broker._connections.open
+                stream._transport.abort()
+                stream.close("the device stops")
+        await until(lambda: not streams, "the connection's end")
