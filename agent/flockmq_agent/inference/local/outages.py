@@ -6,7 +6,6 @@ judged when the following readings have shown what is usual.
 """
 
 from collections import deque
-from statistics import median_low
 from typing import Final
 
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
@@ -38,7 +37,8 @@ class Outages:
         intervals_ns.append(now_ns - before_ns)
         self._unbroken = min(self._unbroken + 1, INTERVALS)
         if max(intervals_ns) > self.pause_max_ns:
-            limit_ns = max(self.pause_max_ns, LONGER * median_low(intervals_ns))
+            median_ns = sorted(intervals_ns)[(len(intervals_ns) - 1) // 2]
+            limit_ns = max(self.pause_max_ns, LONGER * median_ns)
             for readings in range(1, self._unbroken + 1):
                 if intervals_ns[-readings] > limit_ns:
                     self._unbroken = readings - 1

@@ -129,7 +129,7 @@ async def test_commands_that_listen_check_the_device_too(fleet, tmp_path, expect
 
 
 async def test_device_may_close_a_tls_connection_that_is_just_ending(fleet, tmp_path):
-    """In newer Pythons, a second `close` makes asyncio's TLS transport unusable."""
+    """A second `close` makes asyncio's TLS transport unusable."""
     async with running(("a", tmp_path, fleet.tls("a"))) as (a,):
         target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), "a"))
         with contextlib.suppress(NoDevice):
