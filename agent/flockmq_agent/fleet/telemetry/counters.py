@@ -44,7 +44,7 @@ COUNTERS_MAX: Final = 512
 STARTS_LISTED: Final = 8
 """Starts that a share lists, at 30 bytes each in every message. A lost share must turn up within that many."""
 STARTS_LISTED_ALONE: Final = 64
-"""The same while the device has no link, since a fold would cover the starts of a disk that it has replaced."""
+"""Starts that a share lists without a link. Folding them sooner would cover the starts of a replaced disk."""
 START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
 SET: Final = "/set"

@@ -15,7 +15,7 @@ __all__ = ["result_record"]
 
 CLASSES_SHOWN: Final = 3
 VALUES_SHOWN: Final = 4
-"""So many classes or values fit beside the map. The page's readings and topics have the whole result."""
+"""The numbers of classes and values that fit beside the map. The page's readings and topics have the whole result."""
 TEXT_CHARACTERS_MAX: Final = 40
 
 

@@ -28,7 +28,7 @@ class SaferReading(NamedTuple):
     """The ambiguous keys of one scan that count."""
 
     read: tuple[AmbiguousKey, ...] = ()
-    """Those that have their meaning for all readers."""
+    """The ambiguous keys that have their meaning for all readers."""
     unsettled: tuple[AmbiguousKey, ...] = ()
 
     @classmethod

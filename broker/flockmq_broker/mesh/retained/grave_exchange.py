@@ -50,14 +50,15 @@ class GraveExchange:
 
     def __init__(self, now_ns: int) -> None:
         self._fingerprint: int | None = None
-        """That of the neighbour's graves; None before its first digest, and if it keeps no graves."""
+        """The fingerprint of the neighbour's graves; None before its first digest, and if it keeps no graves."""
         self._is_steady = False
         self._fetch_after_ns = now_ns
         self._pause_ms = GRAVES_PAUSE_MS
         self._answers: dict[int, None] = {}
         """The topic hashes of deleted values that the neighbour has offered."""
         self._answered: set[int] = set()
-        """Those since its last digest. An earlier release that keeps a value takes each answer for a request."""
+        """The topic hashes that were answered since the neighbour's last digest. An earlier release that keeps a value
+        takes each answer for a request."""
         self._buckets: list[int] = []
         """The buckets from which the graves of `_days` remain to be sent."""
         self._days: set[int] = set()

@@ -79,7 +79,7 @@ class Graveyard:
         self.fingerprint = 0
         """The sum of all graves' fields."""
         self.sums: dict[int, int] = {}
-        """The same sum for each day, modulo GRAVE_DAYS."""
+        """The fingerprint of each day's graves, by the day modulo GRAVE_DAYS."""
         self.unstored: list[Grave] = []
         """The graves that were added since the last commit."""
         for bucket in buckets.values():

@@ -97,7 +97,7 @@ class FleetBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self._watch = LoopWatch()
         self._connections: set[Connection] = set()
         self._silent: list[Connection] = []
-        """Those that have not sent their CONNECT, oldest first. At the limit, they make room for new ones."""
+        """Connections without a CONNECT yet, oldest first. At the limit, they make room for new ones."""
         self._plugin_uplink = self.routing.uplink()
 
     def ports(self) -> dict[str, int]:

@@ -18,7 +18,7 @@ __all__ = ["NodeLink", "Uplink"]
 _UPLINK_BYTES: Final = MIB
 """One publisher's messages that may wait for the node. Beyond it, the publisher is not read from."""
 _CALLBACKS_MAX: Final = 4096
-"""The same limit for its acknowledgements: about as many as small messages fit into `_UPLINK_BYTES`."""
+"""Maximum pending acknowledgements of one publisher: about as many as small messages fit into `_UPLINK_BYTES`."""
 
 
 class NodeLink:
