@@ -34,7 +34,7 @@ def picture(seed: int) -> bytes:
     """Return a JPEG file of 640 x 480 with smooth noise, which has about the size of a photo."""
     coarse = np.random.default_rng(seed).integers(0, 256, (36, 48, 3), np.uint8)
     pixels = cv2.resize(coarse, (640, 480), interpolation=cv2.INTER_CUBIC)
-    return cv2.imencode(".jpg", pixels, [cv2.IMWRITE_JPEG_QUALITY, 75])[1].tobytes()
+    return bytes(cv2.imencode(".jpg", pixels, [cv2.IMWRITE_JPEG_QUALITY, 75])[1].data)
 
 
 class PictureServer(CentralServer):
