@@ -388,3 +388,32 @@ def test_flapping_link_does_not_delay_giving_up_a_gap_forever():
         network.partition([("b", "c")])
         network.run(300)
     assert new_payloads(network, "c") == [b"past", b"1", b"2"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_backlog_passes_relays_that_were_asked_before_they_had_it(seed):
+    network = Network("abcd", [("a", "b"), ("b", "c"), ("c", "d")], seed)
+    network.run(5_000)
+    network.disconnect(("a", "b"))
+    backlog = [b"%d" % number for number in range(2_000)]
+    for payload in backlog:
+        network.publish("a", "t", payload, qos=1)
+    network.connect(("a", "b"))
+    for _ in range(30):  # new messages overtake the backlog; no request has timed out by the end
+        network.publish("a", "t", b"new", qos=1)
+        network.run(10)
+    assert new_payloads(network, "d")[: len(backlog)] == backlog
+    assert not any(each.running._state.counters["duplicates"] for each in network.devices.values())
+
+
+def test_digest_does_not_postpone_the_retry_of_a_lost_request():
+    network = Network("ab", [("a", "b")])
+    network.run(5_000)
+    network.path("b", "a").conditions = PathConditions(loss=1.0)
+    publish_with_loss(network, 2, b=[1])
+    network.run(300)
+    network.path("b", "a").conditions = network.conditions
+    network.devices["a"].running._state.peers["b"].digest_due = True
+    network.turn("a")
+    network.run(200)
+    assert new_payloads(network, "b") == [b"1", b"2"]

@@ -119,11 +119,18 @@ class GapRepair:
                 self.found += stream not in self._gaps and shows_loss
                 self._open_gap(stream, now_ns + delay_ns, graft=shows_loss)
 
-    def note_announced(self, peer: Peer, stream: Stream, now_ns: int, *, resent: bool) -> None:
-        """Record that a neighbour has announced bundles that are missing here.
+    def note_announced(
+        self, peer: Peer, stream: Stream, before: Position, now_ns: int, *, resent: bool
+    ) -> None:
+        """Record that a neighbour, whose known position was `before`, has announced bundles that are missing here.
 
-        The neighbour never pushes bundles that were resent to it, so these are requested at once.
+        The neighbour never pushes bundles that were resent to it, so these are requested at once. An earlier request
+        for them does not count, because it may have reached the neighbour before the bundles did.
         """
+        gap = self._gaps.get(stream)
+        has_fetched = resent and before < peer.progress.position(stream)
+        if has_fetched and gap is not None and gap.requested_from == peer.name:
+            gap.requested_upto = min(gap.requested_upto, before)
         delay_ns = 0 if resent else max(GRAFT_TIMEOUT_MS * MS, 3 * (peer.rtt_ns or 0))
         self._open_gap(stream, now_ns + delay_ns, graft=not resent)
 
@@ -211,8 +218,7 @@ class GapRepair:
         resent_upto, gap.resent_upto = gap.resent_upto, START
         peer = self._peers.get(gap.requested_from)
         if peer is not None:
-            last_ns = max(gap.requested_ns, peer.last_resend_ns)
-            if now_ns - last_ns < _answer_timeout_ns(peer):
+            if now_ns < _answer_due_ns(gap, peer):
                 after = max(position, gap.requested_upto)
             else:
                 # A neighbour that never claimed to hold the bundles was only asked as a last resort, and has not
@@ -247,12 +253,13 @@ class GapRepair:
                 actions.grafts.append((stream[0], peer.name))
         # A stream of which nothing has arrived may be a false claim, so it is requested seldom.
         seldom = mine is None and gap.unfillable_since_ns is not None
-        gap.due_ns = now_ns + (GAP_TIMEOUT_MS * MS if seldom else _answer_timeout_ns(peer))
+        gap.due_ns = now_ns + GAP_TIMEOUT_MS * MS if seldom else _answer_due_ns(gap, peer)
 
 
-def _answer_timeout_ns(peer: Peer) -> int:
-    """Return how long to wait for an answer."""
-    return max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
+def _answer_due_ns(gap: OpenGap, peer: Peer) -> int:
+    """Return until when to wait for a neighbour's answer."""
+    timeout_ns = max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
+    return max(gap.requested_ns, peer.last_resend_ns) + timeout_ns
 
 
 def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:
