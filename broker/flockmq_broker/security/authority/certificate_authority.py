@@ -57,6 +57,7 @@ from flockmq_broker.security.identity.member import (
     site_uri,
 )
 from flockmq_broker.security.identity.pem import read_authority
+from flockmq_broker.security.identity.revocations import Revocations
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -298,6 +299,7 @@ class Authority:
     ) -> None:
         """Create the identity folder of a new member, with its private key; otherwise like `issue`.
 
+        A device also gets the revocations, since its first link may bring a revoked device's messages before the list.
         If the folder cannot be written, the certificate is withdrawn, and the name is free again.
 
         Raises:
@@ -319,6 +321,9 @@ class Authority:
             with contextlib.suppress(SecretUnusable):
                 self.save(now_ms)
             raise
+        if role is Role.DEVICE and self._book.revoked():
+            with contextlib.suppress(SecretUnusable):  # the mesh brings the list, too
+                Revocations(folder).adopt(self.revocation_list(now_ms, site), "")
 
     def renew(self, name: str, now_ms: int, site: str = "", days: float = 0) -> IssuedCertificate:
         """Sign a new certificate for a member, with the key, role and hosts of its newest certificate.

@@ -123,9 +123,9 @@ def test_renewed_certificate_is_revoked_although_nothing_else_shows_that_the_cop
     renewed = fleet.renew("a", T_MS)
     shutil.rmtree(fleet.authority)
     shutil.copytree(copy, fleet.authority)
+    trust = fleet.trust("b")
     fleet.revoke("a")
     assert not catch_up(fleet, [renewed])
-    trust = fleet.trust("b")
     assert trust.adopt_revocations(published(fleet)[0])
     assert trust.statistics().revoked == 2
 
