@@ -1,11 +1,17 @@
-"""A revoked device does not stay in the fleet as lost."""
+"""A revoked device does not stay in the fleet as lost, and old and new boards agree on what it leaves behind."""
 
+import shutil
 import ssl
 import time
+
+import pytest
 
 from flockmq_agent.world.reducer import World
 from flockmq_broker.security.identity.pem import first_block
 from flockmq_broker.security.signing.strength import TagStrength
+from sim.devices.releases import PRESENT, release
+from sim.lives.fleet import run_fleet
+from sim.lives.view import PREFIX
 from tests.agent.world.world_inputs import SITE, hourly, link, obstacle, status
 from tests.broker.security.identity.fleet import FleetIdentities
 
@@ -41,3 +47,66 @@ def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
     world.apply(status("b", "lost", incarnation=2, at=2, by="a"), 3)
     assert states() == {"a": "up", "b": "lost", "c": "lost"}
     assert {device for device, _ in world.snapshot().hourly} == {"b", "c"}, "as on a new device"
+
+
+async def start(fleet, names):
+    boards = [fleet.add(name, release(PRESENT), is_leaf=False) for name in names]
+    for each in boards:
+        await each.start()
+    await fleet.wait(5)
+    return boards
+
+
+def assert_one_world(fleet):
+    def shown(device):
+        world = device.world
+        return (
+            world.digest(0),
+            *world.snapshot().obstacles,
+            *world.obstacle_events(time.monotonic_ns()),
+        )
+
+    first, *others = (each.read(shown) for each in fleet.running)
+    assert others == [first] * len(others)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("tags", ["mac", "signed"])
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_replaced):
+    async def story(fleet):
+        a, b = await start(fleet, "ab")
+        await b.publish(f"{PREFIX}/obstacle/b/box", obstacle(ttl_ms=3_600_000).payload)
+        await fleet.wait(1)
+        assert a.device.world.snapshot().obstacles
+        await b.end("stop")
+        await fleet.office.revoke("b", a)
+        await fleet.wait(5)
+        assert not a.device.world.snapshot().obstacles
+        if is_replaced:
+            b.lose_state(None)
+            shutil.rmtree(b.identity)
+            fleet.office.issue("b", b.identity)
+            await b.start()
+            await fleet.wait(5)
+        await start(fleet, "c")
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags=tags)
+
+
+@pytest.mark.interpreted
+def test_status_that_a_revoked_device_has_signed_does_not_block_one_of_lower_rank():
+    async def story(fleet):
+        a, b, c = await start(fleet, "abc")
+        fleet.split(b)
+        await fleet.wait(10)  # b reports c as lost, which its farewell outranks
+        await c.end("stop")
+        await fleet.office.revoke("c", a)
+        await fleet.wait(5)
+        fleet.heal(b)
+        await fleet.wait(15)
+        assert b"lost" in a.device.node.retained_value(f"{PREFIX}/status/c")
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")

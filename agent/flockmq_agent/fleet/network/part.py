@@ -40,6 +40,7 @@ class NetworkPart(Part):
 
             self.credentials = CredentialUpdater(context.node, tls.trust, config.site, tls.seals)
         self._retired = RetiredDevices(context.here, tls.seals) if tls and tls.seals else None
+        self._signs_all = config.tls is not None and config.tls.tags == "signed"
         host = config.broker.host if config.tls is None else config.tls.host
         self.neighbourhood = Neighbourhood(
             context.node, neighbourhood_settings(config), host, trust=self.trust
@@ -50,7 +51,8 @@ class NetworkPart(Part):
     def listens(self) -> Listeners:
         return {
             ReportEvent: self._on_reported,
-            "model": self._on_model,
+            "model": self._forget_dropped,
+            "status": self._forget_dropped,
             "retired": self._on_retired,
         }
 
@@ -73,11 +75,10 @@ class NetworkPart(Part):
     def _is_read(self, topic: str) -> bool:
         return self._context.parts.require(ReadsClientTopics).read(topic)
 
-    def _on_model(self, message: Delivered, _: object) -> None:
-        """Forget the deletion of a manifest, so that a version with any counter may follow it.
+    def _forget_dropped(self, message: Delivered, _: object) -> None:
+        """Forget the deletion of a manifest or a status, so that a value of any rank may follow it.
 
-        With identities nobody can delete a manifest, so a deletion means that the mesh has dropped a revoked operator's
-        version.
+        The mesh drops those that a revoked member has signed. It delivers that as a deletion, but keeps no tombstone.
         """
         if self.trust is not None and not message.payload:
             self._context.world.forget_deleted(message.topic)
@@ -90,7 +91,7 @@ class NetworkPart(Part):
         world = self._context.world
         if self._retired is not None and self.credentials is not None:
             self._retired.publish_missing()
-            world.hide_revoked(self.credentials.revoked_devices)
+            world.hide_revoked(self.credentials.revoked_devices, are_events_signed=self._signs_all)
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
         others = (world.resources(each) for each in states if each != world.device)
