@@ -144,7 +144,7 @@ class TransformTree:
             if reached not in self._links or len(path) > len(self._links):
                 raise PlacementError(
                     f'tf leads from "{frame}" only to "{reached}", not to "{target}"; start the localisation, '
-                    "or correct map_frame, base_frame or the frame_id"
+                    "or correct map_frame, base_frame or the frame_id; in a namespace, a shared tree needs tf:=/tf"
                 )
             path.append(self._links[reached])
             reached = path[-1].parent

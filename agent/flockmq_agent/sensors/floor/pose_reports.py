@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -10,6 +11,7 @@ from flockmq_agent.world.floor.bodies import body_variance
 from flockmq_agent.world.floor.own_pose import body_id
 
 if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.floor import BodyConfig
     from flockmq_agent.world.floor.own_pose import OwnPose
 
@@ -49,6 +51,8 @@ class PoseReporter:
         self._previous_ns = 0
         """When the pose before the newest was measured, reported or not."""
         self._periods_ms: deque[int] = deque(maxlen=PERIODS)
+        self._usable: Pose | None = None
+        """The last pose that all releases accept. While an ambiguous key rejects later ones, the body may be there."""
 
     def report(self, own: OwnPose, now_ns: int) -> TrackReport | None:
         """Return the report of a pose; None if none is due. A refused pose is withdrawn, and its body expires."""
@@ -59,7 +63,12 @@ class PoseReporter:
             return None
         x, y, heading = own.pose
         pose = None if own.problem else (round(x, 2), round(y, 2), round(heading, 3))
-        tracks = self._tracks(own)
+        elsewhere = own.jump.before if own.jump else None
+        if own.ambiguous_ns < math.inf:
+            self._usable = own.pose
+        else:
+            elsewhere = self._usable or elsewhere
+        tracks = self._tracks(own, elsewhere)
         if last is not None and has_pose and pose:
             is_same = (pose, tracks) == (last.pose, last.tracks)
             can_wait = is_same and next_ns - self._measured_ns <= STANDING_MS * 1_000_000
@@ -79,7 +88,7 @@ class PoseReporter:
         )
         return self._last
 
-    def _tracks(self, own: OwnPose) -> tuple[Track, ...]:
+    def _tracks(self, own: OwnPose, elsewhere: Pose | None) -> tuple[Track, ...]:
         if self._body is None:
             return ()
         variance = body_variance(self._body.radius_m)
@@ -88,7 +97,7 @@ class PoseReporter:
         )
         position = round(own.pose[0], 2), round(own.pose[1], 2)
         errors = variance, 0.0, variance, VELOCITY_VARIANCE
-        before = own.jump and (round(own.jump.before[0], 2), round(own.jump.before[1], 2))
+        before = elsewhere and (round(elsewhere[0], 2), round(elsewhere[1], 2))
         return (
             Track(
                 self._id, kind_name(self._body.kind), position, (vx, vy), errors, expected_at=before

@@ -51,14 +51,17 @@ class SaferReading(NamedTuple):
         """Return the sightings in the frames that are read, and a second one for each that is unsettled."""
         if not (self.read or self.unsettled):
             return documented
-        frames = {each.sighting: each.frame for each in self.read if each.frame}
-        moved = [
-            each._replace(frame=frames[each]) if frames and each in frames else each
-            for each in documented
-        ]
+        unapplied = {
+            _identity(each.sighting): each for each in self.read if each.sighting and each.frame
+        }
+        moved = []
+        for sighting in documented:
+            key = unapplied.pop(_identity(sighting), None) if unapplied else None
+            moved.append(sighting._replace(frame=key.frame) if key else sighting)
+        # A mapping may have converted a sighting since. It then counts at both places, too.
         others = (
             each.sighting._replace(id="", frame=each.frame)
-            for each in self.unsettled
+            for each in (*self.unsettled, *unapplied.values())
             if each.sighting and each.frame
         )
         return [*moved, *dict.fromkeys(others)]
@@ -81,6 +84,11 @@ def remedy_for(key: str) -> str:
         f'write ambiguous_keys = {{ {name} = "ignore" }} in [floor] if that key is the program\'s own, '
         'or "read" if it is about the position'
     )
+
+
+def _identity(sighting: Sighting) -> tuple[object, ...]:
+    """Return what tells the sightings of a scan apart. Their ids change on the way from the sensor."""
+    return sighting.kind, sighting.frame, sighting.x_m, sighting.y_m
 
 
 def _with(keys: Sequence[AmbiguousKey], report: TrackReport) -> TrackReport:

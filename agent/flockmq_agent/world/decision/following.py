@@ -72,6 +72,7 @@ class Followed:
     began_at: Point
     last: Member
     detected_ns: int
+    """When it was last detected. Of two readings of an ambiguous age, the later one is safer for a memory."""
     patches: Mapping[str, Patch]
     """The reports of all observers at its last detection."""
     on_course_ns: int
@@ -175,6 +176,8 @@ class Following:
         self.patches = patches = {**self.patches, name: patch}
         ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
         may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
+        ambiguity = report.ambiguity
+        ambiguous_ns = int((report.delay_ms - ambiguity.delay_ms) * 1e6) if ambiguity else 0
         for object_id, member in patch.members.items():
             if member.track.age_ms and not is_recent(member.track, report.period_ms):
                 continue
@@ -189,8 +192,8 @@ class Following:
                 jumped.append(copy(known))
                 earlier = _detections(known.last)
                 known.on_course_ns = at_ns
-            if at_ns > known.detected_ns + JITTER_NS:
-                known.detected_ns, known.patches = at_ns, patches
+            if at_ns + ambiguous_ns > known.detected_ns + JITTER_NS:
+                known.detected_ns, known.patches = at_ns + ambiguous_ns, patches
                 if math.dist(known.rest.track.position, member.track.position) > COURSE_M:
                     known.rest = member
             known.last = self._with_places(member, earlier) if earlier else member

@@ -3,12 +3,13 @@
 import asyncio
 import re
 import tomllib
+from itertools import count
 
 import pytest
 
 from flockmq.testing import LocalFleet, until
 from sim.judge.geometry import Box
-from tests.agent.actions.commands.vehicles import Vehicle, add_camera
+from tests.agent.actions.commands.vehicles import Vehicle, add_camera, repeat
 from tests.agent.sensors.floor.devices import places, thing
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -75,3 +76,43 @@ async def test_own_keys_leave_a_zone_its_count_and_give_a_robot_no_coverage():
         assert camera.world.floor("map").zones["press"].count() == 1
         assert (robot.limit, places(robot.device)[0]) == (0, ("person", 18, 0))
         assert "camera/top sends the ambiguous key" in robot.why
+
+
+@pytest.mark.parametrize("is_mapped", [False, True])
+async def test_key_that_is_read_moves_a_detection_that_has_an_id(is_mapped):
+    scan = [thing("person", 0.8, 0, id="Anna") | {"relative": True}]
+    robot = Vehicle("r1", 12)
+    robot.tables["floor"]["ambiguous_keys"] = {"relative": "read"}
+    robot.tables["sensor"] = [{"name": "eye", "scan": {"topics": ["in"], "jq": "."}}]
+    async with LocalFleet() as fleet:
+        await robot.start(fleet)
+        repeat(fleet, "r1", "in" if is_mapped else "local/flockmq/scan/front", lambda: scan)
+        assert await robot.limit_after(2) == 0
+        assert places(robot.device) == [("person", 12.8, 0), ("robot", 12, 0)]
+
+
+async def test_somebody_whose_age_is_that_of_their_track_is_no_glimpse():
+    ages_s = count(0, 0.2)
+    async with LocalFleet() as fleet:
+        robot = await start(fleet, [], {})
+        await fleet.add_device({"device": "camera", "floor": {}})
+        repeat(
+            fleet,
+            "camera",
+            "local/flockmq/scan/top",
+            lambda: [thing("person", 12.8, 0) | {"age_s": next(ages_s)}],
+        )
+        await asyncio.sleep(3)
+        await fleet.kill("camera")
+        assert await robot.limit_after(7) == 0
+
+
+async def test_robot_whose_pose_may_be_unusable_also_counts_at_its_last_place():
+    async with LocalFleet() as fleet:
+        other = await Vehicle("r2", 13.2).start(fleet)
+        robot = await start(fleet, [], {})
+        await asyncio.sleep(2)
+        other.said = {"x_m": 0, "frameId": "odom"}
+        assert await robot.limit_after(8) == 0
+        other.said = {"x_m": 0}
+        assert await robot.limit_after(3) == 1.5

@@ -438,3 +438,11 @@ async def test_mapping_passes_on_the_ambiguous_keys_of_a_scan(keys):
 async def test_mapping_passes_on_the_ambiguous_keys_of_a_pose():
     given = POSE | {"is_valid": False, "header": {"stamp": 7.5}, "battery": 80}
     assert give(mapped({}, "pose"), given).reading == POSE | {"is_valid": False, "stamp": 7.5}
+
+
+@pytest.mark.parametrize("key", ["map", "map_id", "frameId"])
+async def test_one_of_frames_may_be_named_as_in_release_0_6(key):
+    (person,) = give(mapped(TURNED), [{"kind": "person", "x": 1, "y": 2, key: "own"}]).sightings
+    pose = give(mapped(TURNED, "pose"), POSE | {key: "own"}).reading
+    assert (person.x_m, person.y_m) == pytest.approx((8, 1))
+    assert pose == pytest.approx({"x_m": 8, "y_m": 1, "heading_rad": math.pi / 2})

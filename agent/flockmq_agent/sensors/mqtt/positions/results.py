@@ -7,7 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.doubts import Doubts
-from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, items_of
+from flockmq_agent.sensors.floor.former_keys import (
+    ambiguous_in_pose,
+    former_frame,
+    former_stamps,
+    items_of,
+)
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError, read_frame
@@ -55,7 +60,7 @@ class ResultReader:
         """Return the fields of a pose's reading. Raises PlacementError."""
         if not isinstance(result, dict):
             raise PlacementError(f"jq gives {result!r:.40}; give {{x_m, y_m, heading_rad}}")
-        frame = read_frame(result) if self._frames else self.frame
+        frame = (read_frame(result) or self._former_frame(result)) if self._frames else self.frame
         pose, meaning = self._poses.read(result, frame, at_ns)
         if self._frames:
             pose = mounted(self._origin(frame), pose) or pose
@@ -124,9 +129,15 @@ class ResultReader:
         if isinstance(entry.get("id"), int | float) and abs(entry["id"]) >= EXACT_MAX:
             doubts.doubt("jq has rounded a long id; convert it with tostring")
             entry = entry | {"id": None}
+        if (named := self._former_frame(entry)) and not read_frame(entry, "sighting"):
+            entry = entry | {"frame": named}
         placed = self._boxes.placed(entry) if self._boxes else entry
         self.boxes_beyond += placed is None
         return [] if placed is None else [placed]
+
+    def _former_frame(self, fields: object) -> str:
+        """Return the one of `frames` that a result names under a spelling of 0.6.0; otherwise nothing."""
+        return next((each for each in self._frames if former_frame(fields, each) == each), "")
 
     def _moved(self, sighting: Sighting) -> Sighting:
         if not self._frames or sighting.x_m is None or sighting.y_m is None:
