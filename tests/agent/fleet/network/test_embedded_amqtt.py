@@ -95,7 +95,7 @@ async def test_neighbour_that_dials_amqtt_is_told_the_right_port(tmp_path, plugi
 
 @pytest.mark.virtual_time
 async def test_file_of_the_manual_works(tmp_path):
-    manual = (ROOT / "docs" / "guide" / "connect.md").read_text()
+    manual = (ROOT / "docs" / "features" / "amqtt.md").read_text()
     text = re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1].replace("1884", "0")
     async with device_with(tmp_path, text=text) as device, client_at(device, "flock/#") as client:
         await until(lambda: client.got, "a message")

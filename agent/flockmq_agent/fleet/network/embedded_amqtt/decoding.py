@@ -1,7 +1,7 @@
 """Decodes whole packets with amqtt's codec, and refuses those that it would misread.
 
 amqtt tolerates many violations of the standard. Those that harm nobody stay tolerated, since clients may rely on that;
-docs/guide/connect.md lists them.
+docs/features/amqtt.md lists them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Repeats the conformance tests at a device's amqtt, as slow tests. docs/guide/connect.md lists its departures."""
+"""Repeats the conformance tests at a device's amqtt, as slow tests. docs/features/amqtt.md lists its departures."""
 
 from contextlib import asynccontextmanager, suppress
 
