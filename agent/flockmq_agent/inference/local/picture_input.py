@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.error_messages import ValidationExplainer
 from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
 from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
 from flockmq_agent.inference.engine.tensors.image_input import picture_layout
@@ -31,13 +32,12 @@ class PictureSource:
     def __init__(self, name: str, table: dict[str, Any]) -> None:
         self.setting = f"inputs.{name}"
         self.config: CameraInput | PicturesInput
+        kind: Any = CameraInput if "camera" in table else PicturesInput
         try:
-            kind: Any = CameraInput if "camera" in table else PicturesInput
             self.config = msgspec.convert(table, kind)
         except msgspec.ValidationError as error:
-            raise ConfigError(
-                f'[model]: {self.setting}: {error}; write {{ camera = 0 }} or {{ pictures = "TOPIC" }}'
-            ) from None
+            mistake = ValidationExplainer(kind, {}).explain(str(error))
+            raise ConfigError(f"[model]: {self.setting}: {mistake}") from None
         self.picture: Array | None = None
         """The newest picture, RGB of shape (height, width, 3)."""
         self.captured_ns = 0

@@ -9,6 +9,8 @@ from flockmq_agent.cli.connection.defaults import use_defaults
 from flockmq_agent.cli.output.text import print_json
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.core.config.device_config import Config, load
+from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
+from flockmq_agent.inference.local.picture_input import PictureSource
 from flockmq_agent.inference.models.packing.case_file import read_cases
 from flockmq_agent.sensors.camera import sensor as camera
 from flockmq_agent.sensors.mqtt import sensor as mqtt
@@ -21,6 +23,8 @@ READERS = {
     camera.Options: lambda table: camera.make("a", table),
     mqtt.Options: lambda table: mqtt.make("a", table),
     MappingOptions: read_position_options,
+    CameraInput: lambda table: PictureSource("image", {"camera": 0, **table}),
+    PicturesInput: lambda table: PictureSource("image", {"pictures": "door", **table}),
 }
 NESTED = {
     "lists": "a = " + "[" * 1000 + "]" * 1000,
