@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.leaves.link_role import UPLINK
 from flockmq_broker.mesh.ticks import TICK_NS, next_tick_ns
-from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.bundle import (
+    KEPT,
+    NORMAL_PRIORITY,
+    TELEMETRY_PRIORITY,
+    URGENT_PRIORITY,
+)
 from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
@@ -26,9 +31,6 @@ __all__ = ["AwaitedLanes", "SharedFrame", "is_bookkeeping", "may_share_frame"]
 
 HELD_BYTES_MAX: Final = 16_384
 """A frame of this size is sent at once: about a tick's worth in a hall of 100 observers."""
-_URGENT: Final = 1
-_NORMAL: Final = 2
-_TELEMETRY: Final = 3
 _PERIODIC: Final = re.compile(r"flock/v1/[^/]+/(?:heartbeat|resources)/[^/]+")
 
 
@@ -38,7 +40,7 @@ def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) ->
     if role.received.use == UPLINK:
         return is_muted or (not role.received.awaited >> lane & 1 and is_bookkeeping(stored))
     if (
-        lane != _TELEMETRY << 1 or not stored.messages
+        lane != TELEMETRY_PRIORITY << 1 or not stored.messages
     ):  # own bundles are not decoded, and go at once
         return False
     return is_muted or all(_PERIODIC.fullmatch(each.topic) for each in stored.messages)
@@ -48,11 +50,11 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
     """Return whether a bundle has only events of tracked obstacles, telemetry, or retained values of devices."""
     header = stored.header
     priority = header.lane >> 1
-    if priority == _URGENT:
+    if priority == URGENT_PRIORITY:
         return is_narrow(header)
-    if priority == _TELEMETRY:
+    if priority == TELEMETRY_PRIORITY:
         return not is_narrow(header)
-    if priority != _NORMAL or not header.lane & KEPT or not stored.messages:
+    if priority != NORMAL_PRIORITY or not header.lane & KEPT or not stored.messages:
         return False
     return all(each.retained and each.topic.startswith("flock/v1/") for each in stored.messages)
 

@@ -36,7 +36,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.peer.compatibility import adapt_for_0_1_0
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.mesh.wire.bundle import Header, lane_of
+from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY, Header, lane_of
 from flockmq_broker.mesh.wire.control import Ack, BootId, NoRoute, decode_control, encode_control
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import with_tag
@@ -53,7 +53,6 @@ BOOT_MIN: Final = 1 << 62
 BOOT_RANDOM_BITS: Final = 28
 """Random bits in a boot number. Two devices with cloned SD cards may start in the same second; one such pair in 200
 million then has equal numbers."""
-_URGENT: Final = 1
 _LIFETIME_MS: Final = 1
 """The shortest lifetime of a unicast bundle."""
 
@@ -150,7 +149,7 @@ class NameSearch:
         state = self._state
         header = Header(
             state.device,
-            lane_of(_URGENT, kept=True),
+            lane_of(URGENT_PRIORITY, kept=True),
             state.origin.incarnation,
             boot,
             1,

@@ -28,6 +28,8 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
+    BULK_PRIORITY,
+    NORMAL_PRIORITY,
     QOS_SHIFT,
     InvalidBundleError,
     Message,
@@ -55,9 +57,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.pieces import Piece
 
 __all__ = ["MissingValues"]
-
-_NORMAL: Final = 2
-_BULK: Final = 4
 
 
 class _Request(msgspec.Struct, array_like=True, frozen=True):
@@ -142,7 +141,7 @@ class MissingValues:
         topics = [text_hash(topic) for topic in missing[:RANGES_MAX]]
         state.counters["values_requested"] += 1
         request = _encode(_Request(device, topics))
-        lane = lane_of(_NORMAL, kept=True)
+        lane = lane_of(NORMAL_PRIORITY, kept=True)
         clock = state.clock.tick(now_ns)
         state.origin.add_hidden(lane, REQUESTS_TOPIC, request, PIECES_FRESH_MS, clock)
 
@@ -229,7 +228,7 @@ class MissingValues:
             for payload in cut(retained_message(topic, entry)):
                 piece = Message(entry.clock, flags, VALUE_DEADLINE_MS, 0, PIECES_TOPIC, payload)
                 size = estimate_body_bytes(PIECES_TOPIC, payload, b"")
-                state.flights.add(to, _BULK, piece, size, now_ns)
+                state.flights.add(to, BULK_PRIORITY, piece, size, now_ns)
         except MeshFullError:
             state.counters["values_refused"] += 1  # the requester will ask another device
         else:

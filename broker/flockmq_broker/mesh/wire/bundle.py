@@ -56,12 +56,17 @@ from flockmq_broker.mesh.wire.message import (
 )
 
 __all__ = [
+    "BULK_PRIORITY",
+    "CONTROL_PRIORITY",
     "FLAG_RETAINED",
     "INTEGER_MAX",
     "KEPT",
+    "NORMAL_PRIORITY",
     "PRIORITIES",
     "QOS_SHIFT",
     "START",
+    "TELEMETRY_PRIORITY",
+    "URGENT_PRIORITY",
     "VIA_SHIFT",
     "Header",
     "InvalidBundleError",
@@ -102,8 +107,13 @@ UnicastId = tuple[str, int, str, int]
 START: Final[Position] = (0, 0)
 """The position before the first bundle."""
 
+CONTROL_PRIORITY: Final = 0
+URGENT_PRIORITY: Final = 1
+NORMAL_PRIORITY: Final = 2
+TELEMETRY_PRIORITY: Final = 3
+BULK_PRIORITY: Final = 4
 PRIORITIES: Final = 5
-"""Control, urgent, normal, telemetry, bulk."""
+"""The number of priorities. Lower ones go first, and the topic contract gives one to each class of topics."""
 KEPT: Final = 1
 """The bit that marks a reliable ("kept") lane, whose bundles are logged, repaired and delivered exactly once. Lanes
 without it are best-effort ("fresh")."""

@@ -14,7 +14,7 @@ from typing import Final
 from zlib import crc32
 
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, RECORDS_MAX
-from flockmq_broker.mesh.wire.bundle import Header, InvalidBundleError, decode_header
+from flockmq_broker.mesh.wire.bundle import BULK_PRIORITY, Header, InvalidBundleError, decode_header
 
 __all__ = [
     "RESENT",
@@ -88,7 +88,6 @@ _TIMING: Final = struct.Struct(">B?Q")
 _CREDIT: Final = struct.Struct(">Q")
 _LANE_AT: Final = BUNDLE_FIELDS.size + 1
 """The offset of the header's lane within such records; see bundle.py."""
-_BULK_PRIORITY: Final = 4
 HEAD_BYTES: Final = _HEAD.size
 RECORD_BYTES: Final = _RECORD.size
 LINK_MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - HEAD_BYTES - RECORD_BYTES
@@ -201,7 +200,7 @@ def decode_timed(data: bytes) -> tuple[int, bytes, int, bool]:
 def is_bulk(record: bytes) -> bool:
     """Return whether a record is a bundle of the least priority: a part of a model, or of a large retained value."""
     at = RECORD_BYTES + _LANE_AT
-    return record[0] in (BUNDLE, UNICAST, PACKED, TIMED) and record[at] >> 1 == _BULK_PRIORITY
+    return record[0] in (BUNDLE, UNICAST, PACKED, TIMED) and record[at] >> 1 == BULK_PRIORITY
 
 
 def encode_link_message(kind: int, message: bytes) -> bytes:
