@@ -14,7 +14,7 @@ from sim.devices.releases import PRESENT
 from sim.devices.tcp import PORT
 from sim.lives.programs import OrderReader, Turnstile
 from sim.lives.system import TLS_PORT
-from sim.lives.view import written_values
+from sim.lives.view import origins_reported_missing, written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,6 +61,8 @@ class Board:
         self.lost_state_s = -inf
         self.joined_s = inf
         """When the device was first seen to hear another one, since its disk was empty."""
+        self.in_reach_s = 0.0
+        """For how long the device has run, in all, while the network connected it to another one that ran."""
         self._fleet = fleet
         self.reader = self._new_reader()
 
@@ -105,12 +107,17 @@ class Board:
         return self.process.context.run(reader, self.device)
 
     def observe(self) -> None:
-        """Note which writes the device shows."""
+        """Note which writes the device shows, and which orders it has delivered or reports as missing."""
+        history, reader, now_s = self._fleet.history, self.reader, self._fleet.ledger.now()
         if self.read(lambda device: device.world.snapshot().peers):
-            self.joined_s = min(self.joined_s, self._fleet.ledger.now())
-        self._fleet.history.observe(
-            self.holdings, self.read(written_values), self._fleet.ledger.now()
-        )
+            self.joined_s = min(self.joined_s, now_s)
+        history.observe(self.holdings, self.read(written_values), now_s)
+        origins = self.read(lambda device: origins_reported_missing(device, reader.client_id))
+        for number, write in history.orders.items():
+            if number in reader.received_in_connection:
+                self.holdings.setdefault(write, now_s)
+            elif write.device in origins:
+                reader.reported_s.setdefault(number, now_s)
 
     async def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
         """Publish at QoS 1, and wait for the acknowledgement."""

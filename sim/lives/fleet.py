@@ -124,6 +124,9 @@ class Fleet:
         await asyncio.sleep(seconds)
         for each in self.running:
             each.observe()
+            others = (other for other in self.running if other is not each)
+            if not all(self.network.cuts[each.name, other.name] for other in others):
+                each.in_reach_s += seconds
 
     async def pass_days(self, days: int) -> None:
         """Let days pass, in which the devices run only for moments."""

@@ -1,6 +1,7 @@
 """The acknowledged writes of a life, and the evidence of which disks have them.
 
 A disk has a write if its device has acknowledged it, or has been seen to show it. Nothing inside a device is consulted.
+Of an order, a disk may keep only the fact that it exists. That suffices for others to report it as missing.
 """
 
 from __future__ import annotations

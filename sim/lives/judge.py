@@ -125,10 +125,7 @@ class Judge:
 
     def _missing_orders(self) -> Iterator[Finding]:
         for number, write in self._history.orders.items():
-            if not any(
-                write in each.holdings or number in each.reader.received_in_connection
-                for each in self._views
-            ):
+            if not any(write in each.holdings for each in self._views):
                 continue
             for board in self._views:
                 if number in board.reader.owed - board.reader.received:

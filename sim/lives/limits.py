@@ -1,6 +1,7 @@
 """The limits that docs/guide/guarantees.md states. A finding within one is counted, and is no violation.
 
-Each limit is recognised by what has happened to the fleet, never by what a device says about itself.
+Each limit is recognised by what has happened to the fleet. What a device says never suffices, but where the guide
+promises that a loss is reported, the limit covers it only if the status has named its origin and its client.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
 from sim.lives.fleet import DAY_S
-from sim.lives.view import PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 __all__ = ["LIMITS", "limit_of"]
 
+BRIEF_LINK_S: Final = 2.0
+"""The longest time in reach of others that gives a link of "about a second", since dialling takes time too."""
+
 
 class _Case(NamedTuple):
     """A write that some boards do not show as they should."""
@@ -31,26 +34,30 @@ class _Case(NamedTuple):
     boards: list[Board]
 
     def precedes_joining(self) -> bool:
-        return all(self.write.at_s < each.joined_s for each in self.boards)
+        write = self.write
+        return all(write.device != each.name and write.at_s < each.joined_s for each in self.boards)
 
     def was_only_in_memory(self) -> bool:
         fleet, write = self.fleet, self.write
         was_passed_on = any(
             write.value in each.received for name, each in fleet.readers if name != write.device
         )
-        return was_passed_on and not any(
+        is_in_memory = any(
             write.value in each.reader.received_in_connection for each in fleet.running
         )
+        return was_passed_on and not is_in_memory and self._was_reported()
 
-    def is_ten_days_old(self) -> bool:
-        return self.fleet.ledger.now() - self.write.at_s > 10 * DAY_S
+    def was_missing_for_ten_days(self) -> bool:
+        return self._was_reported(ago_s=10 * DAY_S)
+
+    def _was_reported(self, ago_s: float = 0) -> bool:
+        by_s = self.fleet.ledger.now() - ago_s
+        return all(
+            each.reader.reported_s.get(self.write.order, inf) <= by_s for each in self.boards
+        )
 
     def is_of_revoked_device(self) -> bool:
         return self.write.at_s <= self.fleet.office.revoked_s.get(self.write.device, -inf)
-
-    def is_of_lost_disk(self) -> bool:
-        origins = (each for each in self.fleet.boards if each.name == self.write.device)
-        return any(self.write.at_s <= each.lost_state_s for each in origins)
 
     def is_unsigned_copy(self) -> bool:
         origins = (each for each in self.fleet.running if each.name == self.write.device)
@@ -101,24 +108,18 @@ class _MixedCase(NamedTuple):
         return any(each.has_run_earlier_release for each in self._origins())
 
 
-def _has_no_status(fleet: Fleet, name: str) -> bool:
-    """Return whether a device is off, and no running one has ever had its status."""
-    topic = f"{PREFIX}/status/{name}"
-    return all(
-        each.name != name and each.device.node.retained_value(topic) is None
-        for each in fleet.running
-    )
+def _had_only_brief_link(fleet: Fleet, name: str) -> bool:
+    return any(each.name == name and each.in_reach_s <= BRIEF_LINK_S for each in fleet.all_boards)
 
 
 _OF_WRITES: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
     "a message is older than a new board's first link": ("order-lost", _Case.precedes_joining),
-    "all devices that had a missed message have restarted": (
+    "all devices that had a reported message have restarted": (
         "order-lost",
         _Case.was_only_in_memory,
     ),
-    "a message was missed for more than ten days": ("order-lost", _Case.is_ten_days_old),
+    "a message was reported missing for ten days": ("order-lost", _Case.was_missing_for_ten_days),
     "the origin of a missed message was revoked": ("order-lost", _Case.is_of_revoked_device),
-    "the origin of a missed message has lost its disk": ("order-lost", _Case.is_of_lost_disk),
     "the origin of a reading was revoked": ("reading-lost", _Case.is_of_revoked_device),
     "all is signed, and a reading's origin is off or has lost it": (
         "reading-lost",
@@ -139,8 +140,8 @@ _OF_EARLIER_RELEASES: Final[dict[str, tuple[tuple[str, ...], Callable[[_MixedCas
     ),
 }
 """By its description: the kinds of values to which a limit applies, and its condition."""
-_ONLY_HEARTBEATS: Final = "only heartbeats of a device have ever arrived"
-LIMITS: Final = *_OF_WRITES, _ONLY_HEARTBEATS, *_OF_EARLIER_RELEASES
+_BRIEF_LINK: Final = "a board's only link has lasted for about a second"
+LIMITS: Final = *_OF_WRITES, _BRIEF_LINK, *_OF_EARLIER_RELEASES
 
 
 def limit_of(fleet: Fleet, finding: Finding) -> str:
@@ -155,8 +156,8 @@ def limit_of(fleet: Fleet, finding: Finding) -> str:
             and covers(_Case(fleet, finding.write, finding.boards))
         ):
             return name
-    if finding.check == "state-differs" and _has_no_status(fleet, finding.key.name):
-        return _ONLY_HEARTBEATS
+    if finding.check == "state-differs" and _had_only_brief_link(fleet, finding.key.name):
+        return _BRIEF_LINK
     if {each.name for each in fleet.releases} > {PRESENT}:
         for name, (kinds, applies) in _OF_EARLIER_RELEASES.items():
             if finding.key.kind in kinds and applies(_MixedCase(fleet, finding)):

@@ -40,18 +40,20 @@ class OrderReader(asyncio.Protocol):
     _transport: asyncio.Transport
 
     def __init__(self, client_id: str) -> None:
-        self._client_id = client_id
+        self.client_id = client_id
         self.is_subscribed = False
         self.owed: set[int] = set()
         """The orders that were acknowledged after the subscription."""
         self.received: set[int] = set()
         self.received_in_connection: set[int] = set()
+        self.reported_s: dict[int, float] = {}
+        """By an order that was owed: when the status first said that this client may lack messages of its origin."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Resume the session, or begin it."""
         self._transport, self._parser = cast("asyncio.Transport", transport), packets.PacketParser()
         self.received_in_connection = set()
-        self._transport.write(packets.encode_connect(self._client_id, 0, clean_session=False))
+        self._transport.write(packets.encode_connect(self.client_id, 0, clean_session=False))
 
     def data_received(self, data: bytes) -> None:
         """Subscribe once, and acknowledge each order."""

@@ -73,6 +73,10 @@ TOPICS: Final = 5
 COUNT_PLACES: Final = 10
 """The counts that share a counter. A device refuses an amount above a million."""
 LEAF_SHARE: Final = 0.35
+REPORTS_SHARE: Final = 0.4
+"""The share of the weeks in which each board publishes so much that its disk drops its earlier messages."""
+REPORTS: Final = 12
+REPORT_BYTES: Final = 100_000
 SILENCE_S: Final = 8.0
 """How long an operator waits before removing a device that was switched off, so that it no longer counts as alive."""
 
@@ -102,7 +106,7 @@ class Step:
 
     def __init__(self, fleet: Fleet, seed: int, name: str) -> None:
         self._fleet, self._office, self._name = fleet, fleet.office, name
-        self._random = stream(seed, name)
+        self._random, self._reports = stream(seed, name), stream(seed, f"{name} reports")
 
     async def run(self) -> None:
         """Take the step if it is possible, and pause."""
@@ -215,6 +219,9 @@ class Step:
 
     async def _weeks(self) -> None:
         days = self._pick([3, 12, 12, 14, 21, 35])
+        if self._reports.random() < REPORTS_SHARE:
+            for board in self._fleet.running:
+                await self._send_reports(board)
         self._tell(f"{days} days pass")
         await self._fleet.pass_days(days)
 
@@ -319,6 +326,11 @@ class Step:
         self._require(len(fleet.boards) < BOARDS_MAX)
         is_leaf = self._random.random() < LEAF_SHARE
         return fleet.add(self._name.replace(".", "-"), self._pick(fleet.releases), is_leaf=is_leaf)
+
+    async def _send_reports(self, board: Board) -> None:
+        self._tell(f"{board.name} publishes {REPORTS * REPORT_BYTES / 1e6} MB")
+        for _ in range(REPORTS):
+            await board.publish("reports", self._reports.randbytes(REPORT_BYTES))
 
     async def _lose_state(self, board: Board, image: Image | None) -> None:
         other = self._running(but=board)

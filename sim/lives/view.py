@@ -19,6 +19,7 @@ __all__ = [
     "Key",
     "View",
     "disagreements",
+    "origins_reported_missing",
     "reading_ages_s",
     "whole_view",
     "written_values",
@@ -94,6 +95,16 @@ def disagreements(device: Device) -> list[str]:
         for _, report, _ in device.node.retained_matching(STATUS_TOPIC)
         for problem in json.loads(report)["problems"]
         if problem["kind"] == "agreement"
+    ]
+
+
+def origins_reported_missing(device: Device, client_id: str) -> list[str]:
+    """Return the devices whose messages, by a device's status, a client may lack."""
+    return [
+        origin
+        for _, report, _ in device.node.retained_matching(STATUS_TOPIC)
+        for origin, missed in json.loads(report).get("missing", {}).items()
+        if f"client {client_id}" in missed["subscribers"]
     ]
 
 
