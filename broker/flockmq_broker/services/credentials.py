@@ -130,9 +130,9 @@ class CredentialUpdater:
         """The last payload that was handled, by topic."""
         self._republish_needed = asyncio.Event()
         """Set when a topic may lack revocations or a key notice that this device knows."""
+        self._signer_added = asyncio.Event()
         if seals is not None:
-            # Waking `run` stores the certificate. Without it, stored values of that device convince no neighbour.
-            seals.signers.on_added = self._republish_needed.set
+            seals.signers.on_added = self._on_signer_added
         self._republish_delay_s = crc32(node.device.encode()) % 1_000 / 1_000 * REPUBLISH_S
         self._warned: set[tuple[int, str]] = set()
         """The expiry warnings already logged, as (day since 1970, subject)."""
@@ -163,9 +163,11 @@ class CredentialUpdater:
 
     async def run(self) -> None:
         """Check topics and connections every CHECK_S, and soon if a topic may lack something, until cancelled."""
+        saving = asyncio.create_task(self._keep_saving_signers())
         try:
             await self._keep_checking()
         finally:
+            saving.cancel()
             await self._writes.finish()
             if self._authenticator is not None:
                 await self._save_signers(self._authenticator.signers)
@@ -181,11 +183,19 @@ class CredentialUpdater:
             self._republish()
             if self._authenticator is not None:
                 await self._republish_documents()
-                await self._save_signers(self._authenticator.signers)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_S):
                     await self._republish_needed.wait()
                     await asyncio.sleep(self._republish_delay_s)
+
+    async def _keep_saving_signers(self) -> None:
+        """Store each new certificate at once. Without it, the stored values of its device convince no neighbour."""
+        while self._authenticator is not None:
+            self._signer_added.clear()
+            await self._save_signers(self._authenticator.signers)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_S):
+                    await self._signer_added.wait()
 
     def reload(self) -> None:
         """Use the certificate in the identity folder if it is a newer one for the same key."""
@@ -237,6 +247,10 @@ class CredentialUpdater:
         self._node.publish_nowait(topic, payload)
         return True
 
+    def _on_signer_added(self) -> None:
+        self._signer_added.set()
+        self._republish_needed.set()  # the certificate may be revoked or renewed
+
     def _on_messages(self, batch: list[Delivered]) -> None:
         for message in batch:
             if message.topic in self._adopters:
@@ -271,7 +285,6 @@ class CredentialUpdater:
         is_new = self._trust.adopt_revocations(pem, self._site, run)
         if self._trust.revocations_pem != before:
             self._node.judge_again()
-            # Waking `run` also stores the certificates that identify a revoked device.
             self._republish_needed.set()
             for forget in self._authenticator.models.on_revocation if self._authenticator else ():
                 forget()

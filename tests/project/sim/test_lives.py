@@ -75,6 +75,53 @@ def test_judge_finds_what_was_changed_behind_its_back():
 
 @pytest.mark.slow
 @pytest.mark.interpreted
+def test_order_that_no_device_has_any_longer_is_within_a_limit_only_once_it_is_reported():
+    async def story(fleet):
+        def limits():
+            findings = (each for each in Judge(fleet).findings() if each.check == "order-lost")
+            return [limit_of(fleet, each) for each in findings]
+
+        origin, relay, away = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "abc")
+        for each in fleet.boards:
+            await each.start()
+        await fleet.wait(5)
+        await away.end("stop")
+        await Step(fleet, 1, "order").send_order(origin)
+        await fleet.pass_days(12)
+        await origin.end("stop")
+        await relay.end("stop")
+        origin.lose_state(None)
+        for each in fleet.boards:
+            await each.start()
+        assert limits() == [""]
+        await fleet.wait(30)
+        assert limits() == ["all devices that had a reported message have restarted"]
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_device_that_is_killed_soon_after_a_link_can_still_prove_its_neighbours_value():
+    async def story(fleet):
+        gone, witness, new = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "bac")
+        await witness.start()
+        await fleet.wait(5)
+        await gone.start()
+        await gone.publish("kept/1", b"1", retain=True)
+        await fleet.wait(0.8)
+        await witness.end("kill")
+        await gone.end("kill")
+        await witness.start()
+        await new.start()
+        await fleet.wait(10)
+        assert new.device.node.retained_value("kept/1") == b"1"
+
+    run_fleet(story, 1, [release(PRESENT)], tags="signed")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
     ("fault", "life"),
@@ -82,6 +129,9 @@ def test_judge_finds_what_was_changed_behind_its_back():
         ("reading-lost", (1, 2, "reading")),
         ("hall-lost", (1, 2, "hall,dismiss")),
         ("order-lost", (8, 3, "off.9,dismiss.13,rotate.21")),
+        ("retained-lost", (3, 3, "retain,retain,retain,shelve,bench,check")),
+        ("retained-back", (15, 3, "retain,shelve,delete,weeks,holidays")),
+        ("count-lost", (167, 3, "count,weeks,weeks,wipe")),
     ],
 )
 def test_release_0_7_0_fails_a_life_that_the_present_code_passes(fault, life, monkeypatch):
