@@ -16,7 +16,7 @@ from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
-    from flockmq_broker.mesh.events import Forgotten, OwnBundle, Shortfall, StoredTally
+    from flockmq_broker.mesh.events import Forgotten, OwnBundle, Shortfall, StoredTally, StreamForks
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position, Span
     from flockmq_broker.mesh.wire.skip import Skip
@@ -36,6 +36,7 @@ class _Content:
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
     holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
+    forks: dict[tuple[str, int], StreamForks] = field(default_factory=dict)
     tallies: dict[tuple[str, int], StoredTally] = field(default_factory=dict)
     shortfalls: dict[tuple[str, int], list[Shortfall]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
@@ -55,6 +56,7 @@ class _Content:
             own=dict(self.own),
             passed=dict(self.passed),
             holes=dict(self.holes),
+            forks=dict(self.forks),
             tallies=dict(self.tallies),
             shortfalls=dict(self.shortfalls),
             retained=dict(self.retained),
@@ -82,6 +84,7 @@ class _Content:
                 stream: at for stream, at in self.passed.items() if stream[0] not in gone
             }
             self.tallies = {s: tally for s, tally in self.tallies.items() if s[0] not in gone}
+            self.forks = {s: forks for s, forks in self.forks.items() if s[0] not in gone}
             for origin in gone:
                 self.heard.pop(origin, None)
                 self.activity.pop(origin, None)
@@ -100,6 +103,7 @@ class _Content:
         self.holes = {
             stream: spans for stream, spans in (self.holes | changes.holes).items() if spans
         }
+        self.forks.update(changes.forks)
         self.tallies.update(changes.tallies)
         self.shortfalls.update(changes.shortfalls)
         if step := changes.postponed:
@@ -180,6 +184,7 @@ class Disk:
             own=own,
             passed=dict(content.passed),
             holes=dict(content.holes),
+            forks=dict(content.forks),
             tallies=dict(content.tallies),
             shortfalls=dict(content.shortfalls),
             retained=content.retained | content.large,

@@ -41,6 +41,7 @@ __all__ = [
     "RestoredState",
     "Shortfall",
     "StoredTally",
+    "StreamForks",
     "UndeliveredMessage",
     "ValueReplaced",
 ]
@@ -202,6 +203,15 @@ class Shortfall(NamedTuple):
     """False if `messages` is a lower bound."""
 
 
+class StreamForks(NamedTuple):
+    """What a device knows of the recent incarnations of a stream; see `repair/forks.py`."""
+
+    ends: dict[int, Position]
+    """By incarnation: the end of the branch that it has abandoned."""
+    entered_from: dict[int, Position]
+    """By incarnation: up to where earlier bundles were delivered or are in a hole."""
+
+
 class Forgotten(NamedTuple):
     """A compact summary of all forgotten origins; see `departures.py`."""
 
@@ -258,9 +268,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
     0.6.0 ignore this field."""
     graves: list[Grave] = []
-    """New graves; see `retained/graves.py`. Releases up to 0.7.0 ignore this and the next field."""
+    """New graves; see `retained/graves.py`. Releases up to 0.7.0 ignore this and the next fields."""
     is_linked: bool = False
     """Whether this start has got its first link; see `incarnations.py`. The store syncs such a commit at once."""
+    forks: dict[Stream, StreamForks] = {}
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -278,6 +289,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         self.forgotten = forgotten
         self.passed = {stream: at for stream, at in self.passed.items() if stream[0] not in gone}
         self.tallies = {stream: at for stream, at in self.tallies.items() if stream[0] not in gone}
+        self.forks = {stream: at for stream, at in self.forks.items() if stream[0] not in gone}
         for origin in origins:
             self.heard.pop(origin, None)
             self.activity.pop(origin, None)
@@ -321,7 +333,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.own = [own for own in self.own if own.position > held.get(own.lane, START)]
         self.passed.update(newer.passed)
         self.tallies.update(newer.tallies)
-        if newer.holes or newer.shortfalls:
+        if newer.holes or newer.shortfalls or newer.forks:
+            self.forks.update(newer.forks)
             self.holes.update(newer.holes)
             self.shortfalls.update(newer.shortfalls)
         if newer.retained:
@@ -393,6 +406,7 @@ class RestoredState:
     """The last stored incarnation before this boot."""
     linked: int | None = None
     """The last incarnation that has had a link, or 0. None if all earlier ones may have had one."""
+    forks: dict[Stream, StreamForks] = field(default_factory=dict)
 
 
 class MeshFullError(Exception):

@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import pytest
 
-from flockmq_broker.mesh.events import MeshChanges
+from flockmq_broker.mesh.events import Forgotten, MeshChanges, StreamForks
 from flockmq_broker.storage.store.state_store import FILE, Store
 from sim.disk import Disk
 from sim.network import CrashKind, Network
@@ -98,20 +98,94 @@ def test_message_that_the_first_neighbour_lacks_is_fetched_or_reported(is_empty,
     assert bool(network.devices["c"].mesh.statistics().missing) != is_held
 
 
-def test_messages_that_a_lost_start_has_hidden_for_minutes_are_reported():
+def restart(network, name):
+    network.kill(name)
+    network.restart(name)
+
+
+def reach_only(network, *links):
+    network.heal()
+    network.partition([each for each in [*LINKS_OF_A, ("b", "c")] if each not in links])
+    network.run(4_000)
+
+
+def fork(network, lost, new):
+    """Let only b get a message of a. Then give a an empty disk, whose message only c gets."""
+    reach_only(network, ("a", "b"))
+    network.publish("a", "t", lost, qos=1)
+    network.run(500)
+    incarnation = network.devices["a"].mesh.statistics().incarnation
+    network.kill("a")
+    network.devices["a"].disk = Disk(incarnation + 1_000)
+    reach_only(network, ("a", "c"))
+    start_and_publish(network, [new])
+    network.run(3_000)
+
+
+def test_device_that_restarts_before_it_hears_of_a_fork_gets_the_branch_once():
     network = fleet()
+    fork(network, b"lost", b"new")
+    for _ in range(2):
+        restart(network, "c")
+        network.heal()
+        network.run(15_000)
+        assert network.payloads("c", rebuild=False) == [b"first", b"new", b"lost"]
+
+
+def test_branch_is_reported_although_all_that_knew_of_it_have_restarted():
+    network = fleet()
+    fork(network, b"lost", b"new")
+    reach_only(network, ("a", "b"))
+    network.partition(LINKS_OF_A)
+    restart(network, "a")
+    restart(network, "b")
+    network.heal()
+    network.run(15_000)
+    assert "a" in network.devices["c"].mesh.statistics().missing
+
+
+def test_later_fork_does_not_hide_an_earlier_one():
+    network = fleet()
+    fork(network, b"lost 1", b"new 1")
+    fork(network, b"lost 2", b"new 2")
+    reach_only(network, ("a", "b"))
+    network.heal()
+    network.run(15_000)
+    assert sorted(network.payloads("c")) == [b"first", b"lost 1", b"lost 2", b"new 1", b"new 2"]
+
+
+def hide_behind_lost_starts(network):
+    """Give a its backup. Only b knows the lost starts, and only c gets the message of the lower, restored one."""
     backup = deepcopy(network.devices["a"].disk)
     network.partition([("a", "c"), ("b", "c")])
     start_and_publish(network, [b"lost 1", b"lost 2"])
     network.kill("a")
     network.devices["a"].disk = backup
-    network.partition([("a", "b")])
-    network.cut.discard(("a", "c"))
+    backup.boot()
+    backup.commit(MeshChanges(incarnation=10))  # so that no start takes the number of a lost one
+    reach_only(network, ("a", "c"))
     start_and_publish(network, [b"restored"])
     network.run(70_000)
+
+
+def test_messages_that_a_lost_start_has_hidden_for_minutes_are_reported():
+    hide_behind_lost_starts(network := fleet())
     network.heal()
     network.run(5_000)
     assert network.devices["a"].mesh.statistics().counters["messages_stranded"] == 1
+
+
+@pytest.mark.parametrize("restarts", [0, 1, 2])
+def test_messages_that_a_lost_start_has_hidden_arrive_with_the_next_one(restarts):
+    hide_behind_lost_starts(network := fleet())
+    apart = start_and_publish(network, [b"apart %d" % n for n in range(restarts)])
+    network.heal()
+    network.run(5_000)
+    network.publish("a", "t", b"next", qos=1)
+    network.run(30_000)
+    for name in "bc":
+        got = sorted(network.payloads(name))
+        assert got == [*apart, b"first", b"lost 1", b"lost 2", b"next", b"restored"], name
 
 
 def test_backup_with_an_unsent_message_does_not_repeat_it():
@@ -149,6 +223,16 @@ def test_store_remembers_the_last_incarnation_with_a_link(tmp_path):
     assert boot(tmp_path).linked == boot(tmp_path).linked == 0
     linked = boot(tmp_path, links=True).incarnation
     assert boot(tmp_path, raises=1).linked == boot(tmp_path).linked == linked
+
+
+def test_store_keeps_forks_until_their_origin_is_forgotten(tmp_path):
+    forks = {("a", 5): StreamForks({9: (1, 7)}, {9: (1, 3)})}
+    departure = MeshChanges(departed=["a"], forgotten=Forgotten(1, b"names"))
+    for changes, expected in [(MeshChanges(forks=forks), forks), (departure, {})]:
+        with closing(Store(tmp_path)) as store:
+            store.boot()
+            store.commit(changes)
+        assert boot(tmp_path).forks == expected
 
 
 def test_start_of_an_earlier_release_counts_as_linked(tmp_path):

@@ -5,14 +5,17 @@ writes, other devices may be beyond that position: the stream has *forked*. A de
 would pass over the abandoned branch. So the devices on that branch announce where it ends, and any device that has
 entered the new incarnation from an earlier position opens a hole (`holes.py`) for the rest.
 
-Nothing here is stored. A device that has restarted since it entered the incarnation opens no hole.
+A restored disk may also have published below the incarnation of a lost start. The devices that knew that start have
+passed over those bundles, and open a hole when a later incarnation continues from there.
+
+All of this is stored in the same commit as positions and holes, so a restart hides no branch.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX, FORK_INCARNATIONS_MAX
+from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
 from flockmq_broker.mesh.wire.control import Forks
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
@@ -23,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["on_new_incarnation", "on_new_neighbour", "on_record"]
+__all__ = ["fill_hole", "on_new_incarnation", "on_new_neighbour", "on_record"]
 
 
 def on_new_incarnation(
@@ -37,23 +40,29 @@ def on_new_incarnation(
     is_history = before == START and (
         state.joining or state.departures.may_have_forgotten(first.origin)
     )
-    # The control lane has only retained values, which are reconciled.
-    if is_history or first.lane < CONTROL_LANES or first.origin == state.device:
+    if is_history or not _may_fork(state, first):
         return
-    entered = state.forks.entered_from.setdefault(stream, {})
-    entered[first.incarnation] = before
-    if len(entered) > FORK_INCARNATIONS_MAX:
-        del entered[min(entered)]
-    _open_hole(state, stream, now_ns)
+    _enter(state, first, before, now_ns)
     before_large, last_piece = state.kept[stream].large
     end = before_large if before_large < before < last_piece else before
     if end > first.previous and not is_repeat and state.forks.learn(stream, first.incarnation, end):
         _announce(state, list(state.peers.values()), [stream])
 
 
+def fill_hole(state: MeshState, first: Header, last: Position, messages: int, now_ns: int) -> None:
+    """Close a hole from a bundle up to a position. The first bundle of an incarnation may pass over a branch."""
+    spans = state.holes.spans(first.stream)
+    state.holes.fill(first, last)
+    state.tallies.on_filled(first.stream, last, messages)
+    if first.sequence == 1 and _may_fork(state, first):
+        for after, upto in spans:
+            if after < first.position <= upto:
+                _enter(state, first, max(after, first.previous), now_ns)
+
+
 def on_new_neighbour(state: MeshState, peer: Peer) -> None:
     """Send all known forks over a new link."""
-    _announce(state, [peer], list(state.forks.latest))
+    _announce(state, [peer], list(state.forks.ends))
 
 
 def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
@@ -63,30 +72,40 @@ def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
         InvalidFrameError: A fork is invalid, or the neighbour sends too many.
     """
     peer.work_budget.charge(1 + len(record.entries), "forks", now_ns)
-    new: list[Stream] = []
+    new: dict[Stream, None] = {}
     for origin, lane, incarnation, last, sequence in record.entries:
         if not (lane & KEPT and lane < 2 * PRIORITIES and last < incarnation):
             raise InvalidFrameError("fork with an invalid stream or position")
         stream = (origin, lane)
         if state.knows_origin(origin) and state.forks.learn(stream, incarnation, (last, sequence)):
-            new.append(stream)
-            _open_hole(state, stream, now_ns)
-    _announce(state, [other for other in state.peers.values() if other is not peer], new)
+            new[stream] = None
+            _open_holes(state, stream, [(last, sequence)], now_ns)
+    _announce(state, [other for other in state.peers.values() if other is not peer], list(new))
 
 
-def _open_hole(state: MeshState, stream: Stream, now_ns: int) -> None:
-    incarnation, end = state.forks.latest.get(stream, (0, START))
-    entered = state.forks.entered_from.get(stream, {})
-    if (after := entered.get(incarnation, end)) < end:
-        entered[incarnation] = end
-        state.open_hole(stream, after, end, now_ns)
+def _may_fork(state: MeshState, first: Header) -> bool:
+    # The control lane has only retained values, which are reconciled.
+    return first.lane >= CONTROL_LANES and first.origin != state.device
+
+
+def _enter(state: MeshState, first: Header, before: Position, now_ns: int) -> None:
+    stream = first.stream
+    state.forks.enter(stream, first.incarnation, before)
+    _open_holes(state, stream, [first.previous, *state.forks.ends.get(stream, {}).values()], now_ns)
+
+
+def _open_holes(state: MeshState, stream: Stream, ends: list[Position], now_ns: int) -> None:
+    for end in ends:
+        if (span := state.forks.take_passed_over(stream, end)) is not None:
+            state.open_hole(stream, span[0], span[1], now_ns)
 
 
 def _announce(state: MeshState, peers: list[Peer], streams: list[Stream]) -> None:
-    rows: list[tuple[str, int, int, int, int]] = []
-    for stream in streams:
-        incarnation, end = state.forks.latest[stream]
-        rows.append((stream[0], stream[1], incarnation, end[0], end[1]))
+    rows = [
+        (stream[0], stream[1], incarnation, end[0], end[1])
+        for stream in streams
+        for incarnation, end in state.forks.ends[stream].items()
+    ]
     for at in range(0, len(rows), FORK_ENTRIES_MAX):
         for peer in peers:
             if peer.hello is not None:

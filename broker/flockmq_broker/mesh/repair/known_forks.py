@@ -4,35 +4,78 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import STREAMS_MAX
+from flockmq_broker.mesh.events import StreamForks
+from flockmq_broker.mesh.limits import FORK_INCARNATIONS_MAX, STREAMS_MAX
 from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.events import RestoredState
+    from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
 
 __all__ = ["KnownForks"]
 
 
 class KnownForks:
-    """The latest fork of each stream, and the positions from which this device has entered its incarnations."""
+    """The latest forks of each stream, and the positions from which this device has entered its incarnations.
 
-    __slots__ = ("entered_from", "latest")
+    The dictionaries of a stream are replaced and never changed, since the store shares them.
+    """
 
-    def __init__(self) -> None:
-        self.latest: dict[Stream, tuple[int, Position]] = {}
-        """By stream: the incarnation that has abandoned a branch, and the end of that branch."""
-        self.entered_from: dict[Stream, dict[int, Position]] = {}
-        """By stream and recent incarnation: up to where earlier bundles were delivered or are in a hole."""
+    __slots__ = ("_entered_from", "ends", "unstored")
+
+    def __init__(self, restored: RestoredState) -> None:
+        self.ends = {stream: each.ends for stream, each in restored.forks.items() if each.ends}
+        self._entered_from: dict[Stream, dict[int, Position]] = {}
+        self.unstored: dict[Stream, None] = {}
+        """The streams that have changed since the last commit."""
+        for stream, (_, entered) in restored.forks.items():
+            # The stored position may be before an incarnation, if a large message was in progress.
+            reached = restored.passed.get(stream, START)[0]
+            self._entered_from[stream] = {n: at for n, at in entered.items() if n <= reached}
 
     def forget(self, stream: Stream) -> None:
         """Drop what is known of a forgotten stream."""
-        self.latest.pop(stream, None)
-        self.entered_from.pop(stream, None)
+        self.ends.pop(stream, None)
+        self._entered_from.pop(stream, None)
+        self.unstored.pop(stream, None)
+
+    def enter(self, stream: Stream, incarnation: int, before: Position) -> None:
+        """Record that a stream has passed over all between a position and an incarnation."""
+        self._raise(self._entered_from, stream, incarnation, before)
 
     def learn(self, stream: Stream, incarnation: int, end: Position) -> bool:
-        """Record a fork. Returns whether it is later or longer than the known one."""
-        has_room = stream in self.latest or len(self.latest) < STREAMS_MAX
-        if not has_room or (incarnation, end) <= self.latest.get(stream, (0, START)):
+        """Record a fork. Returns whether it is among the latest, and new or longer than was known."""
+        has_room = stream in self.ends or len(self.ends) * FORK_INCARNATIONS_MAX < STREAMS_MAX
+        return has_room and self._raise(self.ends, stream, incarnation, end)
+
+    def take_passed_over(self, stream: Stream, end: Position) -> Span | None:
+        """Return the part of a branch that this device has passed over, and has not yet opened a hole for."""
+        for incarnation, after in self._entered_from.get(stream, {}).items():
+            if after < end < (incarnation, 0):
+                self.enter(stream, incarnation, end)
+                return after, end
+        return None
+
+    def take_unstored(self) -> dict[Stream, StreamForks]:
+        """Return all that is known of the streams that have changed."""
+        streams, self.unstored = self.unstored, {}
+        return {
+            each: StreamForks(self.ends.get(each, {}), self._entered_from.get(each, {}))
+            for each in streams
+        }
+
+    def _raise(
+        self,
+        table: dict[Stream, dict[int, Position]],
+        stream: Stream,
+        incarnation: int,
+        to: Position,
+    ) -> bool:
+        """Raise the position of one of the latest incarnations. Returns whether that has changed the table."""
+        old = table.get(stream, {})
+        raised = old | {incarnation: max(to, old.get(incarnation, to))}
+        new = dict(sorted(raised.items())[-FORK_INCARNATIONS_MAX:])
+        if new == old:
             return False
-        self.latest[stream] = (incarnation, end)
+        table[stream], self.unstored[stream] = new, None
         return True

@@ -14,6 +14,7 @@ from flockmq_broker.mesh.limits import (
     MESSAGE_BYTES_MAX,
     TOPIC_CHARACTERS_MAX,
 )
+from flockmq_broker.mesh.repair import forks
 from flockmq_broker.mesh.wire.bundle import START, InvalidBundleError, decode_body, decode_header
 from flockmq_broker.mesh.wire.pieces import is_hidden, join, read_piece, read_pieces, seems_piece
 
@@ -60,7 +61,7 @@ def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int)
     (after, upto), stream.large = stream.large, (START, START)
     large = _join(state, header.stream, span)
     if large is not None:
-        _close_hole(state, header.stream, span)
+        _close_hole(state, header.stream, span, now_ns)
         return large
     state.counters["large_incomplete"] += 1
     # If the first piece was not seen, it is in a hole already, or was sent before this device joined.
@@ -86,7 +87,7 @@ def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> 
     if large is None:
         state.holes.open(header.stream, *span, now_ns)
     else:
-        _close_hole(state, header.stream, span)
+        _close_hole(state, header.stream, span, now_ns)
     return large
 
 
@@ -120,13 +121,12 @@ def _join(state: MeshState, stream: Stream, span: Span) -> Message | None:
         return None
 
 
-def _close_hole(state: MeshState, stream: Stream, span: Span) -> None:
+def _close_hole(state: MeshState, stream: Stream, span: Span, now_ns: int) -> None:
     """Remove the pieces of a joined message from the holes."""
     if stream in state.holes.by_stream:
         bundles, last = state.log.between(stream, *span), span[1]
         was_missing = state.holes.overlaps(stream, bundles[-1].header.previous, last)
-        state.holes.fill(bundles[0].header, last)
-        state.tallies.on_filled(stream, last, int(was_missing))
+        forks.fill_hole(state, bundles[0].header, last, int(was_missing), now_ns)
 
 
 def drop_unfinished(state: MeshState, first: Header) -> None:

@@ -79,7 +79,7 @@ def drop_other_streams(changes: MeshChanges) -> None:
     changes.passed = {
         stream: position for stream, position in changes.passed.items() if stream[0] == device
     }
-    changes.holes, changes.shortfalls, changes.relayed = {}, {}, []
+    changes.holes, changes.shortfalls, changes.forks, changes.relayed = {}, {}, {}, []
     changes.tallies = {
         stream: tally for stream, tally in changes.tallies.items() if stream in changes.passed
     }

@@ -13,7 +13,14 @@ import msgspec
 
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mesh.clock import ClockOffset, wall_ms_of
-from flockmq_broker.mesh.events import Forgotten, OwnBundle, RestoredState, Shortfall, StoredTally
+from flockmq_broker.mesh.events import (
+    Forgotten,
+    OwnBundle,
+    RestoredState,
+    Shortfall,
+    StoredTally,
+    StreamForks,
+)
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     CLOCK_SET_MS,
@@ -52,6 +59,7 @@ _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
 _decode_tally: Final = msgspec.msgpack.Decoder(StoredTally).decode
 _decode_shortfalls: Final = msgspec.msgpack.Decoder(list[Shortfall]).decode
+_decode_forks: Final = msgspec.msgpack.Decoder(StreamForks).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -148,6 +156,8 @@ CREATE TABLE IF NOT EXISTS passed (
     PRIMARY KEY (origin, lane)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS holes (
     origin TEXT, lane INTEGER, spans BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS forks (
+    origin TEXT, lane INTEGER, forks BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS tallies (
     origin TEXT, lane INTEGER, tally BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS shortfalls (
@@ -202,6 +212,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 )
             },
             holes=_by_stream(database, "holes", _decode_spans),
+            forks=_by_stream(database, "forks", _decode_forks),
             tallies=_by_stream(database, "tallies", _decode_tally),
             shortfalls=_by_stream(database, "shortfalls", _decode_shortfalls),
             retained=retained,
@@ -311,6 +322,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 [(*stream, *position) for stream, position in changes.passed.items()],
             )
         _write_by_stream(database, "holes", changes.holes)
+        _write_by_stream(database, "forks", changes.forks)
         _write_by_stream(database, "tallies", changes.tallies)
         _write_by_stream(database, "shortfalls", changes.shortfalls)
         self._write_retained(database, changes)
@@ -328,6 +340,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             origins = [(origin,) for origin in changes.departed]
             database.executemany("DELETE FROM passed WHERE origin = ?", origins)
             database.executemany("DELETE FROM tallies WHERE origin = ?", origins)
+            database.executemany("DELETE FROM forks WHERE origin = ?", origins)
             database.executemany("DELETE FROM heard WHERE device = ?", origins)
             database.executemany("DELETE FROM activity WHERE origin = ?", origins)
             database.execute("DELETE FROM forgotten")
