@@ -1,8 +1,13 @@
 """Faults that once caused a lost, repeated or delayed message. Each test was a bug."""
 
+from random import Random
+
 import pytest
 
 from flockmq_broker.mesh.peer.frame_builder import FrameBuilder
+from flockmq_broker.mesh.wire.control import IHave
+from flockmq_broker.mesh.wire.frame import RESENT
+from sim import graphs
 from sim.disk import Disk
 from sim.network import Network
 from sim.path import PathConditions
@@ -417,3 +422,40 @@ def test_digest_does_not_postpone_the_retry_of_a_lost_request():
     network.turn("a")
     network.run(200)
     assert new_payloads(network, "b") == [b"1", b"2"]
+
+
+def test_backlog_that_a_relay_fetches_in_parts_does_not_flood_a_hub():
+    """A link through a hub is not paced, so its sender does not know what is still on the way."""
+    network = Network("abc", [("a", "b"), ("b", "c")], latency_ms=(20, 20))
+    network.run(2_000)
+    network.devices["b"].running._state.peers["c"].window.disable()
+    network.disconnect(("a", "b"))
+    backlog = [Random(number).randbytes(300) for number in range(600)]
+    for payload in backlog:
+        network.publish("a", "t", payload, qos=1)
+    network.connect(("a", "b"))
+    for _ in range(50):
+        network.publish("a", "t", b"new", qos=1)
+        network.run(20)
+    assert new_payloads(network, "c")[: len(backlog)] == backlog
+    # Only the part whose announcement has crossed the first request comes twice.
+    assert network.devices["c"].running._state.counters["duplicates"] < len(backlog) // 10
+
+
+def test_neighbour_that_announces_but_never_answers_does_not_hold_a_gap(monkeypatch):
+    network = Network("abcd", graphs.line("abdca"))
+    network.run(2_000)
+    publish_all(network, "a", [b"0"], 1_500)
+    state = network.devices["b"].running._state
+    monkeypatch.setattr(state.peers["d"], "queue_resends", lambda *_: None)
+    for relay in "bc":
+        network.path(relay, "d").conditions = PathConditions(loss=1.0)
+    publish_all(network, "a", [b"1"], 20)
+    for relay in "bc":
+        network.path(relay, "d").conditions = network.conditions
+    ((stream, kept),) = state.kept.items()
+    for sequence in range(2, 12):
+        state.peers["d"].send(IHave([(*stream, kept.position[0], sequence, RESENT)]))
+        network.turn("b")
+        network.run(200)
+    assert new_payloads(network, "d") == [b"0", b"1"]

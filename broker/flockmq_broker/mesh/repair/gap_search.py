@@ -27,6 +27,7 @@ class OpenGap:
     __slots__ = (
         "due_ns",
         "failed_requests",
+        "fetched_after",
         "graft",
         "position",
         "refused",
@@ -49,6 +50,8 @@ class OpenGap:
         """The neighbour that was asked last; empty if there is none."""
         self.requested_ns = 0
         self.requested_upto = START
+        self.fetched_after: Position | None = None
+        """The asked neighbour's former position, if it has announced resent bundles since the last request."""
         self.position = START
         """The stream's position at the last request. When it changes, `failed_requests` is reset."""
         self.resent_upto = START

@@ -128,9 +128,8 @@ class GapRepair:
         for them does not count, because it may have reached the neighbour before the bundles did.
         """
         gap = self._gaps.get(stream)
-        has_fetched = resent and before < peer.progress.position(stream)
-        if has_fetched and gap is not None and gap.requested_from == peer.name:
-            gap.requested_upto = min(gap.requested_upto, before)
+        if resent and gap is not None and gap.requested_from == peer.name:
+            gap.fetched_after = gap.fetched_after or before
         delay_ns = 0 if resent else max(GRAFT_TIMEOUT_MS * MS, 3 * (peer.rtt_ns or 0))
         self._open_gap(stream, now_ns + delay_ns, graft=not resent)
 
@@ -216,6 +215,7 @@ class GapRepair:
             gap.position, gap.requested_ns = position, now_ns
             gap.failed_requests.clear()
         resent_upto, gap.resent_upto = gap.resent_upto, START
+        fetched_after, gap.fetched_after = gap.fetched_after, None
         peer = self._peers.get(gap.requested_from)
         if peer is not None:
             if now_ns < _answer_due_ns(gap, peer):
@@ -241,19 +241,32 @@ class GapRepair:
         gaps = mine.gaps(upto, REQUEST_GAPS_MAX) if mine else [(START, upto)]
         rows = [(max(a, after), b) for a, b in gaps if b > after]
         if after > position:
-            rows += [(a, min(b, resent_upto)) for a, b in gaps if a < resent_upto]
+            rows += _within(gaps, START, resent_upto)
+            # What the neighbour fetches next is left to its next announcement, or it would be sent for both.
+            rows += _within(
+                gaps, fetched_after or after, min(after, peer.progress.position(stream))
+            )
         if rows:
             by_name = actions.ranges if gap.unfillable_since_ns is None else actions.searches
             ranges = by_name.setdefault(peer.name, [])
             ranges += [(*stream, *a, *b) for a, b in rows]
             gap.requested_upto = max(after, *(b for _, b in rows))
-            gap.requested_ns = now_ns
+            if min(rows)[0] <= position:  # requests for later bundles do not prolong the wait
+                gap.requested_ns = now_ns
             if gap.graft:
                 gap.graft = False
                 actions.grafts.append((stream[0], peer.name))
         # A stream of which nothing has arrived may be a false claim, so it is requested seldom.
         seldom = mine is None and gap.unfillable_since_ns is not None
         gap.due_ns = now_ns + GAP_TIMEOUT_MS * MS if seldom else _answer_due_ns(gap, peer)
+
+
+def _within(
+    ranges: list[tuple[Position, Position]], after: Position, upto: Position
+) -> list[tuple[Position, Position]]:
+    """Return the parts of ranges that lie between two positions."""
+    parts = [(max(a, after), min(b, upto)) for a, b in ranges]
+    return [(a, b) for a, b in parts if a < b]
 
 
 def _answer_due_ns(gap: OpenGap, peer: Peer) -> int:
