@@ -169,6 +169,32 @@ def test_way_over_a_distant_device_overtakes_nothing_that_a_hung_uplink_has_swal
     assert publish_across_a_hang(network, "r", "a") == network.payloads("b")
 
 
+@pytest.mark.parametrize("phase", range(3))
+@pytest.mark.parametrize(
+    ("office_ms", "options"), [(30, {"qos": 1}), (100, {"priority": 3, "lifetime_ms": 3_000})]
+)
+def test_distant_device_does_not_stay_the_parent_after_a_relay_has_hung(office_ms, options, phase):
+    media = dict.fromkeys("acdx", NEUTRAL) | {"b": WIRED}
+    edges = [*graphs.line("acdxa"), *graphs.line("abd")]
+    network = Network("abcdx", edges, phase, media=media, latency_ms=(1, 1))
+    for (one, other), delay_ms in [
+        (("a", "b"), office_ms),
+        (("b", "d"), office_ms),
+        (("a", "x"), 2),
+    ]:
+        for path in (network.path(one, other), network.path(other, one)):
+            path.conditions = PathConditions(delay_ms, 0)
+    network.run(1_500 + 17 * phase)
+    for number in range(25):
+        if number == 5 + phase:
+            network.kill("c", silent=True)
+        network.publish("a", "t", b"", **options)
+        network.run(200)
+    network.publish("a", "t", b"last", **options)
+    network.run(10)
+    assert b"last" in network.payloads("d")
+
+
 def test_hung_relay_of_a_backbone_loses_no_message_at_qos_0():
     network = hall(graphs.line("abcdea"))
     assert publish_across_a_hang(network, "a", "b") == network.payloads("c")
