@@ -110,3 +110,21 @@ def test_values_of_a_revoked_device_but_not_its_status_reach_a_direct_neighbour(
     network.run(5_000)
     assert network.retained("r") == {"x": b"1"}
     assert fleet.received() == [("x", b"1")] * is_direct
+
+
+@pytest.mark.parametrize("rank", [0, 7])
+def test_backdated_value_of_a_revoked_key_never_beats_a_later_one(tmp_path, rank):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = fleet.network
+    network.partition([("r", "b")])
+    network.publish("a", "x", b"stolen", qos=1, retained=True, rank=rank)
+    network.run(2_000)
+    network.kill("a")
+    revoke_a(fleet, tmp_path, known_to="b")
+    network.publish("b", "x", b"mended", qos=1, retained=True)
+    network.heal()
+    network.run(5_000)
+    assert network.retained("b") == {"x": b"mended"}
+    fleet.authenticators["r"]._revoked = fleet.authenticators["b"]._revoked
+    network.run(20_000)
+    assert network.retained("r") == {"x": b"mended"}

@@ -6,7 +6,7 @@ neighbour. If the neighbour may simply know other keys than this device, the bun
 
 **Revocations.** No bundle of a revoked device is accepted. But the retained values that the fleet has from it stay, and
 must reach new boards too. So their proofs still count from a neighbour that has shown its own certificate, if they
-are stamped before the revocation.
+are stamped before the revocation. A stolen key can backdate a stamp, but it cannot replace a later value (`is_void`).
 
 **Permissions.** The topic contract defines what a device may publish (`Authenticator.authorise`). A message that its
 origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded anyway, because the sequence
@@ -131,10 +131,16 @@ class BundleGuard:
         return self._is_revoked(self._state.retained.proof(topic))
 
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
-        """Return whether a value is a status that a revoked device has signed. Its rank could silence a successor."""
+        """Return whether a revoked device has signed a value that could stand against later ones.
+
+        That is a status, whose rank could silence a successor, and a rank on a topic that has none.
+        """
+        if self._authenticator is None:
+            return False
+        if entry.rank and not self._authenticator.is_ranked(topic):
+            return self._is_revoked(proof)
         return (
-            self._authenticator is not None
-            and share_of(topic) == CONTROL
+            share_of(topic) == CONTROL
             and self._is_revoked(proof)
             and not self._authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
         )

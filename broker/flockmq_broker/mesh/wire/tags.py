@@ -109,6 +109,10 @@ class Authenticator(Protocol):
         """Return whether bundles on a lane must be signed by their origin; a shared key is not enough."""
         ...
 
+    def is_ranked(self, topic: str) -> bool:
+        """Return whether the contract gives the values of a topic a rank."""
+        ...
+
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""
         ...

@@ -52,6 +52,7 @@ from flockmq_broker.security.signing.mac_key import MacKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
 from flockmq_broker.security.signing.signers import Signers
 from flockmq_broker.security.signing.strength import TagStrength
+from flockmq_broker.topics.contract import Rank, classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -284,6 +285,10 @@ class BundleAuthenticator:
     def requires_signature(self, lane: int) -> bool:
         """Return whether bundles on a lane need a signature, so that only their origin can have made them."""
         return lane < CONTROL_LANES or self._strength is TagStrength.SIGNED
+
+    def is_ranked(self, topic: str) -> bool:
+        """Return whether the contract gives the values of a topic a rank."""
+        return classify(topic).rank is not Rank.NONE
 
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""
