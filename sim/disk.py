@@ -28,6 +28,7 @@ __all__ = ["Disk"]
 class _Content:
     incarnation: int
     bound: int = 0
+    known_since: int | None = None
     linked: int | None = 0
     """The last incarnation that has had a link; None if that is the stored one."""
     graves: dict[int, bytes] = field(default_factory=dict)
@@ -72,6 +73,8 @@ class _Content:
             self.incarnation = changes.incarnation
         if changes.clock_bound is not None:
             self.bound = changes.clock_bound
+        if changes.known_since is not None:
+            self.known_since = changes.known_since
         if changes.is_linked:
             self.linked = None
         for grave in changes.graves:
@@ -177,6 +180,7 @@ class Disk:
         return RestoredState(
             content.incarnation + self.full,
             content.bound,
+            content.known_since,
             linked=None if self.full else content.linked,
             graves=dict(content.graves),
             clock_run=content.clock_run,

@@ -229,6 +229,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
 
     incarnation: int | None = None
     clock_bound: int | None = None
+    known_since: int | None = None
+    """See `MeshState.known_since`."""
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = {}
     """By device: its incarnation and the newest stamp received from it; see `origin_clocks.py`."""
@@ -308,6 +310,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         """Merge later changes into these uncommitted changes."""
         self.incarnation = newer.incarnation if newer.incarnation is not None else self.incarnation
         self.clock_bound = newer.clock_bound if newer.clock_bound is not None else self.clock_bound
+        if newer.known_since is not None:
+            self.known_since = newer.known_since
         self.is_linked = self.is_linked or newer.is_linked
         if newer.graves:
             self.graves += newer.graves
@@ -372,6 +376,7 @@ class RestoredState:
     incarnation: int = 1
     """The incarnation of this boot, higher than all earlier ones."""
     clock_bound: int = 0
+    known_since: int | None = None
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: list[OwnBundle] = field(default_factory=list)

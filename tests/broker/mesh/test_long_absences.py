@@ -7,6 +7,7 @@ from collections import Counter
 from random import Random
 
 import pytest
+from msgspec import msgpack
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import TOMBSTONE_MS
@@ -417,3 +418,18 @@ def test_clock_of_a_neighbour_that_is_years_ahead_moves_no_stamp():
     network.publish("a", "x/new", b"2", qos=1, retained=True)
     network.run(50)
     assert network.payloads("b")[-1] == b"2", "it does not wait until the maps are compared"
+
+
+@pytest.mark.parametrize(
+    "inquiry",
+    [
+        ["", [-1], [[0, 1, 0], [1, -1, 0], [1, 1, -1], [1, 1, 2**64 - 1], [2**64 - 1, 1, 0]]],
+        ["", [], [[1, 1, 0]] * 513],
+        ["b", [], [[1, 1, 0]]],
+        "text",
+    ],
+)
+def test_invalid_inquiry_about_graves_is_ignored(inquiry):
+    mesh = fleet("ab", LINE[:1]).devices["b"].mesh
+    mesh._reconciler.on_inquiry(msgpack.encode(inquiry))
+    assert not mesh.retained.graves.numbers()

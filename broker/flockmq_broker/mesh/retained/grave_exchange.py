@@ -5,7 +5,7 @@ graves differ from a neighbour's fetches those of the days that differ, so that 
 and a deletion outlives the boards that have seen it.
 
 Releases up to 0.7.0 keep no graves. They drop an old value if a device with a higher tombstone floor requests it, so
-they are answered with such a request.
+they are answered with such a request. Graves pass through them only on demand (`old_values.py`).
 """
 
 from __future__ import annotations
@@ -64,6 +64,11 @@ class GraveExchange:
         self._days: set[int] = set()
         self.queues: list[Sized] = [self._answers, self._buckets]
 
+    @property
+    def is_supported(self) -> bool:
+        """Whether the neighbour has shown that it keeps graves."""
+        return self._fingerprint is not None
+
     def on_digest(self, fingerprint: int | None) -> None:
         """Record the fingerprint of the neighbour's graves."""
         self._is_steady = self._fingerprint in (None, fingerprint)
@@ -99,7 +104,7 @@ class GraveExchange:
         keys = list(islice(self._answers, RANGES_MAX))
         for key in keys:
             del self._answers[key]
-        if keys and self._fingerprint is None:
+        if keys and not self.is_supported:
             return EntryRequest(floor, keys, [])
         rows: list[Grave] = [grave for key in keys if (grave := graves.get(key)) is not None]
         for _ in range(_BUCKETS_AT_ONCE):

@@ -19,9 +19,11 @@ from bisect import bisect_left
 from typing import Final
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.limits import GRAVE_BUCKETS, GRAVE_DAYS, GRAVES_PER_BUCKET
+from flockmq_broker.mesh.limits import CLOCK_MAX, GRAVE_BUCKETS, GRAVE_DAYS, GRAVES_PER_BUCKET
+from flockmq_broker.mesh.wire.bundle import INTEGER_MAX
+from flockmq_broker.mesh.wire.hashes import HASH_MASK
 
-__all__ = ["GRAVE_BYTES", "Grave", "Graveyard", "bucket_of", "with_grave"]
+__all__ = ["GRAVE_BYTES", "Grave", "Graveyard", "bucket_of", "is_valid_grave", "with_grave"]
 
 Grave = tuple[int, int, int]
 """(clock, topic hash, rank)."""
@@ -31,6 +33,12 @@ GRAVE_BYTES: Final = 24
 _KEY_AT: Final = 8
 _DAY: Final = (24 * 3600 * 1000) << LOGICAL_BITS
 _SUM_MASK: Final = (1 << 32) - 1
+
+
+def is_valid_grave(grave: Grave) -> bool:
+    """Return whether the fields of another device's grave are within their limits."""
+    clock, key, rank = grave
+    return 0 < clock < CLOCK_MAX and 0 <= key <= HASH_MASK and 0 <= rank <= INTEGER_MAX
 
 
 def bucket_of(key: int) -> int:

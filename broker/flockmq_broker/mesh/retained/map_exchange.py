@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.mesh.wire.control import EntryRow
 
-__all__ = ["MapExchange", "enqueue"]
+__all__ = ["MapExchange", "enqueue", "take"]
 
 _Key = TypeVar("_Key")
 _EVERYTHING: Final[Range] = (0, 0)
@@ -64,6 +64,7 @@ class MapExchange:
 
     __slots__ = (
         "_differs_since_ns",
+        "_lacking",
         "_offered",
         "_pause_ms",
         "_quiet_until_ns",
@@ -90,6 +91,8 @@ class MapExchange:
         """The floor in the neighbour's digest; None before the first one. It is 0 after release 0.7.0."""
         self._offered: dict[tuple[str, int], int] = {}
         """By topic and stamp: how often the neighbour has got a value below that floor."""
+        self._lacking: dict[tuple[str, int], int] = {}
+        """By topic and stamp: when the neighbour was first found to lack such a value."""
         self.is_direct = True
         """False for a link through a hub, on which the neighbour has shown no certificate."""
         self.graves = GraveExchange(now_ns)
@@ -165,6 +168,16 @@ class MapExchange:
         """Return whether the neighbour runs an earlier release that drops so old a value if another lacks it."""
         return clock < (self.floor or 0)
 
+    def lacks_since_ns(self, topic: str, clock: int, now_ns: int) -> int:
+        """Note that the neighbour lacks a value below its floor, and return when that was first noted."""
+        if len(self._lacking) < RECONCILE_DUE_MAX:
+            self._lacking.setdefault((topic, clock), now_ns)
+        return self._lacking.get((topic, clock), 0)
+
+    def was_sent(self, topic: str, clock: int) -> bool:
+        """Return whether a value below the neighbour's floor has been sent on this link."""
+        return (topic, clock) in self._offered and topic not in self.entries_due
+
     def offer(self, topic: str, clock: int) -> None:
         """Queue an entry that the neighbour lacks.
 
@@ -183,7 +196,7 @@ class MapExchange:
         if self.ranges_due:
             return encode_control(self._ranges(retained))
         if self.unknown or self.newer:
-            return encode_control(EntryRequest(0, _take(self.unknown), _take(self.newer)))
+            return encode_control(EntryRequest(0, take(self.unknown), take(self.newer)))
         if not self.entries_due and any(self.graves.queues):
             return encode_control(self.graves.next_record(retained.graves, retained.floor))
         rows: list[EntryRow] = []
@@ -236,7 +249,8 @@ def enqueue(due: dict[_Key, None], more: list[_Key]) -> None:
         due[each] = None
 
 
-def _take(waiting: dict[int, None]) -> list[int]:
+def take(waiting: dict[_Key, None]) -> list[_Key]:
+    """Remove and return as many items of a queue as one record holds."""
     taken = list(islice(waiting, RANGES_MAX))
     for key in taken:
         del waiting[key]

@@ -13,7 +13,7 @@ No answer depends on an earlier one. Entries may change meanwhile, both sides ma
 the next digest shows any remaining difference. New values are forwarded to the other neighbours at once.
 
 A value that a neighbour lacks is sent, however old it is. If it was deleted, the neighbour answers with its grave
-(`grave_exchange.py`).
+(`grave_exchange.py`). Earlier releases cannot do that (`old_values.py`).
 
 A dishonest neighbour can cause at most RECONCILE_WORK_MAX steps of work in each time window. Where values need a proof
 (`Authenticator.needs_proof`), it can only send values that their origins have published. It can forge other values, in
@@ -35,7 +35,9 @@ from flockmq_broker.mesh.limits import (
     WORK_GRAVES_PER_STEP,
     WORK_PROOF,
 )
+from flockmq_broker.mesh.retained.graves import is_valid_grave
 from flockmq_broker.mesh.retained.map_exchange import enqueue
+from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
 from flockmq_broker.mesh.retained.recall import Recall
 from flockmq_broker.mesh.retained.retained_map import (
@@ -71,6 +73,7 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.retained.graves import Grave
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.retained.retained_map import Row, Version
     from flockmq_broker.mesh.spread.intake import BundleIntake
@@ -91,6 +94,7 @@ class Reconciler:
         "_graves_quiet_ns",
         "_guard",
         "_intake",
+        "_old_values",
         "_policy",
         "_state",
         "fetches_graves",
@@ -102,6 +106,7 @@ class Reconciler:
         self._state = state
         self._intake = intake
         self._policy = state.authenticator.policy if state.authenticator is not None else None
+        self._old_values = OldValues(state, intake, guard)
         self.fetches_graves = True
         self.recall = Recall()
         self._graves_quiet_ns = 0
@@ -153,11 +158,12 @@ class Reconciler:
         return False
 
     def on_timer(self, now_ns: int) -> None:
-        """Repeat the digests that are due, and check all values again if signers were added or revoked."""
+        """Send the digests and inquiries that are due, and check all values again if signers were added or revoked."""
         authenticator = self._state.authenticator
         if authenticator is not None and authenticator.policy is not self._policy:
             self._policy = authenticator.policy
             self._drop_untrusted()
+        self._old_values.on_timer(now_ns)
         for peer in self._state.peers.values():
             exchange = peer.exchange
             if exchange.recheck_ns is None or now_ns < exchange.recheck_ns:
@@ -348,9 +354,13 @@ class Reconciler:
             peer.exchange.entries_due.pop(topic, None)
 
     def _forward(self, peer: Peer, topic: str, clock: int) -> None:
-        """Forward a new value to the other neighbours."""
+        """Forward a new value to the other neighbours. Those that may have deleted it compare their maps first."""
         for other in self._state.peers.values():
-            if other is not peer and other.exchange.floor is not None:
+            if other is peer or other.exchange.floor is None:
+                continue
+            if other.exchange.may_drop(clock):
+                other.digest_due = True
+            else:
                 other.exchange.offer(topic, clock)
 
     def _send(self, peer: Peer, lacking: list[str], outdated: list[str], now_ns: int) -> None:
@@ -362,12 +372,10 @@ class Reconciler:
                 exchange.differences.note(topic, entry.clock, now_ns)
         for topic in lacking:
             if (entry := retained.get(topic)) is not None:
-                exchange.offer(topic, entry.clock)
-                if exchange.may_drop(entry.clock):
-                    # The value stays only if all such devices have it at once.
-                    for other in self._state.peers.values():
-                        if other.exchange.may_drop(entry.clock):
-                            other.exchange.offer(topic, entry.clock)
+                if entry.clock < retained.floor and not exchange.graves.is_supported:
+                    self._old_values.on_lacking(exchange, topic, entry, now_ns)
+                else:
+                    exchange.offer(topic, entry.clock)
                 if entry.payload:  # no subscriber can tell a tombstone from nothing
                     exchange.differences.note(topic, entry.clock, now_ns)
 
@@ -398,14 +406,19 @@ class Reconciler:
         Raises:
             InvalidFrameError: A grave is invalid, or the neighbour sends too many.
         """
-        state = self._state
-        if not all(
-            0 < clock < CLOCK_MAX and 0 <= key <= HASH_MASK for clock, key, _ in record.graves
-        ):
+        if not all(map(is_valid_grave, record.graves)):
             raise InvalidFrameError("grave outside its limits")
         peer.exchange.work.charge(1 + len(record.graves) // WORK_GRAVES_PER_STEP, _WORK, now_ns)
         self._graves_quiet_ns = now_ns + GRAVES_PAUSE_MS * MS
-        for grave in record.graves:
+        self._bury(record.graves)
+
+    def on_inquiry(self, payload: bytes) -> None:
+        """Process a hidden request of any device, if it is about graves."""
+        self._bury(self._old_values.on_inquiry(payload))
+
+    def _bury(self, graves: list[Grave]) -> None:
+        state = self._state
+        for grave in graves:
             state.retained.graves.add(grave)
             topic = state.retained.find(grave[1]) or ""
             entry = state.retained.get(topic)

@@ -195,6 +195,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             previous=previous,
             linked=numbers.get("linked", previous) if is_provisional else previous,
             clock_bound=numbers.get("clock_bound", 0),
+            known_since=numbers.get("known_since"),
             clock_run=(
                 ClockOffset(numbers["clock_offset_ms"], numbers["clock_since"])
                 if {"clock_since", "clock_offset_ms"} <= numbers.keys()
@@ -276,6 +277,8 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             self.set_incarnation(database, changes.incarnation)
         if changes.clock_bound is not None:
             self.set_number(database, "clock_bound", changes.clock_bound)
+        if changes.known_since is not None:
+            self.set_number(database, "known_since", changes.known_since)
         if changes.is_linked:
             database.execute("DELETE FROM number WHERE name IN ('provisional', 'linked')")
         if changes.clock_run is not None:

@@ -1,0 +1,126 @@
+"""Handles the values below the floor that a neighbour of release 0.7.0 or earlier lacks.
+
+Such a neighbour keeps no graves, so it cannot say whether a value was deleted. This device therefore asks the whole
+fleet, in a hidden message that all releases relay. If nobody answers with a grave, the neighbour gets the value.
+
+The neighbour drops the value again if another device of an earlier release lacks it, and it refuses the old placeholder
+of a large value. Only a new stamp gets past that. But a new stamp also beats the deletions and values that this device
+has missed. So, as in those releases, only the origin gives one, or any holder of a large value. It does so only if it
+has never been off for ten days since the value was written.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import msgspec
+
+from flockmq_broker.mesh.limits import GRAVES_PAUSE_MS, MS, PIECES_FRESH_MS, RANGES_MAX, TICK_MS
+from flockmq_broker.mesh.retained.graves import is_valid_grave
+from flockmq_broker.mesh.retained.map_exchange import enqueue, take
+from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
+from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.wire.bundle import estimate_body_bytes, lane_of
+from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
+from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_large
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.retained.graves import Grave
+    from flockmq_broker.mesh.retained.map_exchange import MapExchange
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
+
+__all__ = ["OldValues"]
+
+_CONTROL_PRIORITY: Final = 0
+_NORMAL_PRIORITY: Final = 2
+
+
+class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
+    """Questions and answers about graves. To earlier releases it is a request for large values that names no device."""
+
+    device: Literal[""]
+    topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
+    """The hashes of the topics whose graves the sender asks for."""
+    graves: Annotated[list[tuple[int, int, int]], msgspec.Meta(max_length=RANGES_MAX)]
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(_Inquiry).decode
+
+
+class OldValues:
+    """Asks the fleet for the graves of old values, and gives the other values to earlier releases."""
+
+    __slots__ = ("_answers", "_guard", "_intake", "_questions", "_send_after_ns", "_state")
+
+    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
+        self._state = state
+        self._intake = intake
+        self._guard = guard
+        self._questions: dict[int, None] = {}
+        self._answers: dict[Grave, None] = {}
+        self._send_after_ns = 0
+
+    def on_lacking(
+        self, exchange: MapExchange, topic: str, entry: RetainedEntry, now_ns: int
+    ) -> None:
+        """Process an entry below the floor that an earlier release lacks."""
+        enqueue(self._questions, [text_hash(topic)])
+        if not exchange.may_drop(entry.clock):
+            # The neighbour is new or was away, and waits for the whole map.
+            exchange.offer(topic, entry.clock)
+        elif now_ns < exchange.lacks_since_ns(topic, entry.clock, now_ns) + GRAVES_PAUSE_MS * MS:
+            pass  # a grave may be on its way
+        elif exchange.was_sent(topic, entry.clock) and self._may_republish(topic, entry):
+            self._republish(topic, entry, now_ns)
+        else:
+            # The value stays only if all such devices have it at once.
+            for peer in self._state.peers.values():
+                if peer.exchange.may_drop(entry.clock):
+                    peer.exchange.offer(topic, entry.clock)
+
+    def on_inquiry(self, payload: bytes) -> list[Grave]:
+        """Queue the graves that another device asks for, and return those that it has sent."""
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            inquiry, find = _decode(payload), self._state.retained.graves.get
+            found = (find(key & HASH_MASK) for key in inquiry.topics)
+            enqueue(self._answers, [grave for grave in found if grave is not None])
+            for grave in inquiry.graves:
+                self._answers.pop(grave, None)  # one answer is enough
+            return [grave for grave in inquiry.graves if is_valid_grave(grave)]
+        return []
+
+    def on_timer(self, now_ns: int) -> None:
+        """Send the queued questions and answers, in at most one message for each tick."""
+        if (self._questions or self._answers) and now_ns >= self._send_after_ns:
+            self._send_after_ns = now_ns + TICK_MS * MS
+            payload = _encode(_Inquiry("", take(self._questions), take(self._answers)))
+            lane, clock = lane_of(_NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
+            self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
+
+    def _may_republish(self, topic: str, entry: RetainedEntry) -> bool:
+        state, authenticator = self._state, self._state.authenticator
+        return (
+            bool(entry.payload)
+            and entry.clock >= state.known_since
+            and (entry.origin == state.device or is_large(entry.payload))
+            and not self._guard.has_revoked_proof(topic)
+            and (
+                authenticator is None
+                or authenticator.may_publish(state.device, topic, entry.payload, entry.rank)
+            )
+        )
+
+    def _republish(self, topic: str, entry: RetainedEntry, now_ns: int) -> None:
+        state = self._state
+        clock = self._intake.next_clock(topic, entry.payload, entry.rank, now_ns)
+        properties = state.retained.current_properties(topic, now_ns)
+        message = retained_message(topic, entry._replace(clock=clock, properties=properties))
+        if self._intake.retain_own(message, now_ns):
+            priority = _CONTROL_PRIORITY if share_of(topic) == CONTROL else _NORMAL_PRIORITY
+            size = estimate_body_bytes(topic, entry.payload, properties)
+            state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)

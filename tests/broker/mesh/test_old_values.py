@@ -1,0 +1,106 @@
+"""Values that are older than ten days, in a line of devices of which some run release 0.7.0."""
+
+import pytest
+
+from sim.devices.releases import PRESENT, release
+from sim.lives.fleet import run_fleet
+
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+
+OLD = "0.7.0"
+
+
+def run_line(story, *names, tags=""):
+    """Run a story with one board for each release, of which each is linked only with those beside it."""
+    try:
+        codes = [release(each) for each in names]
+    except ValueError:
+        pytest.skip("needs the history of the repository")
+
+    async def live(fleet):
+        boards = [fleet.add(f"d{at}", code, is_leaf=False) for at, code in enumerate(codes)]
+        fleet.neighbours_of = lambda board: [
+            each for at, each in enumerate(boards) if abs(at - boards.index(board)) == 1
+        ]
+        for each in boards:
+            await each.start()
+        await fleet.wait(2)
+        await story(fleet, *boards)
+        assert not fleet.ledger.exceptions
+
+    run_fleet(live, 1, codes, tags=tags)
+
+
+def values(*boards):
+    return {each.read(lambda it: it.node.retained_value("x")) or None for each in boards}
+
+
+async def delete_while_off(fleet, spare, deleter):
+    """Delete x at QoS 0, so that no log has the deletion."""
+    await spare.publish("x", b"1", retain=True)
+    await fleet.wait(1)
+    await spare.end("stop")
+    await deleter.process.spawn(deleter.device.publish("x", b"", qos=0, retain=True))
+    await fleet.pass_days(12)
+
+
+@pytest.mark.parametrize(("between", "tags"), [(1, "signed"), (2, "")])
+def test_grave_reaches_a_spare_through_earlier_releases(between, tags):
+    async def story(fleet, spare, old, *others):
+        await delete_while_off(fleet, spare, old)
+        await spare.start()
+        await fleet.wait(10)
+        assert values(spare, old, *others) == {None}
+        assert not old.device.node._mesh.statistics().counters.get("retained_dropped")
+
+    run_line(story, PRESENT, *[OLD] * between, PRESENT, tags=tags)
+
+
+def test_spare_keeps_its_old_stamps_so_that_a_late_grave_still_counts():
+    async def story(fleet, spare, near, far, witness):
+        await delete_while_off(fleet, spare, near)
+        await witness.end("stop")
+        await spare.start()
+        await spare.end("stop")
+        await spare.start()
+        await fleet.wait(20)
+        assert values(spare) == {b"1"}
+        await witness.start()
+        await fleet.wait(25)
+        assert values(spare, near, far, witness) == {None}
+
+    run_line(story, PRESENT, OLD, OLD, PRESENT)
+
+
+@pytest.mark.parametrize(("size", "tags"), [(1, "signed"), (300_000, "")])
+def test_value_of_a_long_split_reaches_all_earlier_releases(size, tags):
+    async def story(fleet, origin, *others):
+        fleet.split(origin)
+        await origin.publish("x", bytes(size), retain=True)
+        await fleet.pass_days(12)
+        await origin.end("stop")
+        fleet.heal(origin)
+        await origin.start()
+        await fleet.wait(15)
+        assert values(origin, *others) == {bytes(size)}
+
+    run_line(story, PRESENT, OLD, OLD, tags=tags)
+
+
+def test_spare_that_goes_back_knows_that_it_was_away():
+    async def story(fleet, spare, origin, other):
+        await fleet.pass_days(12)
+        await spare.end("stop")
+        await origin.publish("x", b"1", retain=True)
+        await fleet.wait(1)
+        await origin.end("stop")
+        await fleet.pass_days(12)
+        spare.release = release(PRESENT)
+        await spare.start()
+        await spare.end("stop")
+        spare.release, fleet.neighbours_of = other.release, lambda _: [other]
+        await spare.start()
+        await fleet.wait(6)
+        assert values(spare, other) == {b"1"}
+
+    run_line(story, OLD, OLD, OLD)
