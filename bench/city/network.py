@@ -58,6 +58,10 @@ class _Tags:
         del header
         return False
 
+    def is_ranked(self, topic: str) -> bool:
+        del topic
+        return True
+
     def needs_proof(self, topic: str) -> bool:
         del topic
         return False

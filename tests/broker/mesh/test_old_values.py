@@ -104,3 +104,22 @@ def test_spare_that_goes_back_knows_that_it_was_away():
         assert values(spare, other) == {b"1"}
 
     run_line(story, OLD, OLD, OLD)
+
+
+def test_count_that_an_earlier_release_has_dropped_returns_to_its_world():
+    async def story(fleet, origin, old, bench):
+        fleet.split(bench)
+        origin.turnstile.counts.put_nowait(("entry", 5))
+        await fleet.pass_days(12)
+        fleet.heal(bench)
+        for _ in range(100):
+            await fleet.wait(0.1)
+            if old.device.node._mesh.statistics().counters.get("retained_dropped"):
+                break
+        else:
+            pytest.fail("the earlier release has dropped nothing")
+        await bench.end("stop")
+        await fleet.wait(10)
+        assert old.read(lambda it: it.world.snapshot().counts.get("entry")) == 5
+
+    run_line(story, PRESENT, OLD, OLD)

@@ -174,10 +174,6 @@ class MapExchange:
             self._lacking.setdefault((topic, clock), now_ns)
         return self._lacking.get((topic, clock), 0)
 
-    def was_sent(self, topic: str, clock: int) -> bool:
-        """Return whether a value below the neighbour's floor has been sent on this link."""
-        return (topic, clock) in self._offered and topic not in self.entries_due
-
     def offer(self, topic: str, clock: int) -> None:
         """Queue an entry that the neighbour lacks.
 

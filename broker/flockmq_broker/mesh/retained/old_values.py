@@ -3,15 +3,16 @@
 Such a neighbour keeps no graves, so it cannot say whether a value was deleted. This device therefore asks the whole
 fleet, in a hidden message that all releases relay. If nobody answers with a grave, the neighbour gets the value.
 
-The neighbour drops the value again if another device of an earlier release lacks it, and it refuses the old placeholder
-of a large value. Only a new stamp gets past that. But a new stamp also beats the deletions and values that this device
-has missed. So, as in those releases, only the origin gives one, or any holder of a large value. It does so only if it
-has never been off for ten days since the value was written.
+The neighbour drops the value again if another device of an earlier release lacks it. Its world ignores a stamp that it
+has dropped once, and its map refuses the old placeholder of a large value. Only a new stamp gets past all that. But a
+new stamp also beats the deletions and values that this device has missed. So, as in those releases, only the origin
+gives one, or any holder of a large value. It does so only if it has never been off for ten days since the old stamp.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
@@ -37,6 +38,8 @@ __all__ = ["OldValues"]
 
 _CONTROL_PRIORITY: Final = 0
 _NORMAL_PRIORITY: Final = 2
+_WAIT_NS: Final = GRAVES_PAUSE_MS * MS
+"""How long a value waits for its grave."""
 
 
 class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
@@ -55,7 +58,7 @@ _decode: Final = msgspec.msgpack.Decoder(_Inquiry).decode
 class OldValues:
     """Asks the fleet for the graves of old values, and gives the other values to earlier releases."""
 
-    __slots__ = ("_answers", "_guard", "_intake", "_questions", "_send_after_ns", "_state")
+    __slots__ = ("_answers", "_due", "_guard", "_intake", "_questions", "_send_after_ns", "_state")
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._state = state
@@ -64,6 +67,8 @@ class OldValues:
         self._questions: dict[int, None] = {}
         self._answers: dict[Grave, None] = {}
         self._send_after_ns = 0
+        self._due: dict[str, tuple[int, int]] = {}
+        """By topic, the earliest first: the stamp of a value, and when to publish it again."""
 
     def on_lacking(
         self, exchange: MapExchange, topic: str, entry: RetainedEntry, now_ns: int
@@ -73,11 +78,9 @@ class OldValues:
         if not exchange.may_drop(entry.clock):
             # The neighbour is new or was away, and waits for the whole map.
             exchange.offer(topic, entry.clock)
-        elif now_ns < exchange.lacks_since_ns(topic, entry.clock, now_ns) + GRAVES_PAUSE_MS * MS:
-            pass  # a grave may be on its way
-        elif exchange.was_sent(topic, entry.clock) and self._may_republish(topic, entry):
-            self._republish(topic, entry, now_ns)
-        else:
+        elif self._may_republish(topic, entry):
+            self._due.setdefault(topic, (entry.clock, now_ns + _WAIT_NS))
+        elif now_ns >= exchange.lacks_since_ns(topic, entry.clock, now_ns) + _WAIT_NS:
             # The value stays only if all such devices have it at once.
             for peer in self._state.peers.values():
                 if peer.exchange.may_drop(entry.clock):
@@ -95,12 +98,19 @@ class OldValues:
         return []
 
     def on_timer(self, now_ns: int) -> None:
-        """Send the queued questions and answers, in at most one message for each tick."""
+        """Send the queued questions and answers, in at most one message for each tick, and then the values."""
         if (self._questions or self._answers) and now_ns >= self._send_after_ns:
             self._send_after_ns = now_ns + TICK_MS * MS
             payload = _encode(_Inquiry("", take(self._questions), take(self._answers)))
             lane, clock = lane_of(_NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
             self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
+        for topic, (clock, due_ns) in list(islice(self._due.items(), RANGES_MAX)):
+            if now_ns < due_ns:
+                break
+            del self._due[topic]
+            entry = self._state.retained.get(topic)
+            if entry is not None and entry.clock == clock and self._may_republish(topic, entry):
+                self._republish(topic, entry, now_ns)
 
     def _may_republish(self, topic: str, entry: RetainedEntry) -> bool:
         state, authenticator = self._state, self._state.authenticator
