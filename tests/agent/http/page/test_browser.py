@@ -1,6 +1,6 @@
 """The page in a real Chromium: the demos, a killed device, a rollout, and a payload that looks like a script.
 
-With README_PICTURE=1 in the environment, the picture at the beginning of README.md is made again.
+With README_PICTURE=1 in the environment, the picture in README.md is made again. That needs a quiet machine.
 """
 
 import contextlib
@@ -141,7 +141,7 @@ def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(ha
         picture, robot = PICTURE, page.locator("#caption p").inner_text().split()[0]
         slow = page.locator("#map .placed li", has_text=re.compile(rf"{robot}speed 0\.[1-6]"))
         slow.wait_for()
-    page.screenshot(path=picture, clip={"x": 0, "y": 0, "width": 1440, "height": 865})
+    page.screenshot(path=picture, clip={"x": 0, "y": 0, "width": 1440, "height": 880})
     assert picture.stat().st_size <= PICTURE_BYTES_MAX
 
 
