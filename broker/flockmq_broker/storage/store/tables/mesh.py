@@ -31,7 +31,13 @@ from flockmq_broker.mesh.limits import (
     WILLS_KNOWN_MAX,
 )
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
-from flockmq_broker.mesh.wire.bundle import InvalidBundleError, Span, decode_header, lane_of
+from flockmq_broker.mesh.wire.bundle import (
+    URGENT_PRIORITY,
+    InvalidBundleError,
+    Span,
+    decode_header,
+    lane_of,
+)
 from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
@@ -53,7 +59,7 @@ TIMED_INCARNATION_MAX: Final = 1 << 30
 JITTER_S: Final = 32
 """Range of the random part of an incarnation. Two starts with one name, or from one backup, should differ."""
 
-_URGENT_LANE: Final = lane_of(1, kept=True)
+_URGENT_LANE: Final = lane_of(URGENT_PRIORITY, kept=True)
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
