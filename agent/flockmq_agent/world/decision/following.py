@@ -81,6 +81,8 @@ class Followed:
     """The report since which it has stayed within `COURSE_M`."""
     has_heir: bool = False
     """Whether it has ended, and a neighbour's track keeps its detection."""
+    renamed_ns: float = -math.inf
+    """When a merge last gave it another id. Its course until then may be that of a bystander."""
 
     @property
     def is_sustained(self) -> bool:
@@ -100,10 +102,10 @@ class Followed:
         return observer
 
     def has_trail_from(self, lost: Member) -> bool:
-        """Return whether it has kept its course since a lost detection or a start at its place, or is there now."""
+        """Return whether it has kept its id and course since a lost detection, has begun at its place, or is there."""
         place = detected_place(lost.track)
         return (
-            self.on_course_ns <= detected_ns(lost)
+            max(self.on_course_ns, self.renamed_ns) <= detected_ns(lost)
             or math.dist(detected_place(self.last.track), place) <= COURSE_M
             or (
                 self.on_course_ns == detected_ns(self.first)
@@ -274,5 +276,6 @@ def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Follow
     """Take the track that a merge has given a new id out of `ended`."""
     for object_id, each in ended.items():
         if object_id not in patch.members and _is_twin(each.last, member):
+            each.renamed_ns = member.at_ns
             return ended.pop(object_id)
     return None

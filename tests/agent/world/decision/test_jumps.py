@@ -122,6 +122,16 @@ def test_whoever_keeps_their_place_for_a_second_stands_whatever_their_velocity(
     assert memory.hear("camera", FAR) == state
 
 
+@pytest.mark.parametrize("observer", ["camera", "robot"])
+def test_bystander_whom_a_merge_gives_the_id_of_a_missed_person_ends_no_doubt(memory, observer):
+    bystander = thing(2, X, Y + 3)
+    memory.hear(observer, PERSON, bystander, times=4)
+    for age_ms in range(100, 1_900, 100):
+        memory.hear(observer, replace(PERSON, state="hidden", age_ms=age_ms), bystander)
+    assert memory.state == DOUBTED
+    assert memory.hear(observer, replace(bystander, object=PERSON.object), times=9) == DOUBTED
+
+
 def test_doubt_ends_when_the_track_is_back(memory):
     memory.hear("camera", PERSON, times=4)
     assert memory.hear("camera", thing(1, X, Y + 0.45, vy=1)) == DOUBTED
