@@ -13,7 +13,6 @@ from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
 from flockmq_agent.inference.models.cutting.stages import cut, open_file
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
-from tests.agent.inference.engine import tiny_models
 
 pytest.importorskip("onnxruntime", reason="runs the stages")
 pytestmark = pytest.mark.skipif(
@@ -198,10 +197,9 @@ def test_cutting_an_onnx_file_needs_the_package(monkeypatch):
         OnnxFile(b"", "m.onnx")
 
 
-def test_tflite_and_onnx_files_are_cut_at_the_same_tensors(monkeypatch):
+def test_tflite_and_onnx_files_are_cut_at_the_same_tensors():
     """The two files have other names, and the channels of pictures in another place."""
-    monkeypatch.syspath_prepend(str(tiny_models.FOLDER.parents[1] / "infer"))
-    build = importlib.import_module("make_tiny_models")
+    build = importlib.import_module("tests.agent.inference.engine.make_tiny_models")
     schema = build.schema
     here = build.Builder()
     x = here.tensor("picture", (1, 6, 6, 3), np.float32)
