@@ -231,7 +231,7 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     error_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 1.1
     """Maximum forecast error within the health window, as a multiple of the previous version's; 0 allows any."""
     is_urgent: bool = False
-    """Whether devices of 0.7.0 or earlier skip the random delay before their trial, as in a rollback."""
+    """Whether devices skip the random delay before their trial, as in a rollback."""
 
     ignores_readers: bool | msgspec.UnsetType = msgspec.UNSET
     """Whether the version may lack or renumber what rules, commands and inputs read."""

@@ -235,3 +235,16 @@ async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_resta
     async with running_follower(tmp_path, models) as it:
         it.follower.on_manifest(second)
         await it.wait_for_status("2", "active", "2")
+
+
+async def test_only_a_version_that_replaces_another_waits_for_its_trial(
+    tmp_path, models, monkeypatch
+):
+    first, second, drawn = good(models), good(models, "2", OTHER), []
+    monkeypatch.setattr(follower_module, "trial_delay_s", lambda *_: drawn.append(0) or 0)
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        assert not drawn
+        it.follower.on_manifest(payload(second, 2))
+        await it.wait_for_status("2", "active", "2")
+        assert len(drawn) == 1
