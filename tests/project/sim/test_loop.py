@@ -5,6 +5,7 @@ import math
 import os
 import subprocess
 import sys
+from collections import Counter
 from itertools import pairwise
 
 import pytest
@@ -14,7 +15,7 @@ from sim.loop.plan import draw_plan
 from sim.loop.plants import PLANTS
 from sim.loop.simulation import Options, simulate
 from sim.loop.simulator import LOOP
-from sim.runs.sweep import sweep
+from sim.runs.sweep import SweepResult
 from tests.support.paths import ROOT
 
 FOUND_BY = {
@@ -44,10 +45,15 @@ def test_a_robot_drives_and_is_judged():
 
 @pytest.mark.long
 def test_no_robot_is_too_fast_or_touches_anybody_in_two_hours():
-    done = sweep(LOOP, Options(seconds=120), range(1, 36))
+    done, located = SweepResult(LOOP), Counter()
+    for seed in range(1, 36):
+        result = done.run(Options(seconds=120), seed)
+        # Without a pose a robot must crawl for up to 30 s, while its twin drives on.
+        if {"lost-pose", "off-map"}.isdisjoint(result.plan.fault_kinds):
+            located.update(result.counts)
     assert done.failed_by_guarantee.keys() <= {"standstill"}
     assert all(done.counts[f"asked: {question}"] for question in QUESTIONS)
-    assert done.counts["driven_mm: with faults"] >= 0.7 * done.counts["ideal_mm: with faults"]
+    assert located["driven_mm: with faults"] > 0.7 * located["ideal_mm: with faults"]
 
 
 def test_each_question_has_a_bug():
