@@ -112,6 +112,9 @@ class Board:
         if self.read(lambda device: device.world.snapshot().peers):
             self.joined_s = min(self.joined_s, now_s)
         history.observe(self.holdings, self.read(written_values), now_s)
+        for name, removal in self._fleet.retired.items():
+            if name not in self.read(lambda device: device.world.snapshot().status):
+                self.holdings.setdefault(removal, now_s)
         origins = self.read(lambda device: origins_reported_missing(device, reader.client_id))
         for number, write in history.orders.items():
             if number in reader.received_in_connection:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from sim.devices.disk import Disk
     from sim.devices.machines import MachineLoop
     from sim.devices.releases import Release
+    from sim.lives.history import Write
     from sim.lives.programs import OrderReader
 
 __all__ = ["DAY_S", "Fleet", "run_fleet"]
@@ -71,7 +72,8 @@ class Fleet:
         """Also those that have left."""
         self.shelved: list[Board] = []
         """The boards that stay off until the last check."""
-        self.retired: list[str] = []
+        self.retired: dict[str, Write] = {}
+        """By name: the removal of a device."""
         self.readers: list[tuple[str, OrderReader]] = []
         """All readers that there ever were, each with its board."""
         self._seed = seed

@@ -112,6 +112,12 @@ def _had_only_brief_link(fleet: Fleet, name: str) -> bool:
     return any(each.name == name and each.in_reach_s <= BRIEF_LINK_S for each in fleet.all_boards)
 
 
+def _is_removal_unknown(fleet: Fleet, finding: Finding) -> bool:
+    """Return whether no running board has removed a retired device, or has been seen without it since."""
+    removal = fleet.retired[finding.key.name.partition("/")[0]]
+    return not any(removal in each.holdings for each in fleet.running)
+
+
 _OF_WRITES: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
     "a message is older than a new board's first link": ("order-lost", _Case.precedes_joining),
     "all devices that had a reported message have restarted": (
@@ -141,7 +147,8 @@ _OF_EARLIER_RELEASES: Final[dict[str, tuple[tuple[str, ...], Callable[[_MixedCas
 }
 """By its description: the kinds of values to which a limit applies, and its condition."""
 _BRIEF_LINK: Final = "a board's only link has lasted for about a second"
-LIMITS: Final = *_OF_WRITES, _BRIEF_LINK, *_OF_EARLIER_RELEASES
+_UNKNOWN_REMOVAL: Final = "no reachable device remembers a removal"
+LIMITS: Final = *_OF_WRITES, _BRIEF_LINK, _UNKNOWN_REMOVAL, *_OF_EARLIER_RELEASES
 
 
 def limit_of(fleet: Fleet, finding: Finding) -> str:
@@ -158,6 +165,8 @@ def limit_of(fleet: Fleet, finding: Finding) -> str:
             return name
     if finding.check == "state-differs" and _had_only_brief_link(fleet, finding.key.name):
         return _BRIEF_LINK
+    if finding.verdict == "of-retired" and _is_removal_unknown(fleet, finding):
+        return _UNKNOWN_REMOVAL
     if {each.name for each in fleet.releases} > {PRESENT}:
         for name, (kinds, applies) in _OF_EARLIER_RELEASES.items():
             if finding.key.kind in kinds and applies(_MixedCase(fleet, finding)):

@@ -284,7 +284,8 @@ class Step:
         await fleet.wait(SILENCE_S)
         self._tell(f"{board.name} is retired at {via.name}")
         await via.publish(REMOVE_TOPIC, board.name.encode())
-        fleet.retired.append(board.name)
+        removal = Write(Key("state", board.name), None, 0, via.name, fleet.ledger.now())
+        fleet.retired[board.name], via.holdings[removal] = removal, 0
 
     async def _upgrade(self) -> None:
         """Move one board to another release, or all in turn. That may also be the way back."""
