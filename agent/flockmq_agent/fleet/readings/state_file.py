@@ -1,8 +1,8 @@
 """Persists a device's own newest readings, in `readings.bin` in the state folder.
 
 Without this file, a door that opened while its device had no link would be closed for all after that device's restart.
-A reading that follows its predecessor within its lifetime is part of a stream. It replaces the stored one only when it
-is quiet, so poses cause no writes. If a write fails, the next start restores the last successful one.
+A sensor that keeps changing without becoming quiet is a stream. Its stored reading is replaced only when it is quiet
+again, so poses cause no further writes. If a write fails, the next start restores the last successful one.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ BURST_BYTES: Final = 256 * 1024
 """What may be written without delay after a calm time: 64 changes of a small file. An estimate."""
 BLOCK_BYTES: Final = 4_096
 """The least that a write costs."""
+CHANGES_STORED_MAX: Final = 4
+"""The changes in a row that are stored before a sensor counts as a stream: a door that opens and closes twice."""
 UNCERTAIN_AGE_MS: Final = 3 * STATE_AGE_MAX_MS
 """The least age at which readings are restored by a clock that may lag: well above what models accept by default."""
 
@@ -61,7 +63,8 @@ class ReadingsFile:
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_S)
         self._recent: Versions = {}
         """The readings that were not quiet at the last check."""
-        self._streams: set[str] = set()
+        self._changes: dict[str, int] = {}
+        """For each of them: how many checks have found it changed since it was last quiet."""
         self._saved: Versions = {}
 
     def restore(self) -> None:
@@ -78,17 +81,15 @@ class ReadingsFile:
         versions = self._replica.versions(self._here.device)
         before = quiet_before(self._here.node.incarnation, self._here.now_ms())
         recent = {name: version for name, version in versions.items() if version >= before}
-        self._streams = {
-            name
+        self._changes = {
+            name: self._changes.get(name, 0) + (self._recent.get(name) != version)
             for name, version in recent.items()
-            if name in self._streams or self._recent.get(name, version) != version
         }
         self._recent = recent
         self._budget.refill(time.monotonic())
         if self._budget.tokens >= 0:
-            await self._save(
-                {name: versions[name] for name in versions if name not in self._streams}
-            )
+            streams = {name for name, count in self._changes.items() if count > CHANGES_STORED_MAX}
+            await self._save({name: versions[name] for name in versions if name not in streams})
 
     async def save_all(self) -> None:
         """Save all readings, since the device stops."""

@@ -122,18 +122,22 @@ async def test_readings_that_keep_coming_cause_no_repair_and_no_writes(fleet, mo
     assert (fetches, len(files)) == ([], 1)
 
 
-async def test_stored_reading_outlasts_a_stream_that_a_kill_ends(fleet):
+@pytest.mark.parametrize(("changes", "stored"), [(2, 1), (4, 3), (7, 3)])
+async def test_kill_keeps_a_few_quick_changes_and_the_start_of_a_stream(fleet, changes, stored):
     fleet.cut("cellar")
-    made_ns = time.monotonic_ns()
-    for step in range(4):
+    made_ns = []
+    for step in range(changes):
+        made_ns.append(time.monotonic_ns())
         await sense(fleet, {"step": step}, wait_s=1.2)
         await sense(fleet, {"ppm": 1}, f"gas-{step}", 0)
     await fleet.kill("cellar")
     await fleet.restart("cellar")
     await heal(fleet)
     office = fleet.device("office")
-    assert office.readings["cellar", "door"] == {"step": 0}
-    assert office.world.reading("cellar", "door").heard_ns == pytest.approx(made_ns, abs=2e8)
+    assert office.readings["cellar", "door"] == {"step": stored}
+    assert office.world.reading("cellar", "door").heard_ns == pytest.approx(
+        made_ns[stored], abs=2e8
+    )
 
 
 async def test_deleted_reading_does_not_return(fleet):
