@@ -203,6 +203,18 @@ def test_missing_certificate_is_requested_and_the_waiting_bundle_delivered(fleet
     assert fleet.counter("tags_waiting") == 1
 
 
+def test_waiting_bundles_are_ignored_once_their_link_is_closing(fleet):
+    fleet.network.publish("a", "t", b"true", qos=1)
+    fleet.network.run(200)
+    signer = fleet.authenticators["a"]
+    for number in range(1, 12):
+        head, body = fleet.forge(fleet.newest_bundle(), b"true", signer, lane=1, sequence=number)
+        fleet.send_bundle(head, body.replace(b"true", b"fake"))
+    assert fleet.counter("tags_waiting") == 11
+    fleet.send_control(Certificates([(each, signer.certificate(each)) for each in signer.signers]))
+    assert (fleet.counter("links_closed"), fleet.counter("bad_frames")) == (1, 8)
+
+
 def test_certificate_of_another_fleet_is_rejected(fleet, tmp_path):
     foreign = foreign_authenticator(tmp_path, "town", TagStrength.SIGNED)
     fleet.network.publish("a", "t", b"true", qos=1)
