@@ -110,3 +110,25 @@ def test_status_that_a_revoked_device_has_signed_does_not_block_one_of_lower_ran
         assert_one_world(fleet)
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.interpreted
+def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter():
+    async def story(fleet):
+        a, b, c = await start(fleet, "abc")
+        await c.publish(f"{PREFIX}/sensor/c/door", b'{"number": 1}')
+        await fleet.wait(1)
+        await c.end("kill")
+        await fleet.wait(15)
+        reporter, other = (a, b) if a.device.world.snapshot().status["c"].by == "a" else (b, a)
+        await reporter.end("stop")
+        await fleet.office.revoke(reporter.name, other)
+        await start(fleet, "d")
+        await fleet.wait(25)
+        for each in fleet.running:
+            world = each.device.world.snapshot()
+            assert world.status["c"].state == "lost"
+            assert world.all_readings["c", "door"].message["number"] == 1
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")

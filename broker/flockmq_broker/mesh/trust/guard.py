@@ -133,7 +133,8 @@ class BundleGuard:
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
         """Return whether a revoked device has signed a value that could stand against later ones.
 
-        That is a status, whose rank could silence a successor, and a rank on a topic that has none.
+        That is its own status, whose rank could silence a successor, and a rank on a topic that has none. Its report
+        that another device is lost stays: that device can refute it, and would vanish from the fleet without it.
         """
         if self._authenticator is None:
             return False
@@ -142,7 +143,9 @@ class BundleGuard:
         return (
             share_of(topic) == CONTROL
             and self._is_revoked(proof)
-            and not self._authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
+            # Only the owner of a topic may delete it.
+            and self._authenticator.may_publish(entry.origin, topic, b"", 0)
+            and not self._authenticator.may_publish(_ANYBODY, topic, b"", 0)
         )
 
     def _is_revoked(self, proof: Proof | None) -> bool:
