@@ -241,3 +241,19 @@ def test_announcement_is_omitted_if_the_neighbour_announces_first():
         network.publish("a", "t", b"%d" % number, **KEPT)
         network.run(500)
     assert counted(network, "announced") - announced <= 15
+
+
+def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
+    devices = names(25)
+    torus = [(name, devices[at - step]) for at, name in enumerate(devices) for step in (1, 5)]
+    network = Network(devices, torus)
+
+    def grafts_after(seconds):
+        for name in devices * seconds:
+            network.publish(name, f"flock/v1/town/heartbeat/{name}", b"{}", **FRESH)
+            network.run(1_000 / len(devices))
+        return counted(network, "grafts")
+
+    network.run(3_000)
+    settled = grafts_after(4)
+    assert grafts_after(4) == settled
