@@ -1,8 +1,9 @@
 """Persists a device's own newest readings, in `readings.bin` in the state folder.
 
 Without this file, a door that opened while its device had no link would be closed for all after that device's restart.
-A sensor that keeps changing without becoming quiet is a stream. Its stored reading is replaced only when it is quiet
-again, so poses cause no further writes. If a write fails, the next start restores the last successful one.
+A sensor that keeps changing without becoming quiet is a stream. It is left out until it is quiet again, so poses cause
+no further writes, and no start restores a reading that is known to be outdated. If a write fails, the next start
+restores the last successful one.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class ReadingsFile:
         """Put the stored readings into the world, as soon as their age can be known."""
         node = self._here.node
         if self._unrestored.readings and self._may_restore():
-            for each in self._aged(self._unrestored):
+            for each in self._aged():
                 if each.device == node.device and each.version[0] < node.incarnation:
                     self._replica.merge_own(each, time.monotonic_ns())
             self._unrestored = _File(0, [])
@@ -104,7 +105,7 @@ class ReadingsFile:
         node = self._here.node
         return not node.clock_may_lag or (
             bool(node.progress().neighbours)
-            and all(each.age_ms >= UNCERTAIN_AGE_MS for each in self._aged(self._unrestored))
+            and all(each.age_ms >= UNCERTAIN_AGE_MS for each in self._aged())
         )
 
     async def _save(self, versions: Versions) -> None:
@@ -113,17 +114,10 @@ class ReadingsFile:
         device, now_ns = self._here.device, time.monotonic_ns()
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
         readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
-        held = self._replica.versions(device)
-        streams = held.keys() - versions.keys()
-        stored = self._aged(self._file.stored)
-        readings += [
-            each for each in stored if each.name in streams and each.version <= held[each.name]
-        ]
         if not self._replica.is_full(device):
+            held = self._replica.versions(device)
             readings += [
-                each
-                for each in self._aged(self._unrestored)
-                if each.version > held.get(each.name, (-1, 0))
+                each for each in self._aged() if each.version > held.get(each.name, (-1, 0))
             ]
         if _versions(readings) != _versions(self._file.stored.readings):
             state = _File(self._here.now_ms(), readings)
@@ -132,10 +126,10 @@ class ReadingsFile:
                 return
         self._saved = versions
 
-    def _aged(self, file: _File) -> list[Reading]:
-        """Return the readings of a file with their present age. A clock that was set back makes none younger."""
-        passed_ms = abs(self._here.now_ms() - file.at_ms)
-        readings = file.readings
+    def _aged(self) -> list[Reading]:
+        """Return the unrestored readings with their present age. A clock that was set back makes none younger."""
+        passed_ms = abs(self._here.now_ms() - self._unrestored.at_ms)
+        readings = self._unrestored.readings
         return [msgspec.structs.replace(each, age_ms=each.age_ms + passed_ms) for each in readings]
 
 

@@ -115,29 +115,38 @@ async def test_readings_that_keep_coming_cause_no_repair_and_no_writes(fleet, mo
     monkeypatch.setattr(ReadingsExchange, "fetch", lambda *call: fetches.append(call))
     for step in range(200):
         await sense(fleet, {"x_m": step}, "pose", 0.2)
-        if step > 20:
+        if step > 25:  # the fifth check has found a stream
             files.add((fleet._state("cellar") / FILE).read_bytes())
     for step in range(10):
         await sense(fleet, {"ppm": step}, "gas", 4.3)
     assert (fetches, len(files)) == ([], 1)
 
 
-@pytest.mark.parametrize(("changes", "stored"), [(2, 1), (4, 3), (7, 3)])
-async def test_kill_keeps_a_few_quick_changes_and_the_start_of_a_stream(fleet, changes, stored):
+async def change_alone_until_killed(fleet, changes):
+    """Return when the door changed last."""
     fleet.cut("cellar")
-    made_ns = []
-    for step in range(changes):
-        made_ns.append(time.monotonic_ns())
+    for step in range(1, changes + 1):
+        made_ns = time.monotonic_ns()
         await sense(fleet, {"step": step}, wait_s=1.2)
         await sense(fleet, {"ppm": 1}, f"gas-{step}", 0)
     await fleet.kill("cellar")
     await fleet.restart("cellar")
     await heal(fleet)
+    return made_ns
+
+
+@pytest.mark.parametrize("changes", [2, 4])
+async def test_kill_keeps_a_few_quick_changes(fleet, changes):
+    made_ns = await change_alone_until_killed(fleet, changes)
     office = fleet.device("office")
-    assert office.readings["cellar", "door"] == {"step": stored}
-    assert office.world.reading("cellar", "door").heard_ns == pytest.approx(
-        made_ns[stored], abs=2e8
-    )
+    assert office.readings["cellar", "door"] == {"step": changes}
+    assert office.world.reading("cellar", "door").heard_ns == pytest.approx(made_ns, abs=2e8)
+
+
+async def test_kill_does_not_bring_back_the_start_of_a_stream(fleet):
+    await sense(fleet, b"")
+    await change_alone_until_killed(fleet, 7)
+    assert ("cellar", "door") not in fleet.device("office").readings
 
 
 async def test_deleted_reading_does_not_return(fleet):
