@@ -54,6 +54,8 @@ def test_no_robot_is_too_fast_or_touches_anybody_in_two_hours():
     assert done.failed_by_guarantee.keys() <= {"standstill"}
     assert all(done.counts[f"asked: {question}"] for question in QUESTIONS)
     assert located["driven_mm: with faults"] > 0.7 * located["ideal_mm: with faults"]
+    lost = Counter(done.counts) - located
+    assert lost["driven_mm: with faults"] > 0.5 * lost["ideal_mm: with faults"]
 
 
 def test_each_question_has_a_bug():
