@@ -132,3 +132,26 @@ def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter()
         assert_one_world(fleet)
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.interpreted
+def test_report_made_after_the_revocation_is_dropped_by_the_uninformed_too():
+    async def story(fleet):
+        links = [set(each) for each in ("ca", "cd", "ab", "bd")]
+        fleet.neighbours_of = lambda it: [
+            each for each in fleet.boards if {each.name, it.name} in links
+        ]
+        a, b, c, d = await start(fleet, "abcd")
+        fleet.split(d)
+        await fleet.office.revoke("a", d)
+        await fleet.wait(20)
+        await c.end("kill")
+        await fleet.wait(15)
+        assert b.device.world.snapshot().status["c"].by == "a"
+        await a.end("stop")
+        fleet.heal(d)
+        await fleet.wait(30)
+        assert b.device.world.snapshot().status["c"].by == "d"
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")

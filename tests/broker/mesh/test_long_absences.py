@@ -431,5 +431,5 @@ def test_clock_of_a_neighbour_that_is_years_ahead_moves_no_stamp():
 )
 def test_invalid_inquiry_about_graves_is_ignored(inquiry):
     mesh = fleet("ab", LINE[:1]).devices["b"].mesh
-    mesh._reconciler.on_inquiry(msgpack.encode(inquiry))
+    mesh._reconciler.on_inquiry(msgpack.encode(inquiry), 0)
     assert not mesh.retained.graves.numbers()

@@ -123,3 +123,25 @@ def test_count_that_an_earlier_release_has_dropped_returns_to_its_world():
         assert old.read(lambda it: it.world.snapshot().counts.get("entry")) == 5
 
     run_line(story, PRESENT, OLD, OLD)
+
+
+def test_thousands_of_values_each_wait_for_their_grave():
+    topics = [f"x/{number}" for number in range(3_000)]
+
+    async def write(board, payload):
+        for topic in topics:
+            await board.device.publish(topic, payload, qos=0, retain=True)
+
+    async def story(fleet, origin, _, witness):
+        await origin.process.spawn(write(origin, b"1"))
+        await fleet.wait(10)
+        fleet.split(origin)
+        await fleet.wait(10)
+        await witness.process.spawn(write(witness, b""))
+        await fleet.pass_days(12)
+        fleet.heal(origin)
+        await fleet.wait(60)
+        for each in fleet.running:
+            assert not each.read(lambda it: any(map(it.node.retained_value, topics)))
+
+    run_line(story, PRESENT, OLD, PRESENT)

@@ -206,17 +206,19 @@ class MissingValues:
     # Answers.
 
     def answer_requests(self, now_ns: int) -> None:
-        """Answer the requests of this turn that name this device."""
+        """Answer the requests of this turn that name this device: the latest one of each sender."""
         state = self._state
-        requests, state.value_requests = state.value_requests, {}
-        for sender, payload in requests.items():
+        requests, state.value_requests = state.value_requests, []
+        wanted = {}
+        for sender, payload in requests:
             try:
                 request = _decode(payload)
             except (msgspec.DecodeError, UnicodeDecodeError):
                 continue
-            if request.device != state.device:
-                continue
-            for topic in filter(None, map(state.retained.find, request.topics)):
+            if request.device == state.device:
+                wanted[sender] = request.topics
+        for sender, topics in wanted.items():
+            for topic in filter(None, map(state.retained.find, topics)):
                 entry = state.retained.get(topic)
                 if entry is not None and is_large(entry.payload):
                     self._send(sender, topic, entry, now_ns)

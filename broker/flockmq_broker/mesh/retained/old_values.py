@@ -22,7 +22,12 @@ from flockmq_broker.mesh.retained.graves import is_valid_grave
 from flockmq_broker.mesh.retained.map_exchange import enqueue, take
 from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
-from flockmq_broker.mesh.wire.bundle import estimate_body_bytes, lane_of
+from flockmq_broker.mesh.wire.bundle import (
+    CONTROL_PRIORITY,
+    NORMAL_PRIORITY,
+    estimate_body_bytes,
+    lane_of,
+)
 from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_large
 
@@ -36,10 +41,8 @@ if TYPE_CHECKING:
 
 __all__ = ["OldValues"]
 
-_CONTROL_PRIORITY: Final = 0
-_NORMAL_PRIORITY: Final = 2
 _WAIT_NS: Final = GRAVES_PAUSE_MS * MS
-"""How long a value waits for its grave."""
+"""How long a value waits for its grave, after its question has left and after the latest answer to any."""
 
 
 class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
@@ -58,15 +61,24 @@ _decode: Final = msgspec.msgpack.Decoder(_Inquiry).decode
 class OldValues:
     """Asks the fleet for the graves of old values, and gives the other values to earlier releases."""
 
-    __slots__ = ("_answers", "_due", "_guard", "_intake", "_questions", "_send_after_ns", "_state")
+    __slots__ = (
+        "_answered_ns",
+        "_answers",
+        "_due",
+        "_guard",
+        "_intake",
+        "_questions",
+        "_send_after_ns",
+        "_state",
+    )
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._state = state
         self._intake = intake
         self._guard = guard
-        self._questions: dict[int, None] = {}
+        self._questions: dict[str, None] = {}
         self._answers: dict[Grave, None] = {}
-        self._send_after_ns = 0
+        self._send_after_ns = self._answered_ns = 0
         self._due: dict[str, tuple[int, int]] = {}
         """By topic, the earliest first: the stamp of a value, and when to publish it again."""
 
@@ -74,7 +86,8 @@ class OldValues:
         self, exchange: MapExchange, topic: str, entry: RetainedEntry, now_ns: int
     ) -> None:
         """Process an entry below the floor that an earlier release lacks."""
-        enqueue(self._questions, [text_hash(topic)])
+        if topic not in self._due:
+            enqueue(self._questions, [topic])
         if not exchange.may_drop(entry.clock):
             # The neighbour is new or was away, and waits for the whole map.
             exchange.offer(topic, entry.clock)
@@ -86,7 +99,7 @@ class OldValues:
                 if peer.exchange.may_drop(entry.clock):
                     peer.exchange.offer(topic, entry.clock)
 
-    def on_inquiry(self, payload: bytes) -> list[Grave]:
+    def on_inquiry(self, payload: bytes, now_ns: int) -> list[Grave]:
         """Queue the graves that another device asks for, and return those that it has sent."""
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             inquiry, find = _decode(payload), self._state.retained.graves.get
@@ -94,23 +107,30 @@ class OldValues:
             enqueue(self._answers, [grave for grave in found if grave is not None])
             for grave in inquiry.graves:
                 self._answers.pop(grave, None)  # one answer is enough
+                self._answered_ns = now_ns
             return [grave for grave in inquiry.graves if is_valid_grave(grave)]
         return []
 
     def on_timer(self, now_ns: int) -> None:
         """Send the queued questions and answers, in at most one message for each tick, and then the values."""
         if (self._questions or self._answers) and now_ns >= self._send_after_ns:
-            self._send_after_ns = now_ns + TICK_MS * MS
-            payload = _encode(_Inquiry("", take(self._questions), take(self._answers)))
-            lane, clock = lane_of(_NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
-            self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
+            self._send_inquiry(now_ns)
         for topic, (clock, due_ns) in list(islice(self._due.items(), RANGES_MAX)):
-            if now_ns < due_ns:
+            if topic in self._questions or now_ns < max(due_ns, self._answered_ns + _WAIT_NS):
                 break
             del self._due[topic]
             entry = self._state.retained.get(topic)
             if entry is not None and entry.clock == clock and self._may_republish(topic, entry):
                 self._republish(topic, entry, now_ns)
+
+    def _send_inquiry(self, now_ns: int) -> None:
+        self._send_after_ns = now_ns + TICK_MS * MS
+        topics = take(self._questions)
+        for topic in filter(self._due.__contains__, topics):
+            self._due[topic] = self._due[topic][0], now_ns + _WAIT_NS
+        payload = _encode(_Inquiry("", list(map(text_hash, topics)), take(self._answers)))
+        lane, clock = lane_of(NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
+        self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
 
     def _may_republish(self, topic: str, entry: RetainedEntry) -> bool:
         state, authenticator = self._state, self._state.authenticator
@@ -131,6 +151,6 @@ class OldValues:
         properties = state.retained.current_properties(topic, now_ns)
         message = retained_message(topic, entry._replace(clock=clock, properties=properties))
         if self._intake.retain_own(message, now_ns):
-            priority = _CONTROL_PRIORITY if share_of(topic) == CONTROL else _NORMAL_PRIORITY
+            priority = CONTROL_PRIORITY if share_of(topic) == CONTROL else NORMAL_PRIORITY
             size = estimate_body_bytes(topic, entry.payload, properties)
             state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)

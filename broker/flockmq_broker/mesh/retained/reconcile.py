@@ -305,7 +305,7 @@ class Reconciler:
         if not guard.is_authentic(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
         is_void = guard.is_void(topic, entry_of(origin, message), Proof(head, body))
-        if is_void or guard.follows_revocation(header, message):
+        if is_void or guard.follows_revocation(header, message.clock):
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):
             self._accept(
@@ -412,9 +412,9 @@ class Reconciler:
         self._graves_quiet_ns = now_ns + GRAVES_PAUSE_MS * MS
         self._bury(record.graves)
 
-    def on_inquiry(self, payload: bytes) -> None:
+    def on_inquiry(self, payload: bytes, now_ns: int) -> None:
         """Process a hidden request of any device, if it is about graves."""
-        self._bury(self._old_values.on_inquiry(payload))
+        self._bury(self._old_values.on_inquiry(payload, now_ns))
 
     def _bury(self, graves: list[Grave]) -> None:
         state = self._state

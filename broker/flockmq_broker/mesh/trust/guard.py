@@ -117,13 +117,13 @@ class BundleGuard:
         self._other_key_ns = (first_ns, now_ns)
         return now_ns - first_ns < KEY_CHANGE_MS * MS
 
-    def follows_revocation(self, header: Header, message: Message) -> bool:
+    def follows_revocation(self, header: Header, clock: int) -> bool:
         """Return whether a signed value is stamped after its origin was revoked."""
         authenticator = self._authenticator
         return (
             authenticator is not None
             and authenticator.is_revoked(header)
-            and not authenticator.precedes_revocation(header, message.clock)
+            and not authenticator.precedes_revocation(header, clock)
         )
 
     def has_revoked_proof(self, topic: str) -> bool:
@@ -133,20 +133,23 @@ class BundleGuard:
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
         """Return whether a revoked device has signed a value that could stand against later ones.
 
-        That is its own status, whose rank could silence a successor, and a rank on a topic that has none. Its report
-        that another device is lost stays: that device can refute it, and would vanish from the fleet without it.
+        That is a status, whose rank could silence a successor, and a rank on a topic that has none. But a report from
+        before the revocation that another device is lost stays: that device can refute it, and would vanish without it.
         """
-        if self._authenticator is None:
+        authenticator = self._authenticator
+        if authenticator is None or proof is None:
             return False
-        if entry.rank and not self._authenticator.is_ranked(topic):
+        if entry.rank and not authenticator.is_ranked(topic):
             return self._is_revoked(proof)
-        return (
-            share_of(topic) == CONTROL
-            and self._is_revoked(proof)
-            # Only the owner of a topic may delete it.
-            and self._authenticator.may_publish(entry.origin, topic, b"", 0)
-            and not self._authenticator.may_publish(_ANYBODY, topic, b"", 0)
-        )
+        if (
+            share_of(topic) != CONTROL
+            or not self._is_revoked(proof)
+            or authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
+        ):
+            return False
+        # Only the owner of a topic may delete it.
+        is_about_itself = authenticator.may_publish(entry.origin, topic, b"", 0)
+        return is_about_itself or self.follows_revocation(decode_header(proof.head), entry.clock)
 
     def _is_revoked(self, proof: Proof | None) -> bool:
         if proof is None or self._authenticator is None:
