@@ -8,7 +8,7 @@ command then exits with status 1.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from rich.console import Console, Group, RenderableType
 from rich.table import Table
@@ -21,6 +21,8 @@ __all__ = ["BenchResult", "Figure", "show", "text"]
 
 Figure = float | int | str | bool | None
 """Names of figures end in their unit; a text explains a missing number."""
+COLUMNS_MAX: Final = 6
+"""The columns of figures that fit into 80 characters; a wider table is printed in parts."""
 
 
 @dataclass(slots=True)
@@ -70,13 +72,15 @@ def show(result: BenchResult, console: Console) -> None:
     if len(columns) > len(rows):
         rows, columns = columns, rows
         cells = {(figure, name): text for (name, figure), text in cells.items()}
-    table = Table(title=result.name, title_justify="left")
-    table.add_column("", overflow="fold")
-    for column in columns:
-        table.add_column(column.replace("_", " "), justify="right", overflow="fold")
-    for row in rows:
-        table.add_row(row, *(cells.get((row, column), "") for column in columns))
-    parts: list[RenderableType] = [table]
+    parts: list[RenderableType] = [Text(result.name)]
+    for start in range(0, len(columns), COLUMNS_MAX):
+        table, shown = Table(), columns[start : start + COLUMNS_MAX]
+        table.add_column("", overflow="fold")
+        for column in shown:
+            table.add_column(column.replace("_", " "), justify="right", overflow="fold")
+        for row in rows:
+            table.add_row(row, *(cells.get((row, column), "") for column in shown))
+        parts.append(table)
     if result.ratios:
         ratios = Table("ratio", "value", "target")
         for figure, value in result.ratios.items():
