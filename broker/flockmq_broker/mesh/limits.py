@@ -211,7 +211,7 @@ PROOFS_CONTROL_BYTES_MAX: Final = 2 * (
 VALUE_REQUESTS_MAX: Final = 16
 """Devices that are asked for large values without success before backing off. An estimate, not measured."""
 VALUE_REQUESTERS_MAX: Final = 64
-"""Requests for large values or graves that are processed in one turn; the senders of others ask again."""
+"""Devices whose requests for large values are answered in one turn; the others ask again."""
 
 # Links
 OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -257,3 +257,16 @@ def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
     network.run(3_000)
     settled = grafts_after(4)
     assert grafts_after(4) == settled
+
+
+def test_repair_for_poses_does_not_allow_for_shared_frames():
+    devices = names(8)
+    network = Network(devices, [(devices[at - 1], name) for at, name in enumerate(devices)], 0)
+    network.run(3_000)
+    for number in range(70):
+        if number == 30:
+            parent, _ = network.devices["d04"].mesh._tree._paths["d00"]
+            network.block(parent, "d04", blocked=True)
+        network.publish("d00", "flock/v1/town/sensor/d00/pose", b"%d" % number, **FRESH)
+        network.run(100)
+    assert len(set(network.payloads("d04"))) >= 68

@@ -26,8 +26,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.leaves.link_role import LinkRole
     from flockmq_broker.mesh.peer.outbox import Outbox
     from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.wire.bundle import Message
 
-__all__ = ["AwaitedLanes", "SharedFrame", "is_bookkeeping", "may_share_frame"]
+__all__ = ["AwaitedLanes", "SharedFrame", "are_periodic", "is_bookkeeping", "may_share_frame"]
 
 HELD_BYTES_MAX: Final = 16_384
 """A frame of this size is sent at once: about a tick's worth in a hall of 100 observers."""
@@ -43,7 +44,12 @@ def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) ->
         lane != TELEMETRY_PRIORITY << 1 or not stored.messages
     ):  # own bundles are not decoded, and go at once
         return False
-    return is_muted or all(_PERIODIC.fullmatch(each.topic) for each in stored.messages)
+    return is_muted or are_periodic(stored.messages)
+
+
+def are_periodic(messages: list[Message]) -> bool:
+    """Return whether all messages are heartbeats or resources."""
+    return all(_PERIODIC.fullmatch(each.topic) for each in messages)
 
 
 def is_bookkeeping(stored: EncodedBundle) -> bool:

@@ -24,6 +24,7 @@ from flockmq_broker.mesh.limits import (
     VALUE_PAUSE_MAX_MS,
     VALUE_PAUSE_MS,
     VALUE_PIECE_MS,
+    VALUE_REQUESTERS_MAX,
     VALUE_REQUESTS_MAX,
 )
 from flockmq_broker.mesh.retained.retained_map import retained_message
@@ -209,13 +210,13 @@ class MissingValues:
         """Answer the requests of this turn that name this device: the latest one of each sender."""
         state = self._state
         requests, state.value_requests = state.value_requests, []
-        wanted = {}
+        wanted: dict[str, list[int]] = {}
         for sender, payload in requests:
             try:
                 request = _decode(payload)
             except (msgspec.DecodeError, UnicodeDecodeError):
                 continue
-            if request.device == state.device:
+            if request.device == state.device and len(wanted) < VALUE_REQUESTERS_MAX:
                 wanted[sender] = request.topics
         for sender, topics in wanted.items():
             for topic in filter(None, map(state.retained.find, topics)):

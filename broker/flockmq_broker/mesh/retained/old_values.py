@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 __all__ = ["OldValues"]
 
 _WAIT_NS: Final = GRAVES_PAUSE_MS * MS
-"""How long a value waits for its grave, after its question has left and after the latest answer to any."""
+"""How long a value waits for its grave, after its question has left and after the last waiting value has got one."""
 
 
 class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
@@ -107,7 +107,8 @@ class OldValues:
             enqueue(self._answers, [grave for grave in found if grave is not None])
             for grave in inquiry.graves:
                 self._answers.pop(grave, None)  # one answer is enough
-                self._answered_ns = now_ns
+                if self._state.retained.find(grave[1] & HASH_MASK) in self._due:
+                    self._answered_ns = now_ns
             return [grave for grave in inquiry.graves if is_valid_grave(grave)]
         return []
 

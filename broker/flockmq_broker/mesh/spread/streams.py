@@ -207,10 +207,12 @@ class SequenceWindow:
 class BestEffortStream:
     """The deduplication window of one best-effort lane of one origin."""
 
-    __slots__ = ("_window", "incarnation")
+    __slots__ = ("_window", "incarnation", "periodic_run")
 
     def __init__(self) -> None:
         self.incarnation = 0
+        self.periodic_run = 0
+        """How many of the latest bundles in a row have had only heartbeats and resources."""
         self._window = SequenceWindow()
 
     @property

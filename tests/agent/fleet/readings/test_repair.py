@@ -143,10 +143,10 @@ async def test_kill_keeps_a_few_quick_changes(fleet, changes):
     assert office.world.reading("cellar", "door").heard_ns == pytest.approx(made_ns, abs=2e8)
 
 
-async def test_kill_does_not_bring_back_the_start_of_a_stream(fleet):
-    await sense(fleet, b"")
+async def test_kill_during_a_stream_leaves_the_last_reading_that_others_have(fleet):
     await change_alone_until_killed(fleet, 7)
-    assert ("cellar", "door") not in fleet.device("office").readings
+    for name in ("cellar", "office"):
+        assert fleet.device(name).readings["cellar", "door"] == {"open": False}
 
 
 async def test_deleted_reading_does_not_return(fleet):
