@@ -44,6 +44,7 @@ def test_a_robot_drives_and_is_judged():
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1_800)
 def test_no_robot_is_too_fast_or_touches_anybody_in_two_hours():
     done, located = SweepResult(LOOP), Counter()
     for seed in range(1, 36):
