@@ -155,3 +155,21 @@ def test_report_made_after_the_revocation_is_dropped_by_the_uninformed_too():
         assert_one_world(fleet)
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.interpreted
+def test_clients_learn_that_a_device_is_lost_if_it_is_revoked_while_it_is_up():
+    async def story(fleet):
+        a, _, c = await start(fleet, "abc")
+        await fleet.wait(10)
+        fleet.split(c)
+        await fleet.office.revoke("c", a)
+        await c.end("kill")
+        await fleet.wait(20)
+        await start(fleet, "d")
+        for each in fleet.running:
+            assert b'"lost"' in each.device.node.retained_value(f"{PREFIX}/status/c")
+            assert "c" not in each.device.world.snapshot().status
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
