@@ -62,6 +62,10 @@ class _Tags:
         del topic
         return True
 
+    def is_refutable(self, topic: str, payload: bytes, rank: int) -> bool:
+        del topic, payload, rank
+        return False
+
     def needs_proof(self, topic: str) -> bool:
         del topic
         return False

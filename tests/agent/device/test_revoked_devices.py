@@ -4,12 +4,16 @@ import shutil
 import ssl
 import time
 
+import orjson
 import pytest
 
 from flockmq_agent.world.reducer import World
+from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.security.identity.pem import first_block
 from flockmq_broker.security.signing.strength import TagStrength
+from flockmq_broker.topics.contract import INCARNATION_MAX
 from sim.devices.releases import PRESENT, release
+from sim.lives.board import Board
 from sim.lives.fleet import run_fleet
 from sim.lives.view import PREFIX
 from tests.agent.world.world_inputs import SITE, hourly, link, obstacle, status
@@ -57,6 +61,26 @@ async def start(fleet, names):
     return boards
 
 
+async def replace(fleet, board):
+    board.lose_state(None)
+    shutil.rmtree(board.identity)
+    fleet.office.issue(board.name, board.identity)
+    await board.start()
+    await fleet.wait(5)
+
+
+def watch_statuses(board):
+    """Return a list that receives every status message which the board delivers from now on."""
+    delivered = []
+    board.device.node.subscribe(delivered.extend, prefixes=(f"{PREFIX}/status/",))
+    return delivered
+
+
+def retained_states(fleet, name):
+    values = (each.device.node.retained_value(f"{PREFIX}/status/{name}") for each in fleet.running)
+    return {each and orjson.loads(each)["state"] for each in values}
+
+
 def assert_one_world(fleet):
     def shown(device):
         world = device.world
@@ -84,11 +108,7 @@ def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_
         await fleet.wait(5)
         assert not a.device.world.snapshot().obstacles
         if is_replaced:
-            b.lose_state(None)
-            shutil.rmtree(b.identity)
-            fleet.office.issue("b", b.identity)
-            await b.start()
-            await fleet.wait(5)
+            await replace(fleet, b)
         await start(fleet, "c")
         assert_one_world(fleet)
 
@@ -96,17 +116,18 @@ def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_
 
 
 @pytest.mark.interpreted
-def test_status_that_a_revoked_device_has_signed_does_not_block_one_of_lower_rank():
+def test_status_that_nobody_could_refute_does_not_silence_a_successor():
     async def story(fleet):
-        a, b, c = await start(fleet, "abc")
-        fleet.split(b)
-        await fleet.wait(10)  # b reports c as lost, which its farewell outranks
-        await c.end("stop")
-        await fleet.office.revoke("c", a)
-        await fleet.wait(5)
-        fleet.heal(b)
-        await fleet.wait(15)
-        assert b"lost" in a.device.node.retained_value(f"{PREFIX}/status/c")
+        a, b = await start(fleet, "ab")
+        forged = status("b", "down", incarnation=INCARNATION_MAX).payload
+        await b.publish(f"{PREFIX}/status/b", forged)
+        await fleet.wait(1)
+        assert a.device.world.snapshot().status["b"].state == "down"
+        await b.end("kill")
+        await fleet.office.revoke("b", a)
+        await replace(fleet, b)
+        await fleet.wait(10)
+        assert a.device.world.snapshot().status["b"].state == "up"
         assert_one_world(fleet)
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
@@ -135,13 +156,14 @@ def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter()
 
 
 @pytest.mark.interpreted
-def test_report_made_after_the_revocation_is_dropped_by_the_uninformed_too():
+def test_report_made_after_the_revocation_is_never_deleted():
     async def story(fleet):
         links = [set(each) for each in ("ca", "cd", "ab", "bd")]
         fleet.neighbours_of = lambda it: [
             each for each in fleet.boards if {each.name, it.name} in links
         ]
         a, b, c, d = await start(fleet, "abcd")
+        delivered = watch_statuses(b)
         fleet.split(d)
         await fleet.office.revoke("a", d)
         await fleet.wait(20)
@@ -151,25 +173,59 @@ def test_report_made_after_the_revocation_is_dropped_by_the_uninformed_too():
         await a.end("stop")
         fleet.heal(d)
         await fleet.wait(30)
-        assert b.device.world.snapshot().status["c"].by == "d"
+        assert retained_states(fleet, "c") == {"lost"}
+        assert all(each.payload for each in delivered)
         assert_one_world(fleet)
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
 @pytest.mark.interpreted
-def test_clients_learn_that_a_device_is_lost_if_it_is_revoked_while_it_is_up():
+@pytest.mark.parametrize("tags", ["mac", "signed"])
+@pytest.mark.parametrize(("end", "state"), [("kill", "lost"), ("stop", "down")])
+def test_clients_get_the_last_status_of_a_revoked_device_and_no_empty_message(tags, end, state):
     async def story(fleet):
         a, _, c = await start(fleet, "abc")
         await fleet.wait(10)
-        fleet.split(c)
+        delivered = watch_statuses(a)
+        await c.end(end)
         await fleet.office.revoke("c", a)
-        await c.end("kill")
         await fleet.wait(20)
         await start(fleet, "d")
-        for each in fleet.running:
-            assert b'"lost"' in each.device.node.retained_value(f"{PREFIX}/status/c")
-            assert "c" not in each.device.world.snapshot().status
+        await fleet.wait(5)
+        assert {each.payload and orjson.loads(each.payload)["state"] for each in delivered} == {
+            "up",
+            state,
+        }
+        assert retained_states(fleet, "c") == {state}
+        assert not any("c" in each.device.world.snapshot().status for each in fleet.running)
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags=tags)
+
+
+@pytest.mark.interpreted
+def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch):
+    hub = {
+        "host": "127.0.0.1",
+        "integrity": "none",
+    }  # unreachable; the simulated links stand in for its own
+    config, link_up = Board._config, Mesh.link_up
+
+    def link_up_through_hub(mesh, name, *arguments, **options):
+        link_up(mesh, name, *arguments, **options)
+        mesh.mark_hub_link(name)
+
+    monkeypatch.setattr(Mesh, "link_up", link_up_through_hub)
+    monkeypatch.setattr(Board, "_config", lambda it: config(it) | {"hub": [hub]})
+
+    async def story(fleet):
+        a, b = await start(fleet, "ab")
+        await b.end("stop")
+        await fleet.office.revoke("b", a)
+        await start(fleet, "c")
+        await fleet.wait(15)
+        assert retained_states(fleet, "b") == {"lost"}
         assert_one_world(fleet)
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")

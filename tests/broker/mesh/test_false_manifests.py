@@ -103,6 +103,7 @@ def test_manifest_of_revoked_operator_is_dropped_and_replaced_by_any_other(fleet
     assert retained_manifest(fleet, "a") == signed
     assert retained_manifest(fleet, "r") is retained_manifest(fleet) is None
     assert (TOPIC, b"") in fleet.received()
+    assert not fleet.mesh().statistics().refused_messages, "its neighbour has sent nothing wrong"
     publish(fleet, "b", other.sign(encoded_manifest(counter=4)))
     assert retained_manifest(fleet, "r") == retained_manifest(fleet) != signed
     revoke(fleet, "a", revoked)

@@ -92,13 +92,13 @@ def test_revoked_device_writes_nothing_through_a_device_that_does_not_know_yet(t
 
 
 @pytest.mark.parametrize("is_direct", [True, False])
-def test_values_of_a_revoked_device_but_not_its_status_reach_a_direct_neighbour(
+def test_values_of_a_revoked_device_but_no_irrefutable_status_reach_a_direct_neighbour(
     tmp_path, is_direct
 ):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network = fleet.network
     network.partition([("r", "b")])
-    network.publish("a", CONTROL, b"up", qos=1, retained=True, priority=0)
+    network.publish("a", CONTROL, b"up", qos=1, retained=True, priority=0, rank=2**56 - 1)
     network.publish("a", "x", b"1", qos=1, retained=True)
     network.publish("a", "t", b"not retained", qos=1)
     network.run(500)

@@ -78,7 +78,8 @@ class NetworkPart(Part):
     def _forget_dropped(self, message: Delivered, _: object) -> None:
         """Forget the deletion of a manifest or a status, so that a value of any rank may follow it.
 
-        The mesh drops those that a revoked member has signed. It delivers that as a deletion, but keeps no tombstone.
+        The mesh drops a revoked operator's manifest, and a revoked device's status that nobody could refute. It
+        delivers that as a deletion, but keeps no tombstone.
         """
         if self.trust is not None and not message.payload:
             self._context.world.forget_deleted(message.topic)
@@ -91,6 +92,8 @@ class NetworkPart(Part):
         world = self._context.world
         if self._retired is not None and self.credentials is not None:
             self._retired.publish_missing()
+            if self._context.config.hub:
+                self._retired.republish_statuses()
             world.hide_revoked(self.credentials.revoked_devices, are_events_signed=self._signs_all)
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flockmq_agent.contract.messages import Status
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import topic_names
@@ -31,7 +32,7 @@ class _Payload(msgspec.Struct):
 
 
 class RetiredDevices:
-    """Reads and publishes the certificates on `retired/`.
+    """Reads and publishes what new devices need to know about revoked ones.
 
     Args:
         here: This device.
@@ -70,6 +71,20 @@ class RetiredDevices:
                 payload = msgspec.json.encode(_Payload(known[fitting[-1]].der))
                 with suppress(Refused):  # the next call tries again
                     self._here.node.publish_nowait(self._topic(name), payload)
+
+    def republish_statuses(self) -> None:
+        """Replace each `down` or `lost` that a revoked device has signed with this device's own report.
+
+        A hub carries no value with such a signature. An `up` is left to `Presence`, since the device may still run.
+        """
+        here, node = self._here, self._here.node
+        for topic, payload, _ in list(node.retained_entries(f"flock/v1/{here.site}/status/+")):
+            if payload and node.has_revoked_proof(topic):
+                with suppress(ValueError, RecursionError, Refused):  # the next call tries again
+                    status = msgspec.json.decode(payload, type=Status)
+                    if status.state != "up":
+                        report = msgspec.structs.replace(status, state="lost", by=here.device)
+                        node.publish_nowait(topic, msgspec.json.encode(report))
 
     def _topic(self, name: str) -> str:
         return topic_names.retired_topic(site=self._here.site, device=name)

@@ -40,24 +40,14 @@ class Presence:
         device: The device's id.
         incarnation: Returns this start's incarnation, which the mesh may raise after a disk was lost.
         rise_above: Makes the mesh continue with an incarnation above the given one.
-        is_secured: Whether the fleet has identities. A status then vanishes only with a revocation, and MQTT clients
-            still need the report that the device is lost.
     """
 
     def __init__(
-        self,
-        device: str,
-        incarnation: Callable[[], int],
-        rise_above: Callable[[int], None],
-        *,
-        is_secured: bool = False,
+        self, device: str, incarnation: Callable[[], int], rise_above: Callable[[int], None]
     ) -> None:
         self._device = device
         self._incarnation = incarnation
         self._rise_above = rise_above
-        self._is_secured = is_secured
-        self._last_status: dict[str, Status] = {}
-        """With identities: the last status of each device, until this one has reported it lost."""
         self._refutation = 0
         self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
         """By device: the (incarnation, refutation) with which it was declared lost, and when."""
@@ -102,11 +92,9 @@ class Presence:
     ) -> list[tuple[str, Status]]:
         """Return the devices to declare lost now, with their status."""
         alive = set(world.alive(now_ns))
-        if self._is_secured:
-            self._last_status.update(world.status)
         declarations: list[tuple[str, Status]] = []
         for name in sorted({*former_neighbours, *self._undeclared(world, alive, now_ns)}):
-            status = world.status.get(name) or self._last_status.get(name)
+            status = world.status.get(name)
             if name in alive or status is None or status.state != "up":
                 continue
             if status.incarnation > INCARNATION_KNOWN_MAX:
@@ -116,7 +104,6 @@ class Presence:
             if before >= known and now_ns - at_ns < LOST_AGAIN_NS:
                 continue
             self._declared_lost[name] = known, now_ns
-            self._last_status.pop(name, None)
             declarations.append(
                 (
                     name,

@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.mesh.wire.control import Digest, EntryRow
+    from flockmq_broker.mesh.wire.tags import Authenticator
 
 __all__ = ["Reconciler"]
 
@@ -162,7 +163,7 @@ class Reconciler:
         authenticator = self._state.authenticator
         if authenticator is not None and authenticator.policy is not self._policy:
             self._policy = authenticator.policy
-            self._drop_untrusted()
+            self._drop_untrusted(authenticator)
         self._old_values.on_timer(now_ns)
         for peer in self._state.peers.values():
             exchange = peer.exchange
@@ -172,11 +173,12 @@ class Reconciler:
             exchange.schedule_recheck(now_ns)
             peer.digest_due = True
 
-    def _drop_untrusted(self) -> None:
+    def _drop_untrusted(self, authenticator: Authenticator) -> None:
         """Drop the values that their origins may no longer publish, for instance because a signer was revoked."""
         for topic, entry in list(self._state.retained.items()):
             is_void = self._guard.is_void(topic, entry, self._state.retained.proof(topic))
-            if is_void or not self._guard.may_publish(
+            # The guard would report the origin for a message that nobody has just sent.
+            if is_void or not authenticator.may_publish(
                 entry.origin, topic, entry.payload, entry.rank
             ):
                 self._drop(topic, entry)
@@ -305,7 +307,7 @@ class Reconciler:
         if not guard.is_authentic(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
         is_void = guard.is_void(topic, entry_of(origin, message), Proof(head, body))
-        if is_void or guard.follows_revocation(header, message.clock):
+        if is_void or guard.is_too_late(header, message):
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):
             self._accept(

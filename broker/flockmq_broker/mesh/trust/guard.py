@@ -7,6 +7,7 @@ neighbour. If the neighbour may simply know other keys than this device, the bun
 **Revocations.** No bundle of a revoked device is accepted. But the retained values that the fleet has from it stay, and
 must reach new boards too. So their proofs still count from a neighbour that has shown its own certificate, if they
 are stamped before the revocation. A stolen key can backdate a stamp, but it cannot replace a later value (`is_void`).
+A status counts whatever its stamp, since a running device refutes a wrong one.
 
 **Permissions.** The topic contract defines what a device may publish (`Authenticator.authorise`). A message that its
 origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded anyway, because the sequence
@@ -27,7 +28,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import KEY_CHANGE_MS, KEY_CHANGE_QUIET_MS, MS, REPLAY_MARGIN_MS
-from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
@@ -117,13 +117,14 @@ class BundleGuard:
         self._other_key_ns = (first_ns, now_ns)
         return now_ns - first_ns < KEY_CHANGE_MS * MS
 
-    def follows_revocation(self, header: Header, clock: int) -> bool:
-        """Return whether a signed value is stamped after its origin was revoked."""
+    def is_too_late(self, header: Header, message: Message) -> bool:
+        """Return whether a signed value is stamped after its origin was revoked, and no device could refute it."""
         authenticator = self._authenticator
         return (
             authenticator is not None
             and authenticator.is_revoked(header)
-            and not authenticator.precedes_revocation(header, clock)
+            and not authenticator.precedes_revocation(header, message.clock)
+            and not authenticator.is_refutable(message.topic, message.payload, message.rank)
         )
 
     def has_revoked_proof(self, topic: str) -> bool:
@@ -133,23 +134,16 @@ class BundleGuard:
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
         """Return whether a revoked device has signed a value that could stand against later ones.
 
-        That is a status, whose rank could silence a successor, and a rank on a topic that has none. But a report from
-        before the revocation that another device is lost stays: that device can refute it, and would vanish without it.
+        Only a rank can do that: one on a topic that has none, or that of a status which a successor could not refute.
+        The rank of a model or a setting is signed by an operator.
         """
         authenticator = self._authenticator
-        if authenticator is None or proof is None:
+        if authenticator is None or not entry.rank or not self._is_revoked(proof):
             return False
-        if entry.rank and not authenticator.is_ranked(topic):
-            return self._is_revoked(proof)
-        if (
-            share_of(topic) != CONTROL
-            or not self._is_revoked(proof)
+        return not authenticator.is_ranked(topic) or not (
+            authenticator.is_refutable(topic, entry.payload, entry.rank)
             or authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
-        ):
-            return False
-        # Only the owner of a topic may delete it.
-        is_about_itself = authenticator.may_publish(entry.origin, topic, b"", 0)
-        return is_about_itself or self.follows_revocation(decode_header(proof.head), entry.clock)
+        )
 
     def _is_revoked(self, proof: Proof | None) -> bool:
         if proof is None or self._authenticator is None:

@@ -113,6 +113,10 @@ class Authenticator(Protocol):
         """Return whether the contract gives the values of a topic a rank."""
         ...
 
+    def is_refutable(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether a value is a status that its device can replace with one of a higher rank."""
+        ...
+
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""
         ...

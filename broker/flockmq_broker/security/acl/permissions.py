@@ -51,6 +51,7 @@ __all__ = [
     "needs_signature",
     "origin_may_publish",
     "refusal_of",
+    "refutable_status",
     "right_for",
 ]
 
@@ -225,14 +226,14 @@ class OriginPermissions:
         self._count += len(topics)
 
 
-class _Lost(msgspec.Struct):
-    state: Literal["lost"]
+class _Status(msgspec.Struct):
+    state: Literal["up", "down", "lost"]
     by: str
     incarnation: Annotated[int, msgspec.Meta(ge=0, le=INCARNATION_KNOWN_MAX)]
     refutation: Annotated[int, msgspec.Meta(ge=0, lt=2**REFUTATION_BITS)]
 
 
-_read_lost: Final = msgspec.json.Decoder(_Lost).decode
+_read_status: Final = msgspec.json.Decoder(_Status).decode
 
 
 def _deletes_link(topic: str, payload: bytes, rank: int) -> bool:
@@ -244,15 +245,20 @@ def _deletes_link(topic: str, payload: bytes, rank: int) -> bool:
 
 
 def _reports_lost(by: str, topic: str, payload: bytes, rank: int) -> bool:
-    """Return whether a message is a valid report that another device is lost.
+    """Return whether a message reports, in the reporter's own name and refutably, that another device is lost."""
+    status = refutable_status(topic, payload, rank)
+    return status is not None and status.state == "lost" and status.by == by
 
-    The report must be made in the reporter's own name, and the other device must be able to refute it. So the rank must
-    match the incarnation in the payload, and a higher incarnation must still be possible.
+
+def refutable_status(topic: str, payload: bytes, rank: int) -> _Status | None:
+    """Return the status in a message if its device can refute it; None for any other message.
+
+    The rank must match the incarnation in the payload, and a higher incarnation must still be possible.
     """
     if classify(topic).name != "status":
-        return False
+        return None
     try:
-        lost = _read_lost(payload)
+        status = _read_status(payload)
     except (ValueError, RecursionError):
-        return False
-    return lost.by == by and rank == status_rank(lost.incarnation, lost.refutation)
+        return None
+    return status if rank == status_rank(status.incarnation, status.refutation) else None

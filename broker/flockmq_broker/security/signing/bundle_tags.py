@@ -38,7 +38,11 @@ from flockmq_broker.base.files.secret_file import read_secret
 from flockmq_broker.base.files.state_file import StateFile
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES, TagFault
-from flockmq_broker.security.acl.permissions import OriginPermissions, is_control_topic
+from flockmq_broker.security.acl.permissions import (
+    OriginPermissions,
+    is_control_topic,
+    refutable_status,
+)
 from flockmq_broker.security.identity.certificates import SIGNATURE, public_key_of, read_key
 from flockmq_broker.security.identity.folder import (
     AUTHORITY_FILE,
@@ -289,6 +293,10 @@ class BundleAuthenticator:
     def is_ranked(self, topic: str) -> bool:
         """Return whether the contract gives the values of a topic a rank."""
         return classify(topic).rank is not Rank.NONE
+
+    def is_refutable(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether a value is a status that its device can replace with one of a higher rank."""
+        return refutable_status(topic, payload, rank) is not None
 
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""
