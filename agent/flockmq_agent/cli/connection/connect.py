@@ -113,7 +113,7 @@ class Target(NamedTuple):
             return self
         from flockmq_agent.cli.connection.fleet_tls import BackboneTls
 
-        return self._replace(tls=BackboneTls(_trust_of(self.identity)))
+        return self._replace(tls=BackboneTls(_trust_of(self.identity), self.host))
 
     def progress(
         self, describe: Callable[[], tuple[str, float | None]]

@@ -138,7 +138,7 @@ class DeviceClient(PacketConnection):
             ConnectionEndedError: The broker cannot be reached, or refuses the client.
         """
         context = None if self._tls is None else self._tls.context
-        named = context is not None and context.check_hostname  # a backbone, unlike a device
+        named = self._tls is not None and self._tls.sends_host
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._lookup.connect(lambda: self, context, named=named)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.api.errors import NotAdmitted
@@ -21,6 +22,9 @@ class FleetTls:
         expected: Id of the only device to accept; None accepts any device of the fleet.
     """
 
+    sends_host = False
+    """Whether the handshake names the host, by which a proxy may choose the broker."""
+
     def __init__(self, trust: Trust, expected: str | None = None) -> None:
         self.context = trust.client
         self.device = ""
@@ -29,18 +33,7 @@ class FleetTls:
         """Why the device that answered was not accepted."""
         self._trust = trust
         self._expected = expected
-        tls = self
-
-        class CheckedSocket(ssl.SSLSocket):
-            def do_handshake(self, *arguments: Any) -> None:
-                super().do_handshake(*arguments)
-                try:
-                    tls.check(self.getpeercert(), str(self.getpeername()[0]))
-                except ConnectionError:
-                    self.close()  # paho would leave it open
-                    raise
-
-        self.context.sslsocket_class = CheckedSocket
+        _check_handshakes(self)
 
     def check(self, certificate: Any, where: str) -> None:
         """Check the certificate of the device at an address, after the handshake.
@@ -63,14 +56,55 @@ class FleetTls:
 class BackboneTls:
     """Replaces `FleetTls` for a backbone broker whose certificate the fleet's authority has signed.
 
+    The authority gives the unit `broker` only to backbones, so such a certificate counts at any address, such as a
+    tunnel's. Any other certificate must name the host, or a device could pose as the backbone.
+
     Args:
         trust: The user's identity.
+        host: The name or address that is dialled.
     """
 
     device = refused = ""
+    sends_host = True
 
-    def __init__(self, trust: Trust) -> None:
+    def __init__(self, trust: Trust, host: str) -> None:
         self.context = trust.client_for_brokers()
+        self.context.check_hostname = False
+        self._host = host
+        _check_handshakes(self)
 
     def check(self, certificate: Any, where: str) -> None:
-        """Accept the broker: the handshake has checked its certificate and host name."""
+        """Check the broker's certificate, whose signature the handshake has verified.
+
+        Raises:
+            ConnectionError: The certificate is not accepted.
+        """
+        is_backbone = (("organizationalUnitName", "broker"),) in certificate["subject"]
+        names = {_canonical(name) for _, name in certificate.get("subjectAltName", ())}
+        if not is_backbone and _canonical(self._host) not in names:
+            self.refused = (
+                f"the certificate at {where} is neither a backbone's nor for {self._host}"
+            )
+            raise ConnectionError(self.refused)
+
+
+def _canonical(host: str) -> str:
+    try:
+        return str(ip_address(host))
+    except ValueError:
+        return host.lower()
+
+
+def _check_handshakes(tls: FleetTls | BackboneTls) -> None:
+    """Make the context's sockets call `check`, since paho has no hook between the handshake and the login."""
+
+    class CheckedSocket(ssl.SSLSocket):
+        def do_handshake(self, *arguments: Any) -> None:
+            try:
+                super().do_handshake(*arguments)
+                tls.check(self.getpeercert(), str(self.getpeername()[0]))
+            except OSError:
+                self.close()  # paho would leave it open
+                raise
+
+    tls.context.sslsocket_class = CheckedSocket

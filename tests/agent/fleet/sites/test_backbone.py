@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import signal
+import ssl
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -14,6 +15,8 @@ import aiomqtt
 import msgspec
 import pytest
 
+from flockmq_agent.cli.connection.connect import Target, connect, listen
+from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.core.config.device_config import ModelConfig
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.setting import Setting
@@ -77,17 +80,50 @@ async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
             identity = partial(lambda device: device.report()["identity"], north["till-1"])
             await until(lambda: identity()["tags"]["fleet_key"] == 3, "the newest key")
             count = identity()["revoked"]
-            # Under a name that its certificate lacks, the same broker is refused.
+            # Under a name that its certificate lacks, as through a tunnel, it is still the backbone.
             found = host_lookup._addresses("127.0.0.1", port)
             monkeypatch.setattr(host_lookup, "_addresses", lambda *_: found)
             by_other_name = ("--backbone", "--via", f"other.localhost:{port}")
-            refused = await asyncio.to_thread(call, "ca", "rotate-key", *by_other_name)
+            tunnelled = await asyncio.to_thread(call, "ca", "rotate-key", *by_other_name)
         finally:
             for device in (*north.values(), *south.values()):
                 await device.stop()
     assert (revoked[0], "published to site south" in revoked[1], count) == (0, True, 1)
     assert (published[0], "published to all sites" in published[1]) == (0, True)
-    assert (refused.code, "for another name" in refused.err) == (2, True), refused.err
+    assert tunnelled.code == 0, tunnelled.err
+
+
+@pytest.mark.parametrize("client", [connect, listen])
+@pytest.mark.parametrize(
+    ("holder", "host", "is_accepted"),
+    [
+        ("backbone", "tunnel.localhost", True),
+        ("other/backbone", "127.0.0.1", False),
+        ("north-till-1", "tunnel.localhost", False),
+        ("north-till-1", "127.0.0.1", True),
+    ],
+)
+async def test_only_the_fleets_backbone_may_answer_under_any_name(
+    fleet, call, client, holder, host, is_accepted
+):
+    async def serve(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            heard.extend(await reader.read(1))
+            writer.write(b"\x20\x03\x00\x87\x00")  # CONNACK: not authorised
+
+    (fleet / "other").mkdir()
+    with contextlib.chdir(fleet / "other"):
+        await asyncio.to_thread(issue, call, SITES)
+    heard, context = bytearray(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    (key,) = (fleet / holder).glob("own.key" if "till" in holder else "*.key")
+    context.load_cert_chain(key.with_suffix(".pem"), key)
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        port = server.sockets[0].getsockname()[1]
+        target = Target(host, port, identity=fleet / "south-till-1").at_backbone()
+        with pytest.raises(NoDevice):
+            async with client(target._replace(host="127.0.0.1")):
+                pass
+    assert bool(heard) == is_accepted
 
 
 @pytest.mark.slow

@@ -252,7 +252,7 @@ async def _publish(directory: Path, host: str, port: int, published: BackbonePub
                 folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
             )
         trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
-        async with connect(Target(host, port, BackboneTls(trust))) as client:
+        async with connect(Target(host, port, BackboneTls(trust, host))) as client:
             markers = await retained_at_backbone(client, PUBLISHED_MARKER_TOPIC)
             await catch_up(directory, partial(retained_at_backbone, client), "+", now_ms)
             with Authority.at(directory, now_ms) as authority:
