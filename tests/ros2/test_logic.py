@@ -15,7 +15,7 @@ from flockmq_ros.device_link import DeviceLink
 from flockmq_ros.limiter import STILL, Limit, Limiter
 from flockmq_ros.reports import Reporter
 from flockmq_ros.settings import Settings
-from flockmq_ros.transforms import PlacementError
+from flockmq_ros.transforms import PlacementError, has_node_of_robot
 from tests.agent.actions.commands.robots import controller
 from tests.support.paths import ROOT
 from tests.support.waiting import until
@@ -181,6 +181,35 @@ def test_whole_number_is_taken_for_a_parameter_of_another_type():
     assert Settings(robot_radius_m=1, kind=0) == Settings(robot_radius_m=1.0, kind="0")
     with pytest.raises(ValueError, match=r"robot_radius_m is '0,3'; give a value like 0\.3"):
         Settings(robot_radius_m="0,3")
+
+
+def test_shared_tree_serves_until_the_namespace_has_its_own_and_never_mixes_with_it():
+    reporter = Reporter(Settings())
+    reporter.add_transforms(tf("map", "odom", 0, 5), is_static=True, is_shared=True)
+    reporter.add_transforms(tf("odom", "base_link", 10, 1), is_shared=True)
+    assert reporter.pose(10)["x_m"] == 6
+    reporter.add_transforms(tf("odom", "base_link", 11, 2))
+    reporter.add_transforms(tf("odom", "base_link", 12, 1), is_shared=True)
+    with pytest.raises(PlacementError, match='only to "odom"'):
+        reporter.pose(12)
+    reporter.add_transforms(tf("map", "odom", 0), is_static=True)
+    assert reporter.pose(12)["x_m"] == 2
+
+
+@pytest.mark.parametrize(
+    ("namespace", "name", "is_own"),
+    [
+        ("/r1", "amcl", True),
+        ("/r1/base", "odometry", True),
+        ("/", "drive", True),
+        ("/", "amcl", False),
+        ("/r10", "drive", False),
+    ],
+)
+def test_shared_tree_is_read_only_if_a_node_of_the_robot_writes_it(namespace, name, is_own):
+    publishers = [Message(node_namespace=namespace, node_name=name)]
+    drives = [Message(node_namespace="/", node_name="drive")]
+    assert has_node_of_robot(publishers, "/r1", drives) == is_own
 
 
 def test_launch_file_passes_and_describes_every_parameter():

@@ -32,7 +32,7 @@ from flockmq_ros.drawing import cloud_of, markers_of
 from flockmq_ros.limiter import STILL, Limiter, Velocity
 from flockmq_ros.reports import Reporter, xyz
 from flockmq_ros.settings import Settings
-from flockmq_ros.transforms import PlacementError
+from flockmq_ros.transforms import PlacementError, has_node_of_robot
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,6 +45,10 @@ WARN_S: Final = 5.0
 """Least time between two warnings about one thing."""
 TF_DEPTH: Final = 100
 """The queue of tf2's own listener."""
+SHARED_TF: Final = "~/shared_tf"
+"""The launch file remaps this to the global `/tf`, and the name `/tf` to the robot's own topic."""
+SEARCH_S: Final = 1.0
+"""Interval of the search for the robot's transforms: about the time in which nodes discover each other."""
 
 
 class Robot:
@@ -76,10 +80,7 @@ class Robot:
             (node.create_publisher(PointCloud2, "~/points", 1), cloud_of),
             (node.create_publisher(MarkerArray, "~/markers", 1), markers_of),
         )
-        latched = QoSProfile(depth=TF_DEPTH, durability=DurabilityPolicy.TRANSIENT_LOCAL)
-        self._tf = node.create_subscription(TFMessage, "/tf", self._on_transforms, TF_DEPTH)
-        add_static = partial(reporter.add_transforms, is_static=True)
-        node.create_subscription(TFMessage, "/tf_static", add_static, latched)
+        self._subscribe_to_tf("/tf", is_shared=False)
         for kind, topic, convert in (
             (PoseArray, "poses", reporter.scan_of_poses),
             (Detection3DArray, "detections", reporter.scan_of_detections),
@@ -90,20 +91,43 @@ class Robot:
         node.create_timer(WATCH_S, self._watch, clock=steady)
         node.create_timer(OBJECTS_S, self._publish_objects, clock=steady)
         node.create_timer(WARN_S, self._check_wiring, clock=steady)
+        self._search = node.create_timer(SEARCH_S, self._find_tf, clock=steady)
 
     def stop(self) -> None:
         """Stop the drive, and leave the device."""
         self._interrupt(STILL)
         self._link.close()
 
-    def _on_transforms(self, message: Any) -> None:
-        """Take all that wait. rclpy gives one in each round, with which a busy computer falls seconds behind."""
-        self._reporter.add_transforms(message)
-        with self._tf.handle:
-            for _ in range(TF_DEPTH):
-                if not (taken := self._tf.handle.take_message(TFMessage, self._tf.raw)):
-                    break
-                self._reporter.add_transforms(taken[0])
+    def _subscribe_to_tf(self, topic: str, *, is_shared: bool) -> None:
+        add = partial(self._reporter.add_transforms, is_shared=is_shared)
+
+        def take_all(message: Any) -> None:
+            """Take all that wait. rclpy gives one in each round, with which a busy computer falls seconds behind."""
+            add(message)
+            with moving.handle:
+                for _ in range(TF_DEPTH):
+                    if not (taken := moving.handle.take_message(TFMessage, moving.raw)):
+                        break
+                    add(taken[0])
+
+        moving = self._node.create_subscription(TFMessage, topic, take_all, TF_DEPTH)
+        latched = QoSProfile(depth=TF_DEPTH, durability=DurabilityPolicy.TRANSIENT_LOCAL)
+        add_static = partial(add, is_static=True)
+        self._node.create_subscription(TFMessage, f"{topic}_static", add_static, latched)
+
+    def _find_tf(self) -> None:
+        """Read the shared tree if the robot publishes only there. Otherwise its frames may be another robot's."""
+        node = self._node
+        if self._reporter.has_own_tree:
+            self._search.cancel()
+        elif not node.get_publishers_info_by_topic("/tf") and has_node_of_robot(
+            node.get_publishers_info_by_topic(SHARED_TF),
+            node.get_namespace(),
+            node.get_subscriptions_info_by_topic("cmd_vel"),
+        ):
+            self._search.cancel()
+            self._subscribe_to_tf(SHARED_TF, is_shared=True)
+            node.get_logger().info("the robot publishes its transforms on /tf, so that is read")
 
     def _on_wish(self, message: Any) -> None:
         self._last, now_s = message, time.monotonic()

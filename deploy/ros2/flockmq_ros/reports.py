@@ -34,22 +34,30 @@ class Reporter:
     unwatched. An empty message that cannot be placed raises `PlacementError`, and never becomes an empty scan.
 
     Attributes:
+        has_own_tree: Whether a moving transform has arrived on the robot's own topic.
         problem: Why a detection of the last scan has no position; empty if all have one.
     """
 
     def __init__(self, settings: Settings) -> None:
         self._base, self._kind = settings.base_frame, settings.kind
-        self._tree = TransformTree(settings.map_frame, settings.base_frame)
+        self._tree = self._own = TransformTree(settings.map_frame, settings.base_frame)
+        self._shared = TransformTree(settings.map_frame, settings.base_frame)
+        self.has_own_tree = False
         self._reported_s = math.nan
         self.problem = ""
 
-    def add_transforms(self, message: Any, *, is_static: bool = False) -> None:
-        """Take a `TFMessage`."""
+    def add_transforms(
+        self, message: Any, *, is_static: bool = False, is_shared: bool = False
+    ) -> None:
+        """Take a `TFMessage`. The tree that namespaces share is kept apart, and serves until the robot has its own."""
+        tree = self._shared if is_shared else self._own
+        if not (is_static or self.has_own_tree):
+            self._tree, self.has_own_tree = tree, not is_shared
         for each in message.transforms:
             rotation = each.transform.rotation
             transform = Transform(xyz(each.transform.translation), (*xyz(rotation), rotation.w))
             stamp_s = math.inf if is_static else _seconds(each.header.stamp)
-            self._tree.add(each.header.frame_id, each.child_frame_id, stamp_s, transform)
+            tree.add(each.header.frame_id, each.child_frame_id, stamp_s, transform)
 
     def pose(self, now_s: float) -> dict[str, Any] | None:
         """Return the robot's pose as a reading; None if tf has no newer one."""

@@ -6,7 +6,7 @@ import math
 from bisect import bisect_left
 from collections import deque
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -149,6 +149,16 @@ class TransformTree:
             path.append(self._links[reached])
             reached = path[-1].parent
         return path
+
+
+def has_node_of_robot(publishers: Sequence[Any], namespace: str, drives: Sequence[Any]) -> bool:
+    """Return whether one of a topic's publishers is in the robot's namespace, or is a node that reads its velocity."""
+    readers = {(each.node_namespace, each.node_name) for each in drives}
+    return any(
+        f"{each.node_namespace}/".startswith(f"{namespace}/")
+        or (each.node_namespace, each.node_name) in readers
+        for each in publishers
+    )
 
 
 def _cross(a: Sequence[float], b: Sequence[float]) -> tuple[float, float, float]:

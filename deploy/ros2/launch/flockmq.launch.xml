@@ -4,7 +4,7 @@
   <arg name="cmd_vel" default="cmd_vel" description="The topic that the drive reads."/>
   <arg name="poses" default="poses" description="The topic of a detector that publishes PoseArray."/>
   <arg name="detections" default="detections" description="The topic of a detector that publishes Detection3DArray."/>
-  <arg name="tf" default="tf" description="The topic of transforms. For a tree that all namespaces share, give /tf."/>
+  <arg name="tf" default="tf" description="The topic of transforms. If it is unused and the robot's nodes publish on /tf, that is read."/>
   <arg name="stamped" default="false" description="Whether velocities are TwistStamped, as in Nav2 from Kilted on."/>
   <arg name="map_frame" default="map" description="The frame of the fleet's map, an ancestor of base_frame."/>
   <arg name="base_frame" default="base_link" description="The frame of the robot."/>
@@ -24,6 +24,8 @@
     <remap from="detections" to="$(var detections)"/>
     <remap from="/tf" to="$(var tf)"/>
     <remap from="/tf_static" to="$(var tf)_static"/>
+    <remap from="~/shared_tf" to="/tf"/>
+    <remap from="~/shared_tf_static" to="/tf_static"/>
     <param name="stamped" value="$(var stamped)"/>
     <param name="map_frame" value="$(var map_frame)"/>
     <param name="base_frame" value="$(var base_frame)"/>
