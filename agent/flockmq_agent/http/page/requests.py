@@ -252,7 +252,8 @@ def check_operator(client: HttpClient) -> None:
     check_reader(client)
     if not client.is_operator:
         raise web.HTTPForbidden(
-            text=f"{client.name} is no operator; log in as a user with that role\n"
+            text=f"{client.name} is no operator; log in as a user with that role, "
+            "which `flockmq user add NAME --role operator` gives on this device\n"
         )
 
 

@@ -45,6 +45,7 @@ async def forbidden(device, user):
         ) as answer:
             if answer.status == 403:
                 found.add(path)
+                assert user == "guest" or "--role operator" in await answer.text()
     return found
 
 
