@@ -145,3 +145,58 @@ def test_thousands_of_values_each_wait_for_their_grave():
             assert not each.read(lambda it: any(map(it.node.retained_value, topics)))
 
     run_line(story, PRESENT, OLD, PRESENT)
+
+
+async def meet_bench_board(fleet, bench):
+    """Connect a board that has run alone for twelve days, which makes earlier releases drop their old values."""
+    await fleet.pass_days(12)
+    fleet.heal(bench)
+    await fleet.wait(15)
+
+
+@pytest.mark.parametrize(
+    ("line", "tags"),
+    [
+        ((PRESENT, PRESENT), "signed"),
+        ((PRESENT, OLD, PRESENT), ""),
+        ((OLD, PRESENT), "signed"),
+        ((OLD, PRESENT, PRESENT), ""),
+    ],
+)
+def test_origin_behind_an_upgraded_device_restores_a_dropped_value(line, tags):
+    async def story(fleet, origin, *others):
+        fleet.split(others[-1])
+        await origin.publish("x", b"1", retain=True)
+        await meet_bench_board(fleet, others[-1])
+        assert values(origin, *others) == {b"1"}
+
+    run_line(story, *line, OLD, OLD, tags=tags)
+
+
+def test_origin_restores_a_dropped_value_once_it_has_been_back_for_ten_days():
+    async def story(fleet, origin, old, bench):
+        fleet.split(bench)
+        await origin.publish("x", b"1", retain=True)
+        await fleet.wait(1)
+        await origin.end("stop")
+        await fleet.pass_days(12)
+        await origin.start()
+        await meet_bench_board(fleet, bench)
+        assert values(origin, old, bench) == {b"1"}
+
+    run_line(story, PRESENT, OLD, OLD)
+
+
+def test_origin_behind_an_upgraded_device_does_not_restore_a_deleted_value():
+    async def story(fleet, origin, relay, old, witness):
+        await origin.publish("x", b"1", retain=True)
+        await fleet.wait(1)
+        fleet.split(origin, relay)
+        await fleet.wait(10)
+        await witness.process.spawn(witness.device.publish("x", b"", qos=0, retain=True))
+        await fleet.pass_days(12)
+        fleet.heal(origin, relay)
+        await fleet.wait(15)
+        assert values(origin, relay, old, witness) == {None}
+
+    run_line(story, PRESENT, PRESENT, OLD, PRESENT)

@@ -6,7 +6,10 @@ fleet, in a hidden message that all releases relay. If nobody answers with a gra
 The neighbour drops the value again if another device of an earlier release lacks it. Its world ignores a stamp that it
 has dropped once, and its map refuses the old placeholder of a large value. Only a new stamp gets past all that. But a
 new stamp also beats the deletions and values that this device has missed. So, as in those releases, only the origin
-gives one, or any holder of a large value. It does so only if it has never been off for ten days since the old stamp.
+gives one, or any holder of a large value. After a long absence it first runs for ten days, to learn what it has missed.
+
+Among earlier releases, one device after the other drops the value until the origin notices. This device drops nothing,
+so its question also tells the origin. An origin of an earlier release is told by its upgraded neighbours.
 """
 
 from __future__ import annotations
@@ -28,10 +31,12 @@ from flockmq_broker.mesh.wire.bundle import (
     estimate_body_bytes,
     lane_of,
 )
+from flockmq_broker.mesh.wire.control import EntryRequest
 from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_large
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.graves import Grave
     from flockmq_broker.mesh.retained.map_exchange import MapExchange
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
@@ -52,6 +57,8 @@ class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
     topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
     """The hashes of the topics whose graves the sender asks for."""
     graves: Annotated[list[tuple[int, int, int]], msgspec.Meta(max_length=RANGES_MAX)]
+    wanted: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
+    """Those of `topics` whose values need a new stamp from their origins, unless they have a grave."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -70,6 +77,7 @@ class OldValues:
         "_questions",
         "_send_after_ns",
         "_state",
+        "_wanted",
     )
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
@@ -77,6 +85,8 @@ class OldValues:
         self._intake = intake
         self._guard = guard
         self._questions: dict[str, None] = {}
+        self._wanted: set[str] = set()
+        """Those of the questions that also ask for a new stamp."""
         self._answers: dict[Grave, None] = {}
         self._send_after_ns = self._answered_ns = 0
         self._due: dict[str, tuple[int, int]] = {}
@@ -93,11 +103,24 @@ class OldValues:
             exchange.offer(topic, entry.clock)
         elif self._may_republish(topic, entry):
             self._due.setdefault(topic, (entry.clock, now_ns + _WAIT_NS))
-        elif now_ns >= exchange.lacks_since_ns(topic, entry.clock, now_ns) + _WAIT_NS:
-            # The value stays only if all such devices have it at once.
-            for peer in self._state.peers.values():
-                if peer.exchange.may_drop(entry.clock):
-                    peer.exchange.offer(topic, entry.clock)
+        else:
+            if topic in self._questions:
+                self._wanted.add(topic)
+                self._on_wanted(topic, now_ns)
+            if now_ns >= exchange.lacks_since_ns(topic, entry.clock, now_ns) + _WAIT_NS:
+                # The origin may be gone. The value then stays only if all such devices have it at once.
+                for peer in self._state.peers.values():
+                    if peer.exchange.may_drop(entry.clock):
+                        peer.exchange.offer(topic, entry.clock)
+
+    def _on_wanted(self, topic: str, now_ns: int) -> None:
+        """Begin to wait for a grave, if this device is the value's origin or has to tell the origin."""
+        state = self._state
+        entry = state.retained.get(topic)
+        if entry is None or entry.clock >= state.retained.floor:
+            return
+        if entry.origin == state.device or self._earlier_origin(topic, entry) is not None:
+            self._due.setdefault(topic, (entry.clock, now_ns + _WAIT_NS))
 
     def on_inquiry(self, payload: bytes, now_ns: int) -> list[Grave]:
         """Queue the graves that another device asks for, and return those that it has sent."""
@@ -105,6 +128,8 @@ class OldValues:
             inquiry, find = _decode(payload), self._state.retained.graves.get
             found = (find(key & HASH_MASK) for key in inquiry.topics)
             enqueue(self._answers, [grave for grave in found if grave is not None])
+            for key in inquiry.wanted:
+                self._on_wanted(self._state.retained.find(key & HASH_MASK) or "", now_ns)
             for grave in inquiry.graves:
                 self._answers.pop(grave, None)  # one answer is enough
                 if self._state.retained.find(grave[1] & HASH_MASK) in self._due:
@@ -121,23 +146,36 @@ class OldValues:
                 break
             del self._due[topic]
             entry = self._state.retained.get(topic)
-            if entry is not None and entry.clock == clock and self._may_republish(topic, entry):
+            if entry is None or entry.clock != clock:
+                continue
+            if self._may_republish(topic, entry):
                 self._republish(topic, entry, now_ns)
+            elif (origin := self._earlier_origin(topic, entry)) is not None:
+                origin.send(EntryRequest(self._state.retained.floor, [text_hash(topic)], []))
 
     def _send_inquiry(self, now_ns: int) -> None:
         self._send_after_ns = now_ns + TICK_MS * MS
         topics = take(self._questions)
         for topic in filter(self._due.__contains__, topics):
             self._due[topic] = self._due[topic][0], now_ns + _WAIT_NS
-        payload = _encode(_Inquiry("", list(map(text_hash, topics)), take(self._answers)))
+        wanted = [text_hash(topic) for topic in topics if topic in self._wanted]
+        self._wanted.difference_update(topics)
+        payload = _encode(_Inquiry("", list(map(text_hash, topics)), take(self._answers), wanted))
         lane, clock = lane_of(NORMAL_PRIORITY, kept=True), self._state.clock.tick(now_ns)
         self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
+
+    def _earlier_origin(self, topic: str, entry: RetainedEntry) -> Peer | None:
+        """Return the origin, if it is a neighbour that publishes the value again when this device claims to lack it."""
+        peer = self._state.peers.get(entry.origin)
+        if peer is None or not entry.payload or self._guard.has_revoked_proof(topic):
+            return None
+        return peer if peer.exchange.may_drop(entry.clock) else None
 
     def _may_republish(self, topic: str, entry: RetainedEntry) -> bool:
         state, authenticator = self._state, self._state.authenticator
         return (
             bool(entry.payload)
-            and entry.clock >= state.known_since
+            and state.known_since <= state.retained.floor
             and (entry.origin == state.device or is_large(entry.payload))
             and not self._guard.has_revoked_proof(topic)
             and (
