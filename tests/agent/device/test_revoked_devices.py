@@ -1,5 +1,6 @@
 """A revoked device does not stay in the fleet as lost, and old and new boards agree on what it leaves behind."""
 
+import asyncio
 import shutil
 import ssl
 import time
@@ -13,7 +14,6 @@ from flockmq_broker.security.identity.pem import first_block
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.topics.contract import INCARNATION_MAX
 from sim.devices.releases import PRESENT, release
-from sim.lives.board import Board
 from sim.lives.fleet import run_fleet
 from sim.lives.view import PREFIX
 from tests.agent.world.world_inputs import SITE, hourly, link, obstacle, status
@@ -182,8 +182,8 @@ def test_report_made_after_the_revocation_is_never_deleted():
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
-@pytest.mark.parametrize(("end", "state"), [("kill", "lost"), ("stop", "down")])
-def test_clients_get_the_last_status_of_a_revoked_device_and_no_empty_message(tags, end, state):
+@pytest.mark.parametrize("end", ["kill", "stop"])
+def test_clients_learn_that_a_revoked_device_is_lost_and_get_no_empty_message(tags, end):
     async def story(fleet):
         a, _, c = await start(fleet, "abc")
         await fleet.wait(10)
@@ -191,13 +191,10 @@ def test_clients_get_the_last_status_of_a_revoked_device_and_no_empty_message(ta
         await c.end(end)
         await fleet.office.revoke("c", a)
         await fleet.wait(20)
+        assert all(each.payload for each in delivered)
+        assert b'"lost"' in delivered[-1].payload
         await start(fleet, "d")
-        await fleet.wait(5)
-        assert {each.payload and orjson.loads(each.payload)["state"] for each in delivered} == {
-            "up",
-            state,
-        }
-        assert retained_states(fleet, "c") == {state}
+        assert retained_states(fleet, "c") == {"lost"}
         assert not any("c" in each.device.world.snapshot().status for each in fleet.running)
         assert_one_world(fleet)
 
@@ -205,19 +202,30 @@ def test_clients_get_the_last_status_of_a_revoked_device_and_no_empty_message(ta
 
 
 @pytest.mark.interpreted
+def test_stopped_device_never_shows_as_lost_in_the_world_when_it_is_revoked():
+    async def story(fleet):
+        a, _, c = await start(fleet, "abc")
+        await c.end("stop")
+        await fleet.office.revoke("c", a)
+        await fleet.add("d", release(PRESENT), is_leaf=False).start()
+        for _ in range(100):
+            await asyncio.sleep(0.05)
+            shown = (each.device.world.snapshot().status.get("c") for each in fleet.running)
+            assert "lost" not in {each.state for each in shown if each}
+        assert retained_states(fleet, "c") == {"lost"}
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.interpreted
 def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch):
-    hub = {
-        "host": "127.0.0.1",
-        "integrity": "none",
-    }  # unreachable; the simulated links stand in for its own
-    config, link_up = Board._config, Mesh.link_up
+    link_up = Mesh.link_up
 
     def link_up_through_hub(mesh, name, *arguments, **options):
         link_up(mesh, name, *arguments, **options)
         mesh.mark_hub_link(name)
 
     monkeypatch.setattr(Mesh, "link_up", link_up_through_hub)
-    monkeypatch.setattr(Board, "_config", lambda it: config(it) | {"hub": [hub]})
 
     async def story(fleet):
         a, b = await start(fleet, "ab")
@@ -227,5 +235,44 @@ def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch
         await fleet.wait(15)
         assert retained_states(fleet, "b") == {"lost"}
         assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.interpreted
+def test_farewell_of_a_revoked_board_does_not_hide_that_its_successor_is_lost():
+    async def story(fleet):
+        (a,) = await start(fleet, "a")
+        b = fleet.add("b", release(PRESENT), is_leaf=False)
+        b.machine.wall_offset_ns = 86_400 * 10**9  # gives it the higher incarnation
+        await b.start()
+        await fleet.wait(5)
+        await b.end("stop")
+        await fleet.office.revoke("b", a)
+        await fleet.wait(3)
+        await a.end("stop")
+        b.machine.wall_offset_ns = 0
+        await start(fleet, "c")
+        await replace(fleet, b)
+        await b.end("kill")
+        await fleet.wait(15)
+        await a.start()
+        await fleet.wait(15)
+        assert retained_states(fleet, "b") == {"lost"}
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.interpreted
+def test_device_that_knows_of_its_own_revocation_does_not_repeat_its_reports():
+    async def story(fleet):
+        a, b = await start(fleet, "ab")
+        await b.end("kill")
+        await fleet.wait(15)
+        delivered = watch_statuses(a)
+        await fleet.office.revoke("a", a)
+        await fleet.wait(10)
+        assert a.device.node.has_revoked_proof(f"{PREFIX}/status/b")
+        assert not delivered
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")

@@ -52,7 +52,7 @@ class NetworkPart(Part):
         return {
             ReportEvent: self._on_reported,
             "model": self._forget_dropped,
-            "status": self._forget_dropped,
+            "status": self._on_status,
             "retired": self._on_retired,
         }
 
@@ -84,17 +84,27 @@ class NetworkPart(Part):
         if self.trust is not None and not message.payload:
             self._context.world.forget_deleted(message.topic)
 
+    def _on_status(self, message: Delivered, outcome: object) -> None:
+        self._forget_dropped(message, outcome)
+        name = message.topic.rpartition("/")[2]
+        if self.credentials is not None and name in self.credentials.revoked_devices:
+            self._hide_revoked()
+
     def _on_retired(self, message: Delivered, _: object) -> None:
         if self._retired is not None:
             self._retired.take(message.topic)
+            self._hide_revoked()
+
+    def _hide_revoked(self) -> None:
+        if self.credentials is not None:
+            revoked = self.credentials.revoked_devices
+            self._context.world.hide_revoked(revoked, are_events_signed=self._signs_all)
 
     def _on_reported(self, _: ReportEvent) -> None:
         world = self._context.world
-        if self._retired is not None and self.credentials is not None:
+        if self._retired is not None:
             self._retired.publish_missing()
-            if self._context.config.hub:
-                self._retired.republish_statuses()
-            world.hide_revoked(self.credentials.revoked_devices, are_events_signed=self._signs_all)
+            self._hide_revoked()
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
         others = (world.resources(each) for each in states if each != world.device)

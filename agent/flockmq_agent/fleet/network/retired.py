@@ -59,10 +59,13 @@ class RetiredDevices:
                 logger.warning("%s: %s is ignored: %s", self._here.device, topic, error)
 
     def publish_missing(self) -> None:
-        """Publish a certificate wherever the retained one would mislead a new device."""
+        """Publish a certificate or a status wherever the retained one would mislead a new device, or not reach it."""
         signers, is_revoked = self._seals.signers, self._seals.models.is_revoked
         known = {number: each for number in signers if (each := signers.get(number))}
-        for name in sorted({each.name for each in known.values() if is_revoked(each.serial)}):
+        revoked = sorted({each.name for each in known.values() if is_revoked(each.serial)})
+        if revoked:
+            self._republish_statuses()
+        for name in revoked:
             numbers = [number for number, each in known.items() if each.name == name]
             fitting = [each for each in numbers if not is_revoked(known[each].serial)] or numbers
             if self._retained.get(name) not in fitting:
@@ -72,17 +75,19 @@ class RetiredDevices:
                 with suppress(Refused):  # the next call tries again
                     self._here.node.publish_nowait(self._topic(name), payload)
 
-    def republish_statuses(self) -> None:
+    def _republish_statuses(self) -> None:
         """Replace each `down` or `lost` that a revoked device has signed with this device's own report.
 
-        A hub carries no value with such a signature. An `up` is left to `Presence`, since the device may still run.
+        Hubs and earlier releases refuse such a signature, and a `down` could hide that a successor is lost. An `up` is
+        left to `Presence`, since the device may still run.
         """
         here, node = self._here, self._here.node
         for topic, payload, _ in list(node.retained_entries(f"flock/v1/{here.site}/status/+")):
             if payload and node.has_revoked_proof(topic):
                 with suppress(ValueError, RecursionError, Refused):  # the next call tries again
                     status = msgspec.json.decode(payload, type=Status)
-                    if status.state != "up":
+                    # If this device is the revoked one, it would replace its own reports for ever.
+                    if status.state != "up" and status.by != here.device:
                         report = msgspec.structs.replace(status, state="lost", by=here.device)
                         node.publish_nowait(topic, msgspec.json.encode(report))
 
