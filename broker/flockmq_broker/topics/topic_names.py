@@ -227,12 +227,12 @@ def outdone_count_topic(*, site: str, device: str, name: str, share: str) -> str
 
 def unconfirmed_topic(*, site: str, digest: str, name: str) -> str:
     """Topic of a revoked operator's saved work, or of the setting that replaces it."""
-    return _join(f"flock/v1/{_id(site)}/unconfirmed", digest, name)
+    return _join(f"flock/v1/{_id(site)}/unconfirmed-setting", digest, name)
 
 
 def retired_topic(*, site: str, device: str) -> str:
     """Topic of a revoked device's certificate."""
-    return _join(f"flock/v1/{_id(site)}/retired", device)
+    return _join(f"flock/v1/{_id(site)}/retired-certificate", device)
 
 
 def resources_topic(*, site: str, device: str) -> str:

@@ -106,7 +106,7 @@ VALID = {
 UNTYPED = {
     "call", "reply", "chunk", "bridge", "certificate", "revocation", "fleet-key", "local", "frame",
     "announcement", "other", "picture", "wanted", "commands", "setting", "device-setting", "outdone",
-    "unconfirmed", "retired"}  # fmt: skip
+    "unconfirmed-setting", "retired-certificate"}  # fmt: skip
 """Topic classes whose payloads have their own decoders."""
 
 

@@ -9,43 +9,43 @@ from flockmq_broker.topics.obsolete import is_renewed_value, own_lifetime_ms
 
 # The class; the right that a client needs at the device that the topic names, and at another; its origins; its traits.
 ANSWERS = """\
-heartbeat       own     -       named  exported expires
-status          own     -       named  exported renewed
-obstacle        own     -       named  exported input tracker expires
-tracks          own     -       named  exported input expires
-landmark        alerts  alerts  any    exported tracker renewed
-floor           own     -       named  exported renewed
-count           own     -       named  exported tracker renewed
-outdone-count   alerts  alerts  any
-hourly          own     -       named  exported
-task            own     -       named  exported renewed
-model           signed  signed  any    signed
-model-status    own     -       named  exported renewed
-setting         signed  signed  any    signed
-device-setting  signed  signed  any    signed
-unconfirmed     signed  signed  any
-outdone         alerts  alerts  any
-resources       own     -       named  exported expires
-sensor          own     -       named  exported input
-inference       own     -       named  exported input
-link            own     -       named  exported renewed
-alert           alerts  alerts  any    exported
-lesson          own     -       named  renewed
-bridge          own     -       named  expires
-picture         own     -       named
-commands        other   other   named  records
-wanted          other   other   named  records
-certificate     signed  signed  any
-retired         signed  signed  any
-revocation      signed  signed  any
-fleet-key       signed  signed  any
-call            calls   -       named
-reply           calls   -       named
-chunk           calls   -       named
-local           local   local   any    exported
-frame           -       -       any    exported
-announcement    -       -       any    exported
-other           other   other   any
+heartbeat            own     -       named  exported expires
+status               own     -       named  exported renewed
+obstacle             own     -       named  exported input tracker expires
+tracks               own     -       named  exported input expires
+landmark             alerts  alerts  any    exported tracker renewed
+floor                own     -       named  exported renewed
+count                own     -       named  exported tracker renewed
+outdone-count        alerts  alerts  any
+hourly               own     -       named  exported
+task                 own     -       named  exported renewed
+model                signed  signed  any    signed
+model-status         own     -       named  exported renewed
+setting              signed  signed  any    signed
+device-setting       signed  signed  any    signed
+unconfirmed-setting  signed  signed  any
+outdone              alerts  alerts  any
+resources            own     -       named  exported expires
+sensor               own     -       named  exported input
+inference            own     -       named  exported input
+link                 own     -       named  exported renewed
+alert                alerts  alerts  any    exported
+lesson               own     -       named  renewed
+bridge               own     -       named  expires
+picture              own     -       named
+commands             other   other   named  records
+wanted               other   other   named  records
+certificate          signed  signed  any
+retired-certificate  signed  signed  any
+revocation           signed  signed  any
+fleet-key            signed  signed  any
+call                 calls   -       named
+reply                calls   -       named
+chunk                calls   -       named
+local                local   local   any    exported
+frame                -       -       any    exported
+announcement         -       -       any    exported
+other                other   other   any
 """
 
 

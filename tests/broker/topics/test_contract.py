@@ -22,8 +22,10 @@ BUILT = {
     "device-setting": topic_names.setting_topic(site="town", name="speed", device="j-1"),
     "outdone": topic_names.outdone_topic(site="town", kind="setting", name="speed"),
     "outdone-count": topic_names.outdone_count_topic(site="town", device="j", name="n", share="1"),
-    "unconfirmed": topic_names.unconfirmed_topic(site="town", digest="7f", name="flockmq-zones"),
-    "retired": topic_names.retired_topic(site="town", device="j-1"),
+    "unconfirmed-setting": topic_names.unconfirmed_topic(
+        site="town", digest="7f", name="flockmq-zones"
+    ),
+    "retired-certificate": topic_names.retired_topic(site="town", device="j-1"),
     "resources": topic_names.resources_topic(site="town", device="j-1"),
     "sensor": topic_names.sensor_topic(site="town", device="j-1", name="camera"),
     "inference": topic_names.inference_topic(site="town", device="j-1", name="forecast"),

@@ -16,7 +16,7 @@ from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
 from tests.project.docs.pages import blocks, section, topic_heading
 
 ROWS = [row for row in TABLE if row.pattern.startswith("flock/")]
-WITHOUT_EXAMPLE = {"picture", "chunk", "outdone", "unconfirmed"}
+WITHOUT_EXAMPLE = {"picture", "chunk", "outdone", "unconfirmed-setting"}
 """Two are binary, and the others have the payload of another topic."""
 OTHER_TYPES = {"bridge": Claim, "commands": CommandsClaim, "wanted": SubscriptionInterest}
 

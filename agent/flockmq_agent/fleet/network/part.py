@@ -53,7 +53,7 @@ class NetworkPart(Part):
             ReportEvent: self._on_reported,
             "model": self._forget_dropped,
             "status": self._on_status,
-            "retired": self._on_retired,
+            "retired-certificate": self._on_retired,
         }
 
     async def start(self) -> None:

@@ -78,7 +78,7 @@ class Halls:
         from flockmq_agent.fleet.settings.unconfirmed import without_successor  # noqa: PLC0415 - few worlds have a hall
 
         site, name = self._world.site, topic.rpartition("/")[2]
-        is_setting = classify(topic).name in {"setting", "unconfirmed"}
+        is_setting = classify(topic).name in {"setting", "unconfirmed-setting"}
         if not (is_setting and name.startswith(HALL_PREFIX) and parse(topic)["site"] == site):
             return
         heard = self._heard.setdefault(name, {})

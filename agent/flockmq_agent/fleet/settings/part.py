@@ -49,7 +49,9 @@ class SettingsPart(Part, OverridesConfig):
         self._followers[name] = apply
 
     def listens(self) -> Listeners:
-        settings = dict.fromkeys(("setting", "device-setting", "unconfirmed"), self._on_setting)
+        settings = dict.fromkeys(
+            ("setting", "device-setting", "unconfirmed-setting"), self._on_setting
+        )
         return {**settings, "outdone": self._on_superseded}
 
     async def start(self) -> None:
@@ -59,7 +61,7 @@ class SettingsPart(Part, OverridesConfig):
                 self._trust.learn_key(topic, payload)
         if (self._state / SETTING.file).exists():
             self._loaded()
-        for kind in ("unconfirmed", "setting", "device-setting"):
+        for kind in ("unconfirmed-setting", "setting", "device-setting"):
             topics = f"flock/v1/{self._here.site}/{kind}/#"
             for topic, payload, _ in self._here.node.retained_entries(topics):
                 self._take(topic, payload)

@@ -130,10 +130,9 @@ class SettingStore:
             trust.on_revocation.append(self._on_revocation)
 
     def take(self, topic: str, payload: bytes) -> None:
-        """Queue a message on a topic of class `setting`, `device-setting` or `outdone`, or apply an `unconfirmed`."""
-        if (
-            classify(topic).name == "unconfirmed"
-        ):  # at once, before an earlier hall can count as confirmed
+        """Queue a message of class `setting`, `device-setting` or `outdone`, or apply an `unconfirmed-setting`."""
+        if classify(topic).name == "unconfirmed-setting":
+            # At once, before an earlier hall can count as confirmed.
             self._take_unconfirmed(topic, payload)
             return
         if len(self._waiting) == WAITING_MAX and self._node.retained_value(self._waiting[0][0]):

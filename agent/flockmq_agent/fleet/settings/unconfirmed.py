@@ -1,9 +1,9 @@
 """Replicates the saved work of revoked operators, so that every device treats it alike.
 
 The mesh drops a revoked operator's setting, since a stolen key's counter would otherwise hold its topic for ever. Saved
-work is therefore retained on `unconfirmed/{id}/{name}`, with its signature, and so is the setting that replaces it.
-These documents form a grow-only set, from which each device derives the same work that awaits confirmation. Such work
-can only make ground count as unwatched.
+work is therefore retained on `unconfirmed-setting/{id}/{name}`, with its signature, and so is the setting that
+replaces it. These documents form a grow-only set, from which each device derives the same work that awaits
+confirmation. Such work can only make ground count as unwatched.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ DOCUMENTS_MAX: Final = 128
 
 
 class UnconfirmedWork:
-    """The documents on `unconfirmed/` that one device knows.
+    """The documents on `unconfirmed-setting/` that one device knows.
 
     Args:
         site: The device's site.

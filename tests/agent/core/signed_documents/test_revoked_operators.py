@@ -225,7 +225,7 @@ async def test_revoked_device_is_gone_for_a_late_joiner_until_its_name_is_issued
     def retired(device):
         return device._context.tls.seals.revoked_devices()
 
-    record = "flock/v1/town/retired/old"
+    record = "flock/v1/town/retired-certificate/old"
     async with running(fleet, "a") as a:
         async with running(fleet, "old", a):
             await until(lambda: "old" in a.world.snapshot().status, "its status")
@@ -251,7 +251,7 @@ def test_program_that_joins_the_fleet_prefers_unconfirmed_work_to_an_earlier_hal
         halls.hear([SimpleNamespace(topic=at, payload=payload)])
         return [*world.floor("map").hall.zones], world.floor("map").hall.is_confirmed
 
-    assert hear(topic.replace("setting", "unconfirmed/7f"), "bert", 2) == (["bert"], False)
+    assert hear(topic.replace("setting", "unconfirmed-setting/7f"), "bert", 2) == (["bert"], False)
     assert hear(topic, "anna", 1) == (["bert"], False)
     assert hear(topic, "anna", 3) == (["anna"], True)
 

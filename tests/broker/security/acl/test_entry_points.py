@@ -35,8 +35,8 @@ NEEDED = {
     f"{SITE}/alert/gas/b/x": Right.ALERTS,
     f"{SITE}/landmark/1-x": Right.ALERTS,
     f"{SITE}/outdone-count/x/y/1": Right.ALERTS,
-    f"{SITE}/unconfirmed/1/x": Right.SIGNED,
-    f"{SITE}/retired/x": Right.SIGNED,
+    f"{SITE}/unconfirmed-setting/1/x": Right.SIGNED,
+    f"{SITE}/retired-certificate/x": Right.SIGNED,
     f"{SITE}/outdone/model/x": Right.ALERTS,
     f"{SITE}/model/x": Right.SIGNED,  # the device here checks no signatures
     f"{SITE}/setting/x": Right.SIGNED,
