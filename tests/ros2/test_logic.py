@@ -15,7 +15,7 @@ from flockmq_ros.device_link import DeviceLink
 from flockmq_ros.limiter import STILL, Limit, Limiter
 from flockmq_ros.reports import Reporter
 from flockmq_ros.settings import Settings
-from flockmq_ros.transforms import PlacementError, has_node_of_robot
+from flockmq_ros.transforms import PlacementError, is_named_after
 from tests.agent.actions.commands.robots import controller
 from tests.support.paths import ROOT
 from tests.support.waiting import until
@@ -197,19 +197,17 @@ def test_shared_tree_serves_until_the_namespace_has_its_own_and_never_mixes_with
 
 
 @pytest.mark.parametrize(
-    ("namespace", "name", "is_own"),
+    ("frame", "is_own"),
     [
-        ("/r1", "amcl", True),
-        ("/r1/base", "odometry", True),
-        ("/", "drive", True),
-        ("/", "amcl", False),
-        ("/r10", "drive", False),
+        ("r1/base_link", True),
+        ("/r1_base_link", True),
+        ("base_link", False),
+        ("r10/base_link", False),
     ],
 )
-def test_shared_tree_is_read_only_if_a_node_of_the_robot_writes_it(namespace, name, is_own):
-    publishers = [Message(node_namespace=namespace, node_name=name)]
-    drives = [Message(node_namespace="/", node_name="drive")]
-    assert has_node_of_robot(publishers, "/r1", drives) == is_own
+def test_shared_tree_is_read_only_for_a_frame_that_names_the_robot(frame, is_own):
+    assert is_named_after(frame, "/r1") == is_own
+    assert not is_named_after(frame, "/")
 
 
 def test_launch_file_passes_and_describes_every_parameter():

@@ -32,7 +32,7 @@ from flockmq_ros.drawing import cloud_of, markers_of
 from flockmq_ros.limiter import STILL, Limiter, Velocity
 from flockmq_ros.reports import Reporter, xyz
 from flockmq_ros.settings import Settings
-from flockmq_ros.transforms import PlacementError, has_node_of_robot
+from flockmq_ros.transforms import PlacementError, is_named_after
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -47,8 +47,6 @@ TF_DEPTH: Final = 100
 """The queue of tf2's own listener."""
 SHARED_TF: Final = "~/shared_tf"
 """The launch file remaps this to the global `/tf`, and the name `/tf` to the robot's own topic."""
-SEARCH_S: Final = 1.0
-"""Interval of the search for the robot's transforms: about the time in which nodes discover each other."""
 
 
 class Robot:
@@ -81,6 +79,9 @@ class Robot:
             (node.create_publisher(MarkerArray, "~/markers", 1), markers_of),
         )
         self._subscribe_to_tf("/tf", is_shared=False)
+        is_remapped = node.resolve_topic_name("/tf") != "/tf"
+        if is_remapped and is_named_after(settings.base_frame, node.get_namespace()):
+            self._subscribe_to_tf(SHARED_TF, is_shared=True)
         for kind, topic, convert in (
             (PoseArray, "poses", reporter.scan_of_poses),
             (Detection3DArray, "detections", reporter.scan_of_detections),
@@ -91,7 +92,6 @@ class Robot:
         node.create_timer(WATCH_S, self._watch, clock=steady)
         node.create_timer(OBJECTS_S, self._publish_objects, clock=steady)
         node.create_timer(WARN_S, self._check_wiring, clock=steady)
-        self._search = node.create_timer(SEARCH_S, self._find_tf, clock=steady)
 
     def stop(self) -> None:
         """Stop the drive, and leave the device."""
@@ -114,20 +114,6 @@ class Robot:
         latched = QoSProfile(depth=TF_DEPTH, durability=DurabilityPolicy.TRANSIENT_LOCAL)
         add_static = partial(add, is_static=True)
         self._node.create_subscription(TFMessage, f"{topic}_static", add_static, latched)
-
-    def _find_tf(self) -> None:
-        """Read the shared tree if the robot publishes only there. Otherwise its frames may be another robot's."""
-        node = self._node
-        if self._reporter.has_own_tree:
-            self._search.cancel()
-        elif not node.get_publishers_info_by_topic("/tf") and has_node_of_robot(
-            node.get_publishers_info_by_topic(SHARED_TF),
-            node.get_namespace(),
-            node.get_subscriptions_info_by_topic("cmd_vel"),
-        ):
-            self._search.cancel()
-            self._subscribe_to_tf(SHARED_TF, is_shared=True)
-            node.get_logger().info("the robot publishes its transforms on /tf, so that is read")
 
     def _on_wish(self, message: Any) -> None:
         self._last, now_s = message, time.monotonic()

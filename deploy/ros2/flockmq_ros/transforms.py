@@ -6,7 +6,7 @@ import math
 from bisect import bisect_left
 from collections import deque
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -151,14 +151,10 @@ class TransformTree:
         return path
 
 
-def has_node_of_robot(publishers: Sequence[Any], namespace: str, drives: Sequence[Any]) -> bool:
-    """Return whether one of a topic's publishers is in the robot's namespace, or is a node that reads its velocity."""
-    readers = {(each.node_namespace, each.node_name) for each in drives}
-    return any(
-        f"{each.node_namespace}/".startswith(f"{namespace}/")
-        or (each.node_namespace, each.node_name) in readers
-        for each in publishers
-    )
+def is_named_after(frame: str, namespace: str) -> bool:
+    """Return whether a frame has a namespace as its prefix. Any other frame of a shared tree may be another robot's."""
+    prefix = namespace.strip("/")
+    return bool(prefix) and frame.lstrip("/").startswith((f"{prefix}/", f"{prefix}_"))
 
 
 def _cross(a: Sequence[float], b: Sequence[float]) -> tuple[float, float, float]:

@@ -4,7 +4,7 @@
   <arg name="cmd_vel" default="cmd_vel" description="The topic that the drive reads."/>
   <arg name="poses" default="poses" description="The topic of a detector that publishes PoseArray."/>
   <arg name="detections" default="detections" description="The topic of a detector that publishes Detection3DArray."/>
-  <arg name="tf" default="tf" description="The topic of transforms. If it is unused and the robot's nodes publish on /tf, that is read."/>
+  <arg name="tf" default="tf" description="The topic of transforms. If it is unused and base_frame begins with the namespace, /tf is read."/>
   <arg name="stamped" default="false" description="Whether velocities are TwistStamped, as in Nav2 from Kilted on."/>
   <arg name="map_frame" default="map" description="The frame of the fleet's map, an ancestor of base_frame."/>
   <arg name="base_frame" default="base_link" description="The frame of the robot."/>
