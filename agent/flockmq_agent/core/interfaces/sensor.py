@@ -121,6 +121,8 @@ class AmbiguousKey(NamedTuple):
     """The other frame in which it puts the position."""
     sighting: Sighting | None = None
     """The sighting that `frame` is about."""
+    is_applied: bool = False
+    """Whether the sighting has the key's frame already, as in release 0.7.0. `frame` is then that without the key."""
 
 
 class FloorScan(NamedTuple):

@@ -103,12 +103,11 @@ def with_documented_keys(
     return renamed
 
 
-def former_frame(sighting: object, frame: str) -> str:
-    """Return `self` or `frame` if a sighting names it under a spelling of 0.6.0; otherwise an empty text."""
-    known = (OWN_FRAME, frame, f"/{frame}")
-    for key, value in sighting.items() if isinstance(sighting, dict) else ():
-        if value in known and _DOCUMENTED.get(_plain(key)) == "frame":
-            return str(value)
+def former_frame(fields: object, frames: Collection[str]) -> str:
+    """Return the one of some frames that a JSON object names under a spelling of 0.6.0; otherwise an empty text."""
+    for key, value in fields.items() if isinstance(fields, dict) else ():
+        if isinstance(value, str) and value in frames and _DOCUMENTED.get(_plain(key)) == "frame":
+            return value
     return ""
 
 
@@ -161,7 +160,7 @@ def ambiguous_in(
 
 
 def ambiguous_in_sighting(
-    entry: Mapping[str, Any], sighting: Sighting, age_ms: float
+    entry: Mapping[str, Any], sighting: Sighting, scan_frame: str, age_ms: float
 ) -> Iterator[AmbiguousKey]:
     """Yield the ambiguous keys of the entry from which a sighting was read."""
     is_polar = entry.get("x") is None and entry.get("x_m") is None
@@ -170,6 +169,12 @@ def ambiguous_in_sighting(
             yield AmbiguousKey(each.key, is_flaw=True)  # 0.6.0 refused two frames
         elif not (each.frame and is_polar):
             yield each._replace(sighting=sighting)
+    is_moved = (sighting.frame == OWN_FRAME) != (scan_frame == OWN_FRAME)
+    if is_moved and not (is_polar or read_frame(entry, "sighting")):
+        for key, value in entry.items():
+            if former_frame({key: value}, [sighting.frame]):
+                name = key[:KEY_CHARACTERS_MAX]
+                yield AmbiguousKey(name, frame=scan_frame, sighting=sighting, is_applied=True)
     pose = entry.get("pose")
     is_pose = (isinstance(pose, list) and len(pose) == 3) or (
         isinstance(pose, dict) and "x_m" in pose

@@ -101,7 +101,7 @@ class PoseHistory:
         self._was_known = False
         """Whether the robot has had a pose, and has not named another frame since."""
         self.ambiguous: Sequence[AmbiguousKey] = ()
-        """The keys of the newest pose that releases read differently, and that are not ignored."""
+        """The keys of the newest pose that releases read differently, and that are not settled."""
         self.is_off_map = False
         """Whether the newest pose that could be read was refused, because nobody can stand there."""
 
@@ -121,7 +121,7 @@ class PoseHistory:
         """Take the fields of the reading that `pose` names. A repetition with the same time stamp renews nothing."""
         try:
             pose, meaning = self._reader.read(fields, self._config.frame, at_ns)
-            self._check_keys(fields, pose, meaning, at_ns)
+            more_ms = self._check_keys(fields, pose, meaning, at_ns)
             self._check_place(pose)
         except PlacementError as error:
             self.refuse(error, at_ns)
@@ -130,7 +130,7 @@ class PoseHistory:
             return
         if self._repetitions.is_repeated(pose, meaning.stamp, at_ns):
             return
-        at_ns -= int(meaning.age_ms * 1e6)
+        at_ns -= int((meaning.age_ms + more_ms) * 1e6)
         before, self._was_known = self.own if self._was_known else None, True
         if self.own is None or self.problem:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
@@ -145,8 +145,12 @@ class PoseHistory:
 
     def _check_keys(
         self, fields: Mapping[str, Any], pose: Pose, meaning: Meaning, at_ns: int
-    ) -> None:
-        """Note the ambiguous keys. Raise PlacementError if one calls the pose invalid, or is read and is a flaw."""
+    ) -> float:
+        """Note the unsettled keys, and return the age in ms that the keys which are read add.
+
+        Raises:
+            PlacementError: A key calls the pose invalid, or is read and is a flaw.
+        """
         choices, stamps = (
             self._config.ambiguous_keys,
             {} if meaning.stamp else former_stamps(fields),
@@ -155,12 +159,14 @@ class PoseHistory:
             *ambiguous_in_pose(fields, self._config.frame, meaning.age_ms),
             *self._repetitions.ambiguous(pose, stamps, at_ns),
         ]
-        self.ambiguous = [each for each in found if choices.get(each.key) != "ignore"]
-        for each in self.ambiguous:
+        self.ambiguous = [each for each in found if each.key not in choices]
+        read = [each for each in found if choices.get(each.key) == "read"]
+        for each in (*self.ambiguous, *read):
             if each.is_flaw and (says_invalid(each.key) or each.key in choices):
                 raise PlacementError(
                     f"by its key {each.key}, the pose is invalid; localise the vehicle"
                 )
+        return max((each.age_ms for each in read), default=0.0)
 
     def _check_place(self, pose: Pose) -> None:
         """Raise PlacementError if nobody can stand at a pose, and a command with a safe direction rests on it."""

@@ -12,23 +12,24 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from flockmq_agent.contract.payloads.floor import Ambiguity
+from flockmq_agent.contract.payloads.floor import OWN_FRAME, Ambiguity
+from flockmq_agent.world.floor.geometry import from_pose, to_pose
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping, Sequence
 
-    from flockmq_agent.contract.payloads.floor import TrackReport
+    from flockmq_agent.contract.payloads.floor import Pose, TrackReport
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, Sighting
 
-__all__ = ["SaferReading", "remedy_for"]
+__all__ = ["AddedAges", "SaferReading", "remedy_for"]
 
 
 class SaferReading(NamedTuple):
     """The ambiguous keys of one scan that count."""
 
     read: tuple[AmbiguousKey, ...] = ()
-    """The ambiguous keys that have their meaning for all readers."""
+    """The settled keys that change the scan, for all readers."""
     unsettled: tuple[AmbiguousKey, ...] = ()
 
     @classmethod
@@ -41,28 +42,38 @@ class SaferReading(NamedTuple):
             if each.frame and not (each.sighting and each.frame in frames)
             else each
             for each in keys
+            if each.frame in frames or not each.is_applied
         ]
         return cls(
-            tuple([each for each in checked if choices.get(each.key) == "read"]),
+            tuple([each for each in checked if choices.get(each.key) == _enabling_choice(each)]),
             tuple([each for each in checked if each.key not in choices]),
         )
 
-    def sightings(self, documented: Sequence[Sighting]) -> Sequence[Sighting]:
-        """Return the sightings in the frames that are read, and a second one for each that is unsettled."""
-        if not (self.read or self.unsettled):
-            return documented
+    def sightings(self, documented: Sequence[Sighting], pose: Pose | None) -> Sequence[Sighting]:
+        """Return the sightings in the frames that are read, and a second one for each that is unsettled.
+
+        If a sighting has its key's frame already, it only gets a second place, by the observer's `pose`.
+        """
         unapplied = {
             _identity(each.sighting): each for each in self.read if each.sighting and each.frame
+        }
+        applied = {
+            _identity(each.sighting) for each in self.unsettled if each.sighting and each.is_applied
         }
         moved = []
         for sighting in documented:
             key = unapplied.pop(_identity(sighting), None) if unapplied else None
-            moved.append(sighting._replace(frame=key.frame) if key else sighting)
+            if key:
+                moved.append(sighting._replace(frame=key.frame))
+            elif pose and applied and _identity(sighting) in applied:
+                moved.append(_with_place_in_other_frame(sighting, pose))
+            else:
+                moved.append(sighting)
         # A mapping may have converted a sighting since. It then counts at both places, too.
         others = (
             each.sighting._replace(id="", frame=each.frame)
             for each in (*self.unsettled, *unapplied.values())
-            if each.sighting and each.frame
+            if each.sighting and each.frame and not each.is_applied
         )
         return [*moved, *dict.fromkeys(others)]
 
@@ -77,6 +88,21 @@ class SaferReading(NamedTuple):
         return replace(safer, ambiguity=Ambiguity(worst.key, own.delay_ms, covers, own.is_partial))
 
 
+class AddedAges:
+    """The age that some keys add to each sighting of a scan."""
+
+    def __init__(self, keys: Iterable[AmbiguousKey]) -> None:
+        self._ages_ms: dict[object, float] = {}
+        """By x and y of a sighting, which both of its frames share. None stands for the whole scan."""
+        for each in keys:
+            position = each.sighting and (each.sighting.x_m, each.sighting.y_m)
+            self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
+
+    def ns(self, x_m: float, y_m: float) -> int:
+        """Return the added age of the sighting with these coordinates."""
+        return int(max(self._ages_ms.get(None, 0), self._ages_ms.get((x_m, y_m), 0)) * 1e6)
+
+
 def remedy_for(key: str) -> str:
     """Return how to settle a key, without a change to the program that sends it."""
     name = key if key.isascii() and key.isidentifier() else json.dumps(key, ensure_ascii=False)
@@ -86,9 +112,19 @@ def remedy_for(key: str) -> str:
     )
 
 
+def _enabling_choice(key: AmbiguousKey) -> str:
+    return "ignore" if key.is_applied else "read"
+
+
 def _identity(sighting: Sighting) -> tuple[object, ...]:
     """Return what tells the sightings of a scan apart. Their ids change on the way from the sensor."""
     return sighting.kind, sighting.frame, sighting.x_m, sighting.y_m
+
+
+def _with_place_in_other_frame(sighting: Sighting, pose: Pose) -> Sighting:
+    """Return a relative sighting that may also have map coordinates, or the reverse."""
+    convert = to_pose if sighting.frame == OWN_FRAME else from_pose
+    return sighting._replace(other_m=convert(pose, sighting.x_m or 0, sighting.y_m or 0))
 
 
 def _with(keys: Sequence[AmbiguousKey], report: TrackReport) -> TrackReport:

@@ -24,15 +24,15 @@ from flockmq_agent.sensors.floor.placement import (
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
-from flockmq_agent.sensors.floor.safer_reading import SaferReading
-from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.sensors.floor.safer_reading import AddedAges, SaferReading
+from flockmq_agent.world.floor.geometry import from_pose, to_pose
 from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.visibility import Occluders
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Coverage, Pose
+    from flockmq_agent.contract.payloads.floor import Coverage, Point, Pose
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.core.interfaces.sensor import FloorDetection, Sighting
     from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -166,7 +166,7 @@ class ScanPlacer:
         keys = *scan.ambiguous, *self._poses.ambiguous
         if not keys:
             return SaferReading()
-        frame = self._frame or scan.frame
+        frame = self._frame or self._first_frame((), scan)
         frames = [frame, f"/{frame}"] + [OWN_FRAME] * bool(
             scan.pose or floor.pose or self._config.mount
         )
@@ -177,6 +177,45 @@ class ScanPlacer:
                 f"by the key {flaw}, a position is unusable; check it, and ambiguous_keys",
             )
         return reading
+
+    def safer_sightings(
+        self,
+        reading: SaferReading,
+        sightings: Sequence[Sighting],
+        scan: FloorScan | None,
+        at_ns: int,
+    ) -> Sequence[Sighting]:
+        """Return a scan's sightings at all the places that its `safer_reading` gives them."""
+        if scan is None or not (reading.read or reading.unsettled):
+            return sightings
+        device = self._poses.last_known(at_ns) or self._floor.fixed_pose
+        pose = scan.pose or mounted(device, self._config.mount)
+        return self._with_ambiguous_ages(reading.sightings(sightings, pose), scan, at_ns)
+
+    def _with_ambiguous_ages(
+        self, sightings: Sequence[Sighting], scan: FloorScan, at_ns: int
+    ) -> Sequence[Sighting]:
+        """Return the sightings, with each relative one also at its place by the ambiguous ages of scan and pose."""
+        own, mount = self._poses.own, self._config.mount
+        if own is None or scan.pose:
+            return sightings
+        reading = SaferReading.of(scan.ambiguous, self._floor.ambiguous_keys, ())
+        read_ages, all_ages = AddedAges(reading.read), AddedAges(reading.read + reading.unsettled)
+        present, moved = own.at(at_ns), list(sightings)
+
+        def seen_from(pose: Pose, x: float, y: float) -> Point:
+            place = from_pose(mounted(pose, mount) or pose, x, y)
+            return to_pose(mounted(present, mount) or present, *place)
+
+        for index, each in enumerate(sightings):
+            x, y = each.x_m, each.y_m
+            if each.frame == OWN_FRAME and isinstance(x, float) and isinstance(y, float):
+                read = own.at(at_ns - read_ages.ns(x, y))
+                safer = own.by_ambiguous_age(at_ns - all_ages.ns(x, y))
+                x_m, y_m = seen_from(read, x, y)
+                other_m = each.other_m or (None if safer == read else seen_from(safer, x, y))
+                moved[index] = each._replace(x_m=x_m, y_m=y_m, other_m=other_m)
+        return moved
 
     def overflowing(self, scan: PlacedScan) -> PlacedScan:
         """Return the last scan as it counts if not all of its detections fit into a report."""

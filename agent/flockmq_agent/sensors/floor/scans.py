@@ -188,7 +188,7 @@ def scan_of(
     if repetitions:
         of_scan += repetitions.ambiguous(places, former_stamps(scan), arrived_ns)
     covers = doubts.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
-    ambiguous = tuple(_ambiguous(of_scan, read, age_ms))
+    ambiguous = tuple(_ambiguous(of_scan, read, frame, age_ms))
     floor = doubts.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))
     # A scan of which nothing is left does not show that the observer's obstacles have gone.
     found = tuple(sightings) if sightings or floor.is_whole else None
@@ -218,10 +218,10 @@ def _sightings(
     """Return each usable entry with its sighting, and their age. `no_pose` says why the scan's pose is refused."""
     if len(entries) > TRACKS_MAX:
         doubts.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
-    sightings, ages_ms = [], []
+    sightings, ages_ms, known = [], [], (OWN_FRAME, floor_frame, f"/{floor_frame}")
     for entry in entries[:TRACKS_MAX]:
         try:
-            sighting = read_sighting(entry, former_frame(entry, floor_frame) or frame, pose, doubts)
+            sighting = read_sighting(entry, former_frame(entry, known) or frame, pose, doubts)
         except PlacementError as error:
             doubts.unplace(kind_of(entry), error)
             continue
@@ -240,7 +240,7 @@ def _sightings(
 
 
 def _ambiguous(
-    of_scan: list[AmbiguousKey], read: list[tuple[Any, Sighting]], age_ms: float
+    of_scan: list[AmbiguousKey], read: list[tuple[Any, Sighting]], scan_frame: str, age_ms: float
 ) -> Iterator[AmbiguousKey]:
     """Yield the ambiguous keys of a scan and of its entries. Another frame of the scan is one of each sighting, too."""
     yield from of_scan
@@ -248,7 +248,7 @@ def _ambiguous(
     for entry, sighting in read:
         if frame:
             yield frame._replace(sighting=sighting)
-        yield from ambiguous_in_sighting(entry, sighting, age_ms)
+        yield from ambiguous_in_sighting(entry, sighting, scan_frame, age_ms)
 
 
 def _pose(given: object, poses: PoseReader, frame: str, at_ns: int, age_ms: float) -> Pose:

@@ -142,6 +142,10 @@ class OwnPose(NamedTuple):
         turn = math.remainder(end[2] - start[2], math.tau)
         return x, y, math.remainder(start[2] + share * turn, math.tau)
 
+    def by_ambiguous_age(self, at_ns: int) -> Pose:
+        """Return the pose at a time if an ambiguous age is right, so that the robot has moved on for longer."""
+        return self.at(at_ns + (int(self.ambiguous_ns) if self.ambiguous_ns < math.inf else 0))
+
     def gap_ns(self, at_ns: int) -> int:
         """Return how far a time is from the nearest measured pose. The error of `at` grows with it."""
         return min(abs(at_ns - each_ns) for each_ns, _ in self._around(at_ns))

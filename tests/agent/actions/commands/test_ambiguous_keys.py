@@ -32,6 +32,7 @@ def remedies(device):
     ("scan", "pose", "key"),
     [
         ([thing("person", 0.8, 0) | {"relative": True}], {}, "relative"),
+        ([thing("person", 0.8, 0) | {"frameId": "self"}], {}, "frameId"),
         ([FAR | {"age_s": 2}], {}, "age_s"),
         ([FAR | {"age_s": 37}], {}, "age_s"),
         ([FAR | {"frameId": "base_link"}], {}, "frameId"),
@@ -116,3 +117,56 @@ async def test_robot_whose_pose_may_be_unusable_also_counts_at_its_last_place():
         assert await robot.limit_after(8) == 0
         other.said = {"x_m": 0}
         assert await robot.limit_after(3) == 1.5
+
+
+@pytest.mark.parametrize(
+    "scan",
+    [
+        [thing("person", 12.8, 0) | {"source_frame": "self"}],
+        [thing("person", 0.8, 0) | {"source_frame": "self"}],
+        {"frame": "self", "objects": [thing("person", 0.8, 0) | {"parent_frame": "map"}]},
+        {"frame": "self", "objects": [thing("person", 12.8, 0) | {"parent_frame": "map"}]},
+    ],
+)
+async def test_detection_counts_with_and_without_a_former_word_for_its_frame(scan):
+    async with LocalFleet() as fleet:
+        robot = await start(fleet, scan, {})
+        assert await robot.limit_after(2) == 0
+        await until(lambda: remedies(robot.device), "the problem")
+
+
+@pytest.mark.parametrize(("choice", "is_held"), [(None, True), ("read", True), ("ignore", False)])
+async def test_age_of_a_pose_counts_for_other_robots(choice, is_held):
+    other = Vehicle("r2", 15)
+    other.said = {"ageMs": 900}
+    other.tables["floor"]["ambiguous_keys"] = {"ageMs": choice} if choice else {}
+    async with LocalFleet() as fleet:
+        await other.start(fleet)
+        robot = await start(fleet, [], {})
+        assert (await robot.limit_after(4) <= 0.2) == is_held
+        assert bool(remedies(robot.device)) == (choice is None)
+
+
+async def stopping_place(pose, detection, choices):
+    """Return the pose at which a robot that is pushed towards a person gets the command 0."""
+    robot, person_x = Vehicle("r1", 12), 19.9
+    robot.tables["floor"]["ambiguous_keys"] = choices
+    robot.said = pose
+    origin = (lambda: robot.x) if detection else (lambda: 0)
+    robot.scan = lambda: [thing("person", person_x - origin(), 0) | detection]
+    async with LocalFleet() as fleet:
+        await robot.start(fleet)
+        while robot.x < 16 or robot.limit:
+            robot.x += 0.015
+            await asyncio.sleep(0.01)
+    return robot.x
+
+
+@pytest.mark.parametrize("choices", [{}, {"ageMs": "read"}])
+@pytest.mark.parametrize("is_of_pose", [True, False])
+async def test_moving_robot_stops_as_early_as_with_the_documented_age(is_of_pose, choices):
+    documented, ambiguous = [
+        await stopping_place(*((age, {}) if is_of_pose else ({}, age | {"frame": "self"})), choices)
+        for age in ({"age_ms": 250}, {"ageMs": 250})
+    ]
+    assert ambiguous == pytest.approx(documented, abs=0.1)

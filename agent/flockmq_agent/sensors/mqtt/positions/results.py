@@ -60,7 +60,11 @@ class ResultReader:
         """Return the fields of a pose's reading. Raises PlacementError."""
         if not isinstance(result, dict):
             raise PlacementError(f"jq gives {result!r:.40}; give {{x_m, y_m, heading_rad}}")
-        frame = (read_frame(result) or self._former_frame(result)) if self._frames else self.frame
+        frame = (
+            (read_frame(result) or former_frame(result, self._frames))
+            if self._frames
+            else self.frame
+        )
         pose, meaning = self._poses.read(result, frame, at_ns)
         if self._frames:
             pose = mounted(self._origin(frame), pose) or pose
@@ -129,15 +133,11 @@ class ResultReader:
         if isinstance(entry.get("id"), int | float) and abs(entry["id"]) >= EXACT_MAX:
             doubts.doubt("jq has rounded a long id; convert it with tostring")
             entry = entry | {"id": None}
-        if (named := self._former_frame(entry)) and not read_frame(entry, "sighting"):
+        if (named := former_frame(entry, self._frames)) and not read_frame(entry, "sighting"):
             entry = entry | {"frame": named}
         placed = self._boxes.placed(entry) if self._boxes else entry
         self.boxes_beyond += placed is None
         return [] if placed is None else [placed]
-
-    def _former_frame(self, fields: object) -> str:
-        """Return the one of `frames` that a result names under a spelling of 0.6.0; otherwise nothing."""
-        return next((each for each in self._frames if former_frame(fields, each) == each), "")
 
     def _moved(self, sighting: Sighting) -> Sighting:
         if not self._frames or sighting.x_m is None or sighting.y_m is None:
