@@ -213,8 +213,11 @@ class ScanPlacer:
                 read = own.at(at_ns - read_ages.ns(x, y))
                 safer = own.by_ambiguous_age(at_ns - all_ages.ns(x, y))
                 x_m, y_m = seen_from(read, x, y)
-                other_m = each.other_m or (None if safer == read else seen_from(safer, x, y))
+                other_m = each.other_m if safer == read else seen_from(safer, x, y)
                 moved[index] = each._replace(x_m=x_m, y_m=y_m, other_m=other_m)
+                if each.other_m and safer != read:  # a sighting has room for only two places
+                    x_m, y_m = each.other_m
+                    moved.append(each._replace(id="", x_m=x_m, y_m=y_m, other_m=None))
         return moved
 
     def overflowing(self, scan: PlacedScan) -> PlacedScan:

@@ -164,8 +164,13 @@ class FloorTracker:
         at_ns: int,
         floor: Floor,
         covers: Coverage | None = None,
+        *,
+        keeps_places: bool = False,
     ) -> None:
-        """Update the tracks with one scan of `covers`. `floor` is what this device knows from all observers."""
+        """Update the tracks with one scan of `covers`. `floor` is what this device knows from all observers.
+
+        With `keeps_places`, no known object decides between the two places of a detection.
+        """
         self._views = Views(floor, self._me, covers)
         at_ns = max(at_ns, self._at_ns)
         elapsed_s = (at_ns - self._at_ns) / 1e9
@@ -178,7 +183,8 @@ class FloorTracker:
         expected = self._regroup(
             [each for i, each in enumerate(detections) if i not in steady], at_ns, floor
         )
-        detections = resolved(detections, expected.values())
+        if not keeps_places:
+            detections = resolved(detections, expected.values())
         for track in self.tracks.values():
             track.filter.predict(elapsed_s, self._process_noise(track.kind))
             track.misses += 1

@@ -170,3 +170,19 @@ async def test_moving_robot_stops_as_early_as_with_the_documented_age(is_of_pose
         for age in ({"age_ms": 250}, {"ageMs": 250})
     ]
     assert ambiguous == pytest.approx(documented, abs=0.1)
+
+
+async def test_detection_with_an_ambiguous_frame_keeps_its_ambiguous_age():
+    documented = await stopping_place({}, {"age_ms": 250, "frame": "self"}, {})
+    ambiguous = await stopping_place({}, {"ageMs": 250, "frameId": "self"}, {})
+    assert ambiguous == pytest.approx(documented, abs=0.1)
+
+
+@pytest.mark.parametrize(("x", "bystander_x"), [(12.8, 24.8), (0.8, 0.8)])
+async def test_bystander_at_one_place_of_a_detection_does_not_clear_the_other(x, bystander_x):
+    async with LocalFleet() as fleet:
+        await add_camera(fleet, [thing("person", bystander_x, 0)])
+        robot = await start(fleet, [], {})
+        await asyncio.sleep(2)
+        robot.scan = lambda: [thing("person", x, 0) | {"source_frame": "self"}]
+        assert await robot.limit_after(8) == 0
