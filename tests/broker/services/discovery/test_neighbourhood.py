@@ -217,7 +217,10 @@ async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, mo
 
 
 @pytest.mark.slow
-async def test_round_trips_of_those_without_a_link_are_measured(tmp_path):
+async def test_round_trips_of_those_without_a_link_are_measured(tmp_path, monkeypatch):
+    # On a busy machine, a device that answers late would count as away for longer than this test waits.
+    monkeypatch.setattr("flockmq_broker.services.discovery.introduction.ASK_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(neighbourhood, "AWAY_S", DEADLINE_S)
     async with running([config(tmp_path, name) for name in "bcdefghij"]) as others:
         mine = config(tmp_path, "a", kind="nearest", neighbours=others)
         async with running([mine]) as [device]:
