@@ -23,7 +23,7 @@ class FleetTls:
     """
 
     sends_host = False
-    """Whether the handshake names the host, by which a proxy may choose the broker."""
+    """Whether the TLS handshake sends the host name (SNI), by which a proxy may choose the broker."""
 
     def __init__(self, trust: Trust, expected: str | None = None) -> None:
         self.context = trust.client

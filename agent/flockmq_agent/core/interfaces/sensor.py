@@ -122,7 +122,7 @@ class AmbiguousKey(NamedTuple):
     sighting: Sighting | None = None
     """The sighting that `frame` is about."""
     is_applied: bool = False
-    """Whether the sighting has the key's frame already, as in release 0.7.0. `frame` is then that without the key."""
+    """Whether the key has already set the sighting's frame, as in release 0.7.0. `frame` is then the scan's frame."""
 
 
 class FloorScan(NamedTuple):

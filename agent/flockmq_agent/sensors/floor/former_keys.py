@@ -104,7 +104,7 @@ def with_documented_keys(
 
 
 def former_frame(fields: object, frames: Collection[str]) -> str:
-    """Return the one of some frames that a JSON object names under a spelling of 0.6.0; otherwise an empty text."""
+    """Return the frame that a JSON object names with a key of release 0.6.0; empty unless it is in `frames`."""
     for key, value in fields.items() if isinstance(fields, dict) else ():
         if isinstance(value, str) and value in frames and _DOCUMENTED.get(_plain(key)) == "frame":
             return value

@@ -146,7 +146,7 @@ class PoseHistory:
     def _check_keys(
         self, fields: Mapping[str, Any], pose: Pose, meaning: Meaning, at_ns: int
     ) -> float:
-        """Note the unsettled keys, and return the age in ms that the keys which are read add.
+        """Record a pose's unsettled ambiguous keys, and return its extra age in ms from keys set to `read`.
 
         Raises:
             PlacementError: A key calls the pose invalid, or is read and is a flaw.

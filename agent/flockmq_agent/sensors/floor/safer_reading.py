@@ -89,11 +89,11 @@ class SaferReading(NamedTuple):
 
 
 class AddedAges:
-    """The age that some keys add to each sighting of a scan."""
+    """The extra age that ambiguous keys give to each sighting of a scan."""
 
     def __init__(self, keys: Iterable[AmbiguousKey]) -> None:
         self._ages_ms: dict[object, float] = {}
-        """By x and y of a sighting, which both of its frames share. None stands for the whole scan."""
+        """The extra ages by a sighting's x and y. The key None has the extra age of the whole scan."""
         for each in keys:
             position = each.sighting and (each.sighting.x_m, each.sighting.y_m)
             self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
@@ -113,6 +113,7 @@ def remedy_for(key: str) -> str:
 
 
 def _enabling_choice(key: AmbiguousKey) -> str:
+    """Return the value in `ambiguous_keys` with which a key changes the scan as it was parsed."""
     return "ignore" if key.is_applied else "read"
 
 
@@ -122,7 +123,7 @@ def _identity(sighting: Sighting) -> tuple[object, ...]:
 
 
 def _with_place_in_other_frame(sighting: Sighting, pose: Pose) -> Sighting:
-    """Return a relative sighting that may also have map coordinates, or the reverse."""
+    """Return a sighting with a second place: its coordinates taken in the other frame, the map's or the observer's."""
     convert = to_pose if sighting.frame == OWN_FRAME else from_pose
     return sighting._replace(other_m=convert(pose, sighting.x_m or 0, sighting.y_m or 0))
 

@@ -195,7 +195,7 @@ class ScanPlacer:
     def _with_ambiguous_ages(
         self, sightings: Sequence[Sighting], scan: FloorScan, at_ns: int
     ) -> Sequence[Sighting]:
-        """Return the sightings, with each relative one also at its place by the ambiguous ages of scan and pose."""
+        """Give each relative sighting a second place, from where the robot was if the ambiguous ages are true."""
         own, mount = self._poses.own, self._config.mount
         if own is None or scan.pose:
             return sightings

@@ -169,7 +169,7 @@ class FloorTracker:
     ) -> None:
         """Update the tracks with one scan of `covers`. `floor` is what this device knows from all observers.
 
-        With `keeps_places`, no known object decides between the two places of a detection.
+        With `keeps_places`, a detection with two possible places keeps both, even if a known object is at one.
         """
         self._views = Views(floor, self._me, covers)
         at_ns = max(at_ns, self._at_ns)

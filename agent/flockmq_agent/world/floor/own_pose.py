@@ -143,7 +143,7 @@ class OwnPose(NamedTuple):
         return x, y, math.remainder(start[2] + share * turn, math.tau)
 
     def by_ambiguous_age(self, at_ns: int) -> Pose:
-        """Return the pose at a time if an ambiguous age is right, so that the robot has moved on for longer."""
+        """Return the pose at a time, extrapolated further by the age that an ambiguous key adds to the readings."""
         return self.at(at_ns + (int(self.ambiguous_ns) if self.ambiguous_ns < math.inf else 0))
 
     def gap_ns(self, at_ns: int) -> int:

@@ -58,7 +58,7 @@ class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
     """The hashes of the topics whose graves the sender asks for."""
     graves: Annotated[list[tuple[int, int, int]], msgspec.Meta(max_length=RANGES_MAX)]
     wanted: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
-    """Those of `topics` whose values need a new stamp from their origins, unless they have a grave."""
+    """The hashes of the topics whose origins should republish their retained values, unless these were deleted."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -86,7 +86,7 @@ class OldValues:
         self._guard = guard
         self._questions: dict[str, None] = {}
         self._wanted: set[str] = set()
-        """Those of the questions that also ask for a new stamp."""
+        """The queued topics for which the next inquiry also asks the origin to republish its value."""
         self._answers: dict[Grave, None] = {}
         self._send_after_ns = self._answered_ns = 0
         self._due: dict[str, tuple[int, int]] = {}
