@@ -1,9 +1,9 @@
 """Saves zones and calibrations from the page, as settings of the device that they belong to.
 
-    POST /page/save   changes keys of a camera's setting, or without `sensor` the zones of a floor; operators only
+    POST /page/save   changes keys of a camera's setting, or without `sensor` the zones of a floor
 
-In a fleet with certificates, the identity that `operator` in `[http]` names signs them. No other setting can be changed
-here.
+In a fleet with certificates, the identity that `operator` in `[http]` names signs them, and only an operator may use
+it. No other setting can be changed here.
 """
 
 from __future__ import annotations
@@ -88,7 +88,8 @@ class SaveRoute:
                 text="no operator's key is here; set operator in [http], or run: "
                 f"flockmq setting set {name} {shlex.quote(value)} --device {ask.device} --identity FOLDER\n"
             )
-        check_operator(client)
+        if self._operator is not None:
+            check_operator(client)
         try:
             async with self._turn:
                 if self._operator is not None:

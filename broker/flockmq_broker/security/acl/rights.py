@@ -44,8 +44,8 @@ class Right(StrEnum):
     ALERTS = "publish on topics that all devices write, such as `alert/`, and messages with an alert's mark"
     SIGNED = "publish on the operators' topics, such as `model/`, `setting/` and `revocation/`"
     INFER = "use models over HTTP and gRPC"
-    MANAGE = "teach labels and start calibrations on the page"
-    OPERATE = "release any robot of the site; save and roll back on the page"
+    MANAGE = "teach labels and start calibrations on the page; without `[tls]`, save there"
+    OPERATE = "release any robot of the site; save and roll back with the page's operator key"
     SITE = "at the broker between sites: publish its own site's topics, except those of operators"
     SITES = "there: publish all topics of all sites"
 

@@ -59,7 +59,8 @@ async def test_operators_key_serves_only_users_with_that_role(tmp_path, config):
         assert not await forbidden(device, "admin")
 
 
-async def test_board_saves_nothing_in_a_fleet_without_certificates(config):
+async def test_board_saves_but_releases_no_robot_in_a_fleet_without_certificates(config):
     async with Device(config) as device:
-        assert await forbidden(device, "board") == {"save", "release"}
+        assert await forbidden(device, "board") == {"release"}
+        assert await forbidden(device, "guest") == set(REQUESTS)
         assert not await forbidden(device, None)
