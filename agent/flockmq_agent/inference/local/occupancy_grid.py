@@ -39,19 +39,24 @@ class OccupancyGrid(NamedTuple):
         return Sector(math.hypot(*self.shape) * self.cell_m / 2)
 
     def values(self, moment: FloorMoment) -> FloatArray:
-        """Return the grid. The device must have a pose."""
-        assert moment.pose is not None
+        """Return the grid. The device must have a pose. With two, a cell is free only if it is free at both."""
+        grid, *others = (self._at(pose, moment) for pose in moment.poses)
+        for other in others:
+            np.copyto(grid, other, where=(other == 1) | (grid == 0))
+        return grid
+
+    def _at(self, pose: Pose, moment: FloorMoment) -> FloatArray:
         rows, columns = self.shape
         cells, floor = rows * columns, moment.floor
-        circle = Circle(moment.pose[:2], self.sector.range_m + self.cell_m)
-        raster = _Raster(self.shape, self.cell_m, moment.pose)
+        circle = Circle(pose[:2], self.sector.range_m + self.cell_m)
+        raster = _Raster(self.shape, self.cell_m, pose)
         watched = watched_cells(raster, floor.views_of(circle), self.kinds or [None])
         packed = np.frombuffer(watched.to_bytes(cells // 8 + 1, "little"), np.uint8)
         bits = np.unpackbits(packed, count=cells, bitorder="little")
         grid: FloatArray = np.subtract(bits, 1, dtype=np.float32).reshape(self.shape)
         for each in floor.without_body(floor.cautious_in(circle, self.kinds)):
             for place in each.places(moment.now_ns):
-                ahead_m, left_m = to_pose(moment.pose, *place)
+                ahead_m, left_m = to_pose(pose, *place)
                 row, column = rows / 2 - ahead_m / self.cell_m, columns / 2 - left_m / self.cell_m
                 if 0 <= row < rows and 0 <= column < columns:
                     grid[int(row), int(column)] = 1

@@ -90,7 +90,7 @@ class PoseReporter:
         )
         if 0 < own.ambiguous_ns < math.inf:
             age = AmbiguousKey(own.ambiguous_key, age_ms=own.ambiguous_ns / 1e6)
-            return SaferReading(unsettled=(age,)).report(self._last)
+            return SaferReading(unsettled=(age,)).report(self._last, safer_covers=None)
         return self._last
 
     def _tracks(self, own: OwnPose, elsewhere: Pose | None) -> tuple[Track, ...]:

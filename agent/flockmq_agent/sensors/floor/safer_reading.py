@@ -19,10 +19,10 @@ from flockmq_broker.api.topics import TTL_MS_MAX
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Pose, TrackReport
+    from flockmq_agent.contract.payloads.floor import Coverage, Pose, TrackReport
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, Sighting
 
-__all__ = ["AddedAges", "SaferReading", "remedy_for"]
+__all__ = ["SaferReading", "remedy_for"]
 
 
 class SaferReading(NamedTuple):
@@ -77,30 +77,17 @@ class SaferReading(NamedTuple):
         )
         return [*moved, *dict.fromkeys(others)]
 
-    def report(self, documented: TrackReport) -> TrackReport:
-        """Return a report with the age and the coverage that are safer."""
+    def report(self, documented: TrackReport, safer_covers: Coverage | None) -> TrackReport:
+        """Return a report with the age and the coverage that are safer; see `PlacedScan.safer_covers`."""
         own = _with(self.read, documented)
         if not self.unsettled:
             return own
         safer = _with(self.unsettled, own)
+        if safer.covers:
+            safer = replace(safer, covers=safer_covers, is_partial=safer_covers is None)
         worst = max(self.unsettled, key=lambda each: (each.is_flaw, each.frame, each.age_ms))
-        covers = None if safer.covers else own.covers
+        covers = None if safer.covers == own.covers else own.covers
         return replace(safer, ambiguity=Ambiguity(worst.key, own.delay_ms, covers, own.is_partial))
-
-
-class AddedAges:
-    """The extra age that ambiguous keys give to each sighting of a scan."""
-
-    def __init__(self, keys: Iterable[AmbiguousKey]) -> None:
-        self._ages_ms: dict[object, float] = {}
-        """The extra ages by a sighting's x and y. The key None has the extra age of the whole scan."""
-        for each in keys:
-            position = each.sighting and (each.sighting.x_m, each.sighting.y_m)
-            self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
-
-    def ns(self, x_m: float, y_m: float) -> int:
-        """Return the added age of the sighting with these coordinates."""
-        return int(max(self._ages_ms.get(None, 0), self._ages_ms.get((x_m, y_m), 0)) * 1e6)
 
 
 def remedy_for(key: str) -> str:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.sensors.floor.ambiguous_ages import AgedPoses, common_coverage
 from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
 from flockmq_agent.sensors.floor.last_view import LastView
 from flockmq_agent.sensors.floor.placement import (
@@ -24,15 +25,15 @@ from flockmq_agent.sensors.floor.placement import (
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
-from flockmq_agent.sensors.floor.safer_reading import AddedAges, SaferReading
-from flockmq_agent.world.floor.geometry import from_pose, to_pose
+from flockmq_agent.sensors.floor.safer_reading import SaferReading
+from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.visibility import Occluders
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Coverage, Point, Pose
+    from flockmq_agent.contract.payloads.floor import Coverage, Pose
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.core.interfaces.sensor import FloorDetection, Sighting
     from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -70,6 +71,8 @@ class PlacedScan(NamedTuple):
     unplaced: Unplaced | None = None
     gone: tuple[str, ...] | None = None
     """See `FloorScan.gone`."""
+    safer_covers: Coverage | None = None
+    """The part of `covers` that the observer has also seen if the unsettled ambiguous ages are true."""
 
     @property
     def is_blind(self) -> bool:
@@ -125,11 +128,18 @@ class ScanPlacer:
         is_strict = self._is_configured or scan is not None
         sightings, scan = self._in_fleet_words(sightings, scan or FloorScan())
         self._frame = self._frame or self._first_frame(sightings, scan)
+        stated, aged = scan, self._aged_poses(scan, at_ns)
         if scan.moves_with_device and self._floor.pose_reading:
+            if aged and scan.detections:
+                scan = scan._replace(detections=tuple(map(aged.detection, scan.detections)))
             sightings, scan, viewpoint = self._from_robot(sightings, scan, at_ns)
         else:
             viewpoint = self._viewpoint(scan, at_ns)
         covers, is_view_known = self._coverage(scan, viewpoint)
+        safer_covers = covers
+        if aged and covers and viewpoint.pose:
+            covers, safer_covers = self._aged_coverages(stated, aged)
+            is_view_known = covers is not None
         doubts, events = Doubts(self._reject), []
         if scan.detections is not None:  # a camera has placed both itself
             detections = [each for each in scan.detections if self._is_within_extent(each, doubts)]
@@ -158,6 +168,7 @@ class ScanPlacer:
             scan.held_ms,
             self._unplaced(scan.unplaced, events) if scan.unplaced or events else None,
             scan.gone,
+            safer_covers if is_whole else None,
         )
 
     def safer_reading(self, scan: FloorScan | None) -> SaferReading:
@@ -186,43 +197,43 @@ class ScanPlacer:
         at_ns: int,
     ) -> Sequence[Sighting]:
         """Return a scan's sightings at all the places that its `safer_reading` gives them."""
-        if scan is None or not (reading.read or reading.unsettled):
+        if not (reading.read or reading.unsettled):
             return sightings
+        scan = scan or FloorScan()
         device = self._poses.last_known(at_ns) or self._floor.fixed_pose
         pose = scan.pose or mounted(device, self._config.mount)
-        return self._with_ambiguous_ages(reading.sightings(sightings, pose), scan, at_ns)
+        sightings, aged = reading.sightings(sightings, pose), self._aged_poses(scan, at_ns)
+        return aged.sightings(sightings) if aged and not scan.pose else sightings
 
-    def _with_ambiguous_ages(
-        self, sightings: Sequence[Sighting], scan: FloorScan, at_ns: int
-    ) -> Sequence[Sighting]:
-        """Give each relative sighting a second place, from where the robot was if the ambiguous ages are true."""
-        own, mount = self._poses.own, self._config.mount
-        if own is None or scan.pose:
-            return sightings
+    def _aged_poses(self, scan: FloorScan, at_ns: int) -> AgedPoses | None:
+        """Return the poses that ambiguous keys give a scan; None without such keys, or if it states its own pose."""
+        own = self._poses.own
+        if own is None or not (scan.ambiguous or own.ambiguous_ns):
+            return None
+        if scan.pose and not scan.moves_with_device:
+            return None
         reading = SaferReading.of(scan.ambiguous, self._floor.ambiguous_keys, ())
-        read_ages, all_ages = AddedAges(reading.read), AddedAges(reading.read + reading.unsettled)
-        present, moved = own.at(at_ns), list(sightings)
+        return AgedPoses(own, self._config.mount, reading, at_ns)
 
-        def seen_from(pose: Pose, x: float, y: float) -> Point:
-            place = from_pose(mounted(pose, mount) or pose, x, y)
-            return to_pose(mounted(present, mount) or present, *place)
+    def _aged_coverages(
+        self, scan: FloorScan, aged: AgedPoses
+    ) -> tuple[Coverage | None, Coverage | None]:
+        """Return the `covers` and `safer_covers` of a `PlacedScan`."""
 
-        for index, each in enumerate(sightings):
-            x, y = each.x_m, each.y_m
-            if each.frame == OWN_FRAME and isinstance(x, float) and isinstance(y, float):
-                read = own.at(at_ns - read_ages.ns(x, y))
-                safer = own.by_ambiguous_age(at_ns - all_ages.ns(x, y))
-                x_m, y_m = seen_from(read, x, y)
-                other_m = each.other_m if safer == read else seen_from(safer, x, y)
-                moved[index] = each._replace(x_m=x_m, y_m=y_m, other_m=other_m)
-                if each.other_m and safer != read:  # a sighting has room for only two places
-                    x_m, y_m = each.other_m
-                    moved.append(each._replace(id="", x_m=x_m, y_m=y_m, other_m=None))
-        return moved
+        def coverage_from(mount: Pose) -> Coverage | None:
+            moved = carried(scan, mount, 0.0) if scan.moves_with_device else scan
+            return self._coverage(moved, _Viewpoint(moved.pose or mount))[0]
+
+        settled = coverage_from(aged.settled)
+        if settled is None or aged.unsettled == aged.settled:
+            return settled, settled
+        unsettled = coverage_from(aged.unsettled)
+        return settled, unsettled and common_coverage(settled, unsettled)
 
     def overflowing(self, scan: PlacedScan) -> PlacedScan:
         """Return the last scan as it counts if not all of its detections fit into a report."""
-        return scan._replace(covers=None, is_partial=True, unplaced=self._unplaced([ANY_KIND]))
+        unplaced = self._unplaced([ANY_KIND])
+        return scan._replace(covers=None, safer_covers=None, is_partial=True, unplaced=unplaced)
 
     def _unplaced(self, kinds: Sequence[str], events: Sequence[str] = ()) -> Unplaced | None:
         """Return where the last scan's unplaced detections may be; None if nothing puts them on this floor.

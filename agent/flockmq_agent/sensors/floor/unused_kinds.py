@@ -52,13 +52,13 @@ class UnusedKinds:
         before, self._reported = self._reported, {}
         for need in needs:
             moment = FloorMoment(world.floors(), need.frame, world.device, now_ns)
-            ground = moment.ground(need.where)
+            grounds = moment.grounds(need.where)
             for each in moment.floor.observers:
                 tracked = (track.kind for track in each.report.tracks)
                 kinds = set(each.kinds) or {*before.get(each.name, ()), *tracked}
                 named = [*(kinds & used), *sorted(kinds - used - self._known)][:NAMED_MAX]
                 self._reported[each.name] = named
-                if named and named[0] not in used and ground and may_see(each, ground):
+                if named and named[0] not in used and grounds and may_see(each, grounds[0]):
                     yield ProblemFinding(
                         "unused_kinds", f"no input or rule uses what {each.name} reports",
                         f"it reports {', '.join(named)}, and this device takes {', '.join(sorted(used))}",

@@ -133,12 +133,16 @@ def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]
-    grounds = list(filter(None, map(moment.ground, tried)))
-    found = (
-        next(filter(None, (_oldest_on(each, kind, moment) for each in grounds)), None)
-        for kind in need.kinds or [None]
-    )
-    return min(((each.scanned_ns, each.name) for each in found if each), default=None)
+    scans = []
+    for grounds in zip(*map(moment.grounds, tried), strict=True):  # those of one pose
+        found = [
+            next(filter(None, (_oldest_on(each, kind, moment) for each in grounds)), None)
+            for kind in need.kinds or [None]
+        ]
+        if not any(found):
+            return None
+        scans += [(each.scanned_ns, each.name) for each in found if each]
+    return min(scans, default=None)
 
 
 def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observing | None:
@@ -156,10 +160,11 @@ def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observi
 def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[Deadline]:
     """Yield the deadlines of the objects on an input's ground, and of the parts of it that must not be unwatched."""
     where = need.where.limited(NEAR_M) if isinstance(need.where, Sector) else need.where
-    if (ground := moment.ground(where)) is None:
+    if not (grounds := moment.grounds(where)):
         yield Deadline.missing(moment.why_unwatched(where) if isinstance(where, str) else NO_POSE)
         return
-    yield from map(Deadline.missing, _blindness(need, moment, ground))
+    for ground in grounds:
+        yield from map(Deadline.missing, _blindness(need, moment, ground))
     yield from _of_objects(settings, moment, where, need.kinds)
     yield from (each.deadline for each in _lost_places(moment, where, need.kinds))
 
@@ -190,25 +195,27 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     moment, sector = basis.moment_of(watched.frame), watched.sector
     if moment.pose is None:
         return OfGround([Deadline.missing(NO_POSE)])
-    (x, y, _), floor = moment.pose, moment.floor
-    ways = ways_from(floor.hall, x, y, sector.range_m)
-    if not ways.is_on_floor:
-        why = f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls"
-        return OfGround([Deadline.missing(why)])
-    ground = sector.ground(moment.pose, floor.hall, watched.body_m)
-    ground = ground._replace(cells=ground.cells & ways.in_range())
+    floor = moment.floor
     scanned_kinds, object_kinds = _watched_kinds(watched, basis.moments)
 
     # With `reach`, ground whose scan is too old is merely unwatched.
     since_ns = now_ns - settings.age_ns + LEASE_NS_MIN if watched.reach else -math.inf
-    deadlines, gaps = [], list(_lost_places(moment, sector, object_kinds))
-    for kind in scanned_kinds:
-        oldest, cells = floor.survey(ground, kind, since_ns)
-        if oldest is not None:
-            deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
-        if cells:
-            way_m = ways.to_cells(cells) if watched.reach and oldest else -math.inf
-            gaps.append(_Gap(way_m, _unwatched(moment, ground, ways.nearest(cells), kind)))
+    deadlines, gaps = [], []
+    for x, y, heading in moment.poses:
+        ways = ways_from(floor.hall, x, y, sector.range_m)
+        if not ways.is_on_floor:
+            why = f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls"
+            return OfGround([Deadline.missing(why)])
+        ground = sector.ground((x, y, heading), floor.hall, watched.body_m)
+        ground = ground._replace(cells=ground.cells & ways.in_range())
+        for kind in scanned_kinds:
+            oldest, cells = floor.survey(ground, kind, since_ns)
+            if oldest is not None:
+                deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
+            if cells:
+                way_m = ways.to_cells(cells) if watched.reach and oldest else -math.inf
+                gaps.append(_Gap(way_m, _unwatched(moment, ground, ways.nearest(cells), kind)))
+    gaps += _lost_places(moment, sector, object_kinds)
     deadlines += _of_objects(settings, moment, sector, object_kinds)
 
     gaps.sort()
@@ -266,7 +273,7 @@ def _unwatched(moment: FloorMoment, ground: Ground, cells: int, kind: str) -> st
 
 
 def _unscanned(need: Need, moment: FloorMoment) -> str:
-    where, ground = need.where, moment.ground(need.where)
+    where, ground = need.where, next(iter(moment.grounds(need.where)), None)
     what = "the ground near this device" if isinstance(where, Sector) else f"the zone {where}"
     kinds = f" for {' or '.join(sorted(need.kinds))}" if need.kinds else ""
     return (

@@ -50,7 +50,7 @@ def scene_of(moment: FloorMoment, needs: Collection[Need], age_max_ms: int) -> S
     objects = [_object(each, moment) for each in unique[:OBJECTS_MAX]]
 
     witnesses = {name for each in objects for name in each.observers}
-    grounds = list(filter(None, map(moment.ground, places)))
+    grounds = [ground for where in places for ground in moment.grounds(where)]
     living = {each.name: each for each in floor.observers}
     observers = [
         _observer(each, moment.now_ns, age_max_ms, is_living=name in living)

@@ -1,0 +1,146 @@
+"""Places the scan of a moving robot both with and without its ambiguous ages. This module does no I/O.
+
+An age of the scan moves the sensor back along the robot's path, and an age of the pose moves it ahead. While such a key
+is unsettled, commands count a detection at both places, and trust only the ground that both views contain.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from flockmq_agent.contract.payloads.floor import (
+    BLIND_POINTS_MAX,
+    BLIND_SPOTS_MAX,
+    OWN_FRAME,
+    POLYGON_POINTS_MAX,
+)
+from flockmq_agent.core.interfaces.sensor import FloorPlace
+from flockmq_agent.sensors.floor.placement import mounted
+from flockmq_agent.world.floor.geometry import from_pose, to_pose
+from flockmq_agent.world.floor.raster import bounds_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
+    from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorDetection, Sighting
+    from flockmq_agent.sensors.floor.safer_reading import SaferReading
+    from flockmq_agent.world.floor.own_pose import OwnPose
+
+__all__ = ["AgedPoses", "common_coverage"]
+
+
+class AgedPoses:
+    """The poses of a robot's sensor during one scan, by each reading of the ambiguous ages.
+
+    Args:
+        own: The robot's poses, which include their own ambiguous age.
+        mount: The sensor's place on the robot.
+        reading: The ambiguous keys of the scan alone.
+        at_ns: The time of the scan by its documented keys.
+
+    Attributes:
+        documented: The pose by the documented keys.
+        settled: The pose by the keys that are set to `read`, too. A scan is as old as its oldest sighting.
+        unsettled: The pose by the unsettled keys, too.
+    """
+
+    def __init__(self, own: OwnPose, mount: Pose | None, reading: SaferReading, at_ns: int) -> None:
+        self._own, self._mount, self._at_ns = own, mount, at_ns
+        self._settled_ages = _AddedAges(reading.read)
+        self._all_ages = _AddedAges(reading.read + reading.unsettled)
+        self.documented = self._mounted(own.at(at_ns))
+        self.settled, self.unsettled = self._poses(None)
+
+    def sightings(self, sightings: Sequence[Sighting]) -> list[Sighting]:
+        """Return the sightings, each relative one with its settled and its unsettled place."""
+        moved = list(sightings)
+        for index, each in enumerate(sightings):
+            if position := _relative_position(each):
+                settled, unsettled = self._poses(position)
+                x_m, y_m = self._seen_from(settled, *position)
+                other_m = (
+                    each.other_m if unsettled == settled else self._seen_from(unsettled, *position)
+                )
+                moved[index] = each._replace(x_m=x_m, y_m=y_m, other_m=other_m)
+                if each.other_m and unsettled != settled:  # a sighting has room for only two places
+                    x_m, y_m = each.other_m
+                    moved.append(each._replace(id="", x_m=x_m, y_m=y_m, other_m=None))
+        return moved
+
+    def detection(self, detection: FloorDetection) -> FloorDetection:
+        """Return the detection of a robot's camera with its unsettled place, unless its box already gives two."""
+        if detection.other or self.unsettled == self.documented:
+            return detection
+        place = self._seen_from(self.unsettled, detection.x_m, detection.y_m)
+        return detection._replace(other=FloorPlace(*place, detection.covariance))
+
+    def _poses(self, position: Point | None) -> tuple[Pose, Pose]:
+        """Return the settled and the unsettled pose for the sighting at a position, or for the whole scan."""
+        settled = self._own.at(self._at_ns - self._settled_ages.ns(position))
+        unsettled = self._own.by_ambiguous_age(self._at_ns - self._all_ages.ns(position))
+        return self._mounted(settled), self._mounted(unsettled)
+
+    def _mounted(self, pose: Pose) -> Pose:
+        return mounted(pose, self._mount) or pose
+
+    def _seen_from(self, pose: Pose, x: float, y: float) -> Point:
+        """Convert a point that is relative to a pose into one that is relative to the documented pose."""
+        return to_pose(self.documented, *from_pose(pose, x, y))
+
+
+class _AddedAges:
+    """The extra age that ambiguous keys give to each sighting of a scan."""
+
+    def __init__(self, keys: Iterable[AmbiguousKey]) -> None:
+        self._ages_ms: dict[object, float] = {None: 0}
+        """The extra ages by a sighting's x and y. The key None has the age that the scan itself states."""
+        for each in keys:
+            position = each.sighting and (each.sighting.x_m, each.sighting.y_m)
+            self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
+
+    def ns(self, position: Point | None) -> int:
+        """Return the added age of the sighting at a position; without one, that of the oldest sighting."""
+        keys = self._ages_ms if position is None else (None, position)
+        return int(max(self._ages_ms.get(each, 0) for each in keys) * 1e6)
+
+
+def common_coverage(first: Coverage, second: Coverage) -> Coverage | None:
+    """Return the intersection of two coverages; None if it has more points than a report holds.
+
+    The ground outside of the second outline becomes a blind spot, which earlier releases understand too.
+    """
+    blind = tuple(dict.fromkeys(first.blind + second.blind))
+    if second.outline != first.outline:
+        blind += (_outside_of(second.outline, first.outline),)
+    sizes = [len(each) for each in blind]
+    is_too_long = sum(sizes) > BLIND_POINTS_MAX or max(sizes, default=0) > POLYGON_POINTS_MAX
+    return None if is_too_long or len(blind) > BLIND_SPOTS_MAX else replace(first, blind=blind)
+
+
+def _relative_position(sighting: Sighting) -> Point | None:
+    """Return the coordinates of a relative sighting; None for any other, and for one that placing will refuse."""
+    if sighting.frame != OWN_FRAME or sighting.x_m is None or sighting.y_m is None:
+        return None
+    try:
+        return float(sighting.x_m), float(sighting.y_m)
+    except (TypeError, ValueError, OverflowError):
+        return None
+
+
+def _outside_of(hole: Polygon, ground: Polygon) -> Polygon:
+    """Return a keyhole polygon: a square around some ground, with a hole that a slit of no width joins to one corner.
+
+    The slit begins at the hole's farthest point and leads away from the ground, since distances take it for an edge.
+    """
+    left, bottom, right, top = bounds_of(ground)
+    x, y = centre = (left + right) / 2, (bottom + top) / 2
+    start = max(range(len(hole)), key=lambda index: math.dist(centre, hole[index]))
+    bearing = math.atan2(hole[start][1] - y, hole[start][0] - x)
+    radius_m = 3 * max(math.dist(centre, each) for each in (hole[start], *ground))
+    corners = (from_pose((x, y, bearing + n * math.pi / 2), radius_m, 0) for n in range(4))
+    square = [(round(each[0], 2), round(each[1], 2)) for each in corners]
+    return (*hole[start:], *hole[: start + 1], *square, square[0])
