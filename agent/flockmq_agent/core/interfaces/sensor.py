@@ -107,6 +107,8 @@ class FloorDetection(NamedTuple):
     """Whether its score is so low that it may only continue an object."""
     other: FloorPlace | None = None
     """Where else the object may be, if its box is ambiguous."""
+    shift_m: tuple[float, float] | None = None
+    """The offset of its places if an ambiguous age is true. The device sets it."""
 
 
 class AmbiguousKey(NamedTuple):

@@ -14,18 +14,16 @@ from msgspec.structs import replace
 from flockmq_agent.contract.payloads.floor import (
     BLIND_POINTS_MAX,
     BLIND_SPOTS_MAX,
-    OWN_FRAME,
     POLYGON_POINTS_MAX,
 )
-from flockmq_agent.core.interfaces.sensor import FloorPlace
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.world.floor.geometry import from_pose, to_pose
 from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
-    from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
+    from flockmq_agent.contract.payloads.floor import Coverage, Polygon, Pose
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorDetection, Sighting
     from flockmq_agent.sensors.floor.safer_reading import SaferReading
     from flockmq_agent.world.floor.own_pose import OwnPose
@@ -43,53 +41,35 @@ class AgedPoses:
         at_ns: The time of the scan by its documented keys.
 
     Attributes:
-        documented: The pose by the documented keys.
-        settled: The pose by the keys that are set to `read`, too. A scan is as old as its oldest sighting.
-        unsettled: The pose by the unsettled keys, too.
+        settled: The pose by the documented keys, and those set to `read`. A scan is as old as its oldest sighting.
+        unsettled: The pose if the unsettled keys are read as well.
     """
 
     def __init__(self, own: OwnPose, mount: Pose | None, reading: SaferReading, at_ns: int) -> None:
         self._own, self._mount, self._at_ns = own, mount, at_ns
         self._settled_ages = _AddedAges(reading.read)
         self._all_ages = _AddedAges(reading.read + reading.unsettled)
-        self.documented = self._mounted(own.at(at_ns))
+        self._documented = self._mounted(own.at(at_ns))
         self.settled, self.unsettled = self._poses(None)
 
-    def sightings(self, sightings: Sequence[Sighting]) -> list[Sighting]:
-        """Return the sightings, each relative one with its settled and its unsettled place."""
-        moved = list(sightings)
-        for index, each in enumerate(sightings):
-            if position := _relative_position(each):
-                settled, unsettled = self._poses(position)
-                x_m, y_m = self._seen_from(settled, *position)
-                other_m = (
-                    each.other_m if unsettled == settled else self._seen_from(unsettled, *position)
-                )
-                moved[index] = each._replace(x_m=x_m, y_m=y_m, other_m=other_m)
-                if each.other_m and unsettled != settled:  # a sighting has room for only two places
-                    x_m, y_m = each.other_m
-                    moved.append(each._replace(id="", x_m=x_m, y_m=y_m, other_m=None))
-        return moved
+    def moved(self, detection: FloorDetection, sighting: Sighting | None = None) -> FloorDetection:
+        """Move a detection that the documented pose has placed to its settled place, and give it its `shift_m`.
 
-    def detection(self, detection: FloorDetection) -> FloorDetection:
-        """Return the detection of a robot's camera with its unsettled place, unless its box already gives two."""
-        if detection.other or self.unsettled == self.documented:
-            return detection
-        place = self._seen_from(self.unsettled, detection.x_m, detection.y_m)
-        return detection._replace(other=FloorPlace(*place, detection.covariance))
+        `sighting` is the relative sighting from which it was made; a camera's detection has none.
+        """
+        relative = to_pose(self._documented, detection.x_m, detection.y_m)
+        (x, y), (other_x, other_y) = (from_pose(each, *relative) for each in self._poses(sighting))
+        shift_m = round(other_x - x, 2), round(other_y - y, 2)
+        return detection._replace(x_m=x, y_m=y, shift_m=shift_m if any(shift_m) else None)
 
-    def _poses(self, position: Point | None) -> tuple[Pose, Pose]:
-        """Return the settled and the unsettled pose for the sighting at a position, or for the whole scan."""
-        settled = self._own.at(self._at_ns - self._settled_ages.ns(position))
-        unsettled = self._own.by_ambiguous_age(self._at_ns - self._all_ages.ns(position))
+    def _poses(self, sighting: Sighting | None) -> tuple[Pose, Pose]:
+        """Return the settled and the unsettled pose for a sighting, or for the whole scan."""
+        settled = self._own.at(self._at_ns - self._settled_ages.ns(sighting))
+        unsettled = self._own.by_ambiguous_age(self._at_ns - self._all_ages.ns(sighting))
         return self._mounted(settled), self._mounted(unsettled)
 
     def _mounted(self, pose: Pose) -> Pose:
         return mounted(pose, self._mount) or pose
-
-    def _seen_from(self, pose: Pose, x: float, y: float) -> Point:
-        """Convert a point that is relative to a pose into one that is relative to the documented pose."""
-        return to_pose(self.documented, *from_pose(pose, x, y))
 
 
 class _AddedAges:
@@ -102,9 +82,9 @@ class _AddedAges:
             position = each.sighting and (each.sighting.x_m, each.sighting.y_m)
             self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
 
-    def ns(self, position: Point | None) -> int:
-        """Return the added age of the sighting at a position; without one, that of the oldest sighting."""
-        keys = self._ages_ms if position is None else (None, position)
+    def ns(self, sighting: Sighting | None) -> int:
+        """Return the added age of a sighting; without one, that of the oldest sighting."""
+        keys = self._ages_ms if sighting is None else (None, (sighting.x_m, sighting.y_m))
         return int(max(self._ages_ms.get(each, 0) for each in keys) * 1e6)
 
 
@@ -119,16 +99,6 @@ def common_coverage(first: Coverage, second: Coverage) -> Coverage | None:
     sizes = [len(each) for each in blind]
     is_too_long = sum(sizes) > BLIND_POINTS_MAX or max(sizes, default=0) > POLYGON_POINTS_MAX
     return None if is_too_long or len(blind) > BLIND_SPOTS_MAX else replace(first, blind=blind)
-
-
-def _relative_position(sighting: Sighting) -> Point | None:
-    """Return the coordinates of a relative sighting; None for any other, and for one that placing will refuse."""
-    if sighting.frame != OWN_FRAME or sighting.x_m is None or sighting.y_m is None:
-        return None
-    try:
-        return float(sighting.x_m), float(sighting.y_m)
-    except (TypeError, ValueError, OverflowError):
-        return None
 
 
 def _outside_of(hole: Polygon, ground: Polygon) -> Polygon:

@@ -162,7 +162,7 @@ def _is_news(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) ->
         return True
     for old, new in zip(sent, tracks, strict=True):
         (x, y), (vx, vy) = old.position, old.velocity
-        if (old.object, old.state) != (new.object, new.state):
+        if (old.object, old.state, old.shift) != (new.object, new.state, new.shift):
             return True
         if math.dist((x + vx * passed_s, y + vy * passed_s), new.position) > NEWS_M:
             return True

@@ -90,6 +90,8 @@ class _Viewpoint(NamedTuple):
     """Why a robot has no pose."""
     last_pose: Pose | None = None
     """The last pose of a robot that has none now. Its own detections are placed from there, so that they stop it."""
+    aged: AgedPoses | None = None
+    """The further poses of a robot whose scan or pose has an ambiguous key."""
 
 
 class ScanPlacer:
@@ -128,17 +130,15 @@ class ScanPlacer:
         is_strict = self._is_configured or scan is not None
         sightings, scan = self._in_fleet_words(sightings, scan or FloorScan())
         self._frame = self._frame or self._first_frame(sightings, scan)
-        stated, aged = scan, self._aged_poses(scan, at_ns)
+        stated = scan
         if scan.moves_with_device and self._floor.pose_reading:
-            if aged and scan.detections:
-                scan = scan._replace(detections=tuple(map(aged.detection, scan.detections)))
             sightings, scan, viewpoint = self._from_robot(sightings, scan, at_ns)
         else:
             viewpoint = self._viewpoint(scan, at_ns)
         covers, is_view_known = self._coverage(scan, viewpoint)
         safer_covers = covers
-        if aged and covers and viewpoint.pose:
-            covers, safer_covers = self._aged_coverages(stated, aged)
+        if viewpoint.aged and covers and viewpoint.pose:
+            covers, safer_covers = self._aged_coverages(stated, viewpoint.aged)
             is_view_known = covers is not None
         doubts, events = Doubts(self._reject), []
         if scan.detections is not None:  # a camera has placed both itself
@@ -196,21 +196,17 @@ class ScanPlacer:
         scan: FloorScan | None,
         at_ns: int,
     ) -> Sequence[Sighting]:
-        """Return a scan's sightings at all the places that its `safer_reading` gives them."""
-        if not (reading.read or reading.unsettled):
+        """Return a scan's sightings in all the frames that its `safer_reading` gives them."""
+        if scan is None or not (reading.read or reading.unsettled):
             return sightings
-        scan = scan or FloorScan()
         device = self._poses.last_known(at_ns) or self._floor.fixed_pose
         pose = scan.pose or mounted(device, self._config.mount)
-        sightings, aged = reading.sightings(sightings, pose), self._aged_poses(scan, at_ns)
-        return aged.sightings(sightings) if aged and not scan.pose else sightings
+        return reading.sightings(sightings, pose)
 
     def _aged_poses(self, scan: FloorScan, at_ns: int) -> AgedPoses | None:
-        """Return the poses that ambiguous keys give a scan; None without such keys, or if it states its own pose."""
+        """Return the poses that ambiguous keys give the sensor of a robot; None without such keys."""
         own = self._poses.own
         if own is None or not (scan.ambiguous or own.ambiguous_ns):
-            return None
-        if scan.pose and not scan.moves_with_device:
             return None
         reading = SaferReading.of(scan.ambiguous, self._floor.ambiguous_keys, ())
         return AgedPoses(own, self._config.mount, reading, at_ns)
@@ -266,6 +262,8 @@ class ScanPlacer:
         if pose is None:
             return moved, scan._replace(detections=()), mount
         scan = carried(scan, pose, mount.gap_s)
+        if mount.aged:
+            scan = scan._replace(detections=tuple(map(mount.aged.moved, scan.detections or ())))
         return moved, scan, mount._replace(pose=mount.pose and scan.pose)
 
     def _in_fleet_words(
@@ -303,14 +301,17 @@ class ScanPlacer:
             return _Viewpoint(None, problem=problem)
         # A scan's pose comes from the same localisation as the robot's.
         stated = None if self._poses.is_off_map else scan.pose
+        aged = self._aged_poses(scan, at_ns)
         try:
             if stated is not None:
                 return _Viewpoint(self._scan_poses.checked(stated, at_ns))
             pose, own = mounted(self._poses.at(at_ns), self._config.mount), self._poses.own
         except PlacementError as error:
             last = self._poses.last_known(at_ns) if stated is None else None
-            return _Viewpoint(None, 0.0, str(error), last and mounted(last, self._config.mount))
-        return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0)
+            return _Viewpoint(
+                None, 0.0, str(error), last and mounted(last, self._config.mount), aged
+            )
+        return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0, aged=aged)
 
     def _coverage(self, scan: FloorScan, viewpoint: _Viewpoint) -> tuple[Coverage | None, bool]:
         """Return a scan's coverage if it has one, and False if that was refused or a needed pose is missing."""
@@ -399,9 +400,10 @@ class ScanPlacer:
         detection = detection_of(sighting, pose, self._config, extent_m)
         if covers and (problem := pixel_problem(detection, covers, self._config.range_m)):
             raise PlacementError(problem)
-        return (
-            with_pose_error(detection, pose, viewpoint.gap_s) if is_relative and pose else detection
-        )
+        if not (is_relative and pose):
+            return detection
+        detection = with_pose_error(detection, pose, viewpoint.gap_s)
+        return viewpoint.aged.moved(detection, sighting) if viewpoint.aged else detection
 
     def _frame_problem(self, frame: object) -> str:
         if frame in ("", OWN_FRAME, self._frame, f"/{self._frame}"):  # ROS 1 writes the slash

@@ -25,6 +25,7 @@ the time of the newest report.
 from __future__ import annotations
 
 import math
+from copy import copy
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -42,6 +43,7 @@ from flockmq_agent.world.floor.cautious import (
     detected_place,
     from_tracks,
     reach_m,
+    with_shifted,
 )
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.index import Circle
@@ -49,7 +51,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.scatter import Scatter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Unplaced
     from flockmq_agent.world.decision.following import Followed
@@ -209,7 +211,7 @@ class LostObjects:
         ]
         followed = [
             _Lost.of(each, each.others()).stored
-            for each in self._following
+            for each in _by_each_reading(self._following)
             if self._decider.is_near(each.observer.report.frame, each.last.track.position)
             and each.is_sustained
             and self._decider.takes(each.last)
@@ -234,7 +236,7 @@ class LostObjects:
     def on_silence(self, name: str) -> None:
         """Note that an observer's report has expired."""
         self._unplaced.pop(name, None)
-        for each in self._following.on_silence(name):
+        for each in _by_each_reading(self._following.on_silence(name)):
             self._lose(each, None, None)
 
     def on_report(self, observer: Observing, patch: Patch) -> Patch:
@@ -246,9 +248,9 @@ class LostObjects:
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
         step = self._following.on_report(observer, patch)
-        for each in step.ended:
+        for each in _by_each_reading(step.ended):
             self._lose(each, observer, before)
-        for each in step.jumped:
+        for each in _by_each_reading(step.jumped):
             self._doubt_jump(each, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
@@ -433,6 +435,15 @@ class LostObjects:
             self._doubt(each, now_ns)
         self._forget([each for each in due if self._end_ns(each) <= now_ns])
         self._expiry_ns = min(map(self._end_ns, self._lost), default=math.inf)
+
+
+def _by_each_reading(tracks: Iterable[Followed]) -> Iterator[Followed]:
+    """Yield each track, and one with a `shift` once for each of its places, so that each is cleared on its own."""
+    for followed in tracks:
+        for last in with_shifted([followed.last]):
+            reading = followed if last is followed.last else copy(followed)
+            reading.last = last
+            yield reading
 
 
 def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:

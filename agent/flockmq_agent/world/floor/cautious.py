@@ -8,6 +8,7 @@ evidence puts it. A query takes the place that matters to it, such as the neares
 from __future__ import annotations
 
 import math
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -34,6 +35,7 @@ __all__ = [
     "is_recent",
     "predicted_place",
     "reach_m",
+    "with_shifted",
 ]
 
 MISSED_MS: Final = 1_000
@@ -45,6 +47,7 @@ SAME_PLACE_M: Final = 0.5
 """Two detections that are nearer than this cannot be two people."""
 SAME_OBJECT_M: Final = 1.5
 """A track that is further than this from the map's object with its id counts as a second object."""
+_shift: Final = attrgetter("track.shift")
 
 
 class CautiousObject(msgspec.Struct, frozen=True, gc=False):
@@ -61,7 +64,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         No place depends on another track, so a prediction or a further observer can only add places.
         """
         places: list[Point] = []
-        for member in self.members:
+        for member in with_shifted(self.members):
             track = member.track
             places += detected_place(track), predicted_place(member, at_ns)
             if track.detected_at is not None:  # the filter is elsewhere
@@ -77,7 +80,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         stands = any(
             place == each.track.expected_at
             or (place == detected_place(each.track) and (each.track.age_ms or at_ns > each.due_ns))
-            for each in self.members
+            for each in with_shifted(self.members)
         )
         return (0.0, 0.0) if stands else (self.object.vx_mps, self.object.vy_mps)
 
@@ -111,7 +114,32 @@ def reach_m(track: Track, jumped_from: Iterable[tuple[int, Point]] = ()) -> floa
         radius_m += math.dist(track.position, track.expected_at)
     for _, place in jumped_from:
         radius_m = max(radius_m, math.dist(track.position, place))
-    return radius_m
+    return radius_m + math.hypot(*track.shift) if track.shift else radius_m
+
+
+def with_shifted(members: Sequence[Member]) -> Sequence[Member]:
+    """Return some tracks, each one that has a `shift` as two without: one at its own places, and one moved by it."""
+    if not any(map(_shift, members)):
+        return members
+    return [
+        _shifted(each, *shift) for each in members for shift in ((0, 0), each.track.shift) if shift
+    ]
+
+
+def _shifted(member: Member, dx: float, dy: float) -> Member:
+    def moved(place: Point) -> Point:
+        return place[0] + dx, place[1] + dy
+
+    old = member.track
+    track = msgspec.structs.replace(
+        old,
+        position=moved(old.position),
+        detected_at=old.detected_at and moved(old.detected_at),
+        expected_at=old.expected_at and moved(old.expected_at),
+        shift=None,
+    )
+    earlier = tuple((at_ns, moved(place)) for at_ns, place in member.jumped_from)
+    return msgspec.structs.replace(member, track=track, jumped_from=earlier)
 
 
 def gap_m(earlier: Member, later: Member) -> float:

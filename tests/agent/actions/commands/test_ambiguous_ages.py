@@ -1,4 +1,4 @@
-"""A moving robot with an ambiguous age trusts only the ground that is watched with that age and without it."""
+"""The command of a moving robot with an ambiguous age is as safe as with that age under its documented key."""
 
 import asyncio
 from statistics import fmean
@@ -6,9 +6,9 @@ from statistics import fmean
 import pytest
 
 from flockmq.testing import LocalFleet
-from sim.judge.geometry import Box
+from sim.judge.geometry import Box, relative
 from tests.agent.actions.commands.vehicles import Vehicle, repeat
-from tests.agent.sensors.floor.devices import thing
+from tests.agent.sensors.floor.devices import places, thing
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 BEHIND = thing("person", 0, 0)
@@ -62,3 +62,53 @@ async def test_recommended_robot_keeps_its_full_speed(is_of_pose):
         await robot.start(fleet)
         await asyncio.sleep(3)
         assert {await robot.limit_after(0.1) for _ in range(30)} == {1.5}
+
+
+async def limit_before_a_walker(age):
+    robot = Vehicle("r1", 12)
+    robot.scan = lambda: [thing("person", 16.5 - 2 * (robot.x - 12), 0) | {"frame": "self"} | age]
+    async with LocalFleet() as fleet:
+        await robot.start(fleet)
+        return await mean_limit(robot)
+
+
+async def test_oncoming_walker_is_predicted_from_both_places():
+    documented = await limit_before_a_walker({"age_ms": 250})
+    assert 0.2 < documented < 1.4
+    assert await limit_before_a_walker({"ageMs": 250}) == pytest.approx(documented, abs=0.05)
+
+
+@pytest.mark.parametrize("key", ["age_ms", "ageMs"])
+async def test_overlooked_person_is_doubted_at_both_places(key):
+    robot = Vehicle("r1", 12, heading=-4)
+
+    def scan():
+        # Without its age, the detection lies outside of the watched sector once the robot has turned.
+        x, y = relative((0, 0, robot.heading - 0.25), (0.9, 1.2))
+        return [thing("person", x, y) | {"frame": "self", key: 250}] if robot.heading < -0.1 else []
+
+    robot.scan = scan
+    async with LocalFleet() as fleet:
+        await robot.start(fleet)
+        while robot.heading < 0:
+            robot.heading += 0.01
+            await asyncio.sleep(0.01)
+        assert await robot.limit_after(5) < 0.3
+        assert await robot.limit_after(10) == 1.5
+
+
+async def test_map_and_zones_without_commands_have_the_first_place_alone():
+    robot, zones = (
+        Vehicle("r1", 12),
+        {"a": Box(17, 2, 19, 4).corners, "b": Box(19, 2, 21, 4).corners},
+    )
+    robot.scan = lambda: [thing("person", 20 - robot.x, 3) | {"frameId": "self", "age_s": 1}]
+    async with LocalFleet() as fleet:
+        desk = await fleet.add_device({"device": "desk", "floor": {"zones": zones}})
+        await robot.start(fleet)
+        await mean_limit(robot)
+        for device, counts in (desk, [0, 1]), (robot.device, [1, 1]):
+            assert [
+                device.world.floor("map").zones[each].at_least("person") for each in zones
+            ] == counts
+            assert [kind for kind, *_ in places(device)] == ["person", "robot"]

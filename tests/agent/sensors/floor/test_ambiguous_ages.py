@@ -8,7 +8,13 @@ import pytest
 
 from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
 from flockmq_agent.core.config.tables.floor import FloorConfig
-from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorDetection, FloorScan, Sighting
+from flockmq_agent.core.interfaces.sensor import (
+    AmbiguousKey,
+    FloorDetection,
+    FloorPlace,
+    FloorScan,
+    Sighting,
+)
 from flockmq_agent.sensors.floor.ambiguous_ages import common_coverage
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
@@ -62,16 +68,16 @@ def test_coverage_of_a_scanner(scan, pose_keys, choices, for_commands, for_zones
 
 
 def test_camera_is_carried_to_both_poses():
-    person = FloorDetection("person", 3, 0, (1, 0, 1))
+    person = FloorDetection("person", 3, 0, (1, 0, 1), other=FloorPlace(3.2, 0, (1, 0, 1)))
     frame = FloorScan((0, 0, 0), box(1, -2, 5, 2), detections=(person,), moves_with_device=True)
     scan, report = placed(frame, OLD_POSE, {"mount": [1, 0, 0]})
     assert (span(report), span(report.lenient())) == ((3, 6), (2, 6))
-    assert (scan.detections[0].x_m, scan.detections[0].other.x_m) == pytest.approx((4, 5))
+    assert (scan.detections[0].x_m, *scan.detections[0].shift_m) == pytest.approx((4, 1, 0))
 
 
 def test_sighting_of_a_sensor_in_python_is_placed_from_both_poses():
     scan, _ = placed(None, OLD_POSE, {}, [Sighting("a", "person", "", 0, 3, 0, frame="self")])
-    assert (scan.detections[0].x_m, scan.detections[0].other.x_m) == pytest.approx((3, 4))
+    assert (scan.detections[0].x_m, *scan.detections[0].shift_m) == pytest.approx((3, 1, 0))
 
 
 @pytest.mark.parametrize("seed", range(20))
