@@ -23,7 +23,7 @@ from flockmq_agent.world.floor.raster import bounds_of
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_agent.contract.payloads.floor import Coverage, Polygon, Pose
+    from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorDetection, Sighting
     from flockmq_agent.sensors.floor.safer_reading import SaferReading
     from flockmq_agent.world.floor.own_pose import OwnPose
@@ -79,13 +79,18 @@ class _AddedAges:
         self._ages_ms: dict[object, float] = {None: 0}
         """The extra ages by a sighting's x and y. The key None has the age that the scan itself states."""
         for each in keys:
-            position = each.sighting and (each.sighting.x_m, each.sighting.y_m)
+            position = each.sighting and _position(each.sighting)
             self._ages_ms[position] = max(self._ages_ms.get(position, 0), each.age_ms)
 
     def ns(self, sighting: Sighting | None) -> int:
         """Return the added age of a sighting; without one, that of the oldest sighting."""
-        keys = self._ages_ms if sighting is None else (None, (sighting.x_m, sighting.y_m))
+        keys = self._ages_ms if sighting is None else (None, _position(sighting))
         return int(max(self._ages_ms.get(each, 0) for each in keys) * 1e6)
+
+
+def _position(sighting: Sighting) -> Point:
+    """Return a sighting's coordinates as floats. A sensor in Python may give numbers that cannot be hashed."""
+    return float(sighting.x_m or 0), float(sighting.y_m or 0)
 
 
 def common_coverage(first: Coverage, second: Coverage) -> Coverage | None:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import TrackReport
 from flockmq_agent.sensors.floor.own_track import DETECTION_OFF_M
-from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.cautious import detected_place, shift_change_m
 from flockmq_agent.world.floor.geometry import sides_of
 from flockmq_broker.api.topics import TTL_MS_MAX
 
@@ -162,7 +162,7 @@ def _is_news(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) ->
         return True
     for old, new in zip(sent, tracks, strict=True):
         (x, y), (vx, vy) = old.position, old.velocity
-        if (old.object, old.state, old.shift) != (new.object, new.state, new.shift):
+        if (old.object, old.state) != (new.object, new.state) or shift_change_m(old, new) > NEWS_M:
             return True
         if math.dist((x + vx * passed_s, y + vy * passed_s), new.position) > NEWS_M:
             return True

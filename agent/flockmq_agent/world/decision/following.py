@@ -23,6 +23,7 @@ from flockmq_agent.world.floor.cautious import (
     gap_m,
     is_recent,
     predicted_place,
+    with_shifted,
 )
 from flockmq_agent.world.floor.observing import POSE_REPORT
 
@@ -83,6 +84,10 @@ class Followed:
     """Whether it has ended, and a neighbour's track keeps its detection."""
     renamed_ns: float = -math.inf
     """When a merge last gave it another id. Its course until then may be that of a bystander."""
+    shifted_rest: Member | None = None
+    """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
+    other_reading: Member | None = None
+    """For one of two `readings`: the track by the other one."""
 
     @property
     def is_sustained(self) -> bool:
@@ -113,9 +118,38 @@ class Followed:
             )
         )
 
+    def readings(self) -> list[Followed]:
+        """Return the track; one with a `shift` once for each of its places, so that each is remembered on its own."""
+        if not self.last.track.shift:
+            return [self]
+        first, second = copy(self), copy(self)
+        first.last, second.last = with_shifted([self.last])
+        first.other_reading, second.other_reading = second.last, first.last
+        second.rest = self.shifted_rest or self.rest
+        return [first, second]
+
+    def note_rest(self, member: Member) -> None:
+        """Update `rest` and `shifted_rest` with a new detection. An object may stand by one reading alone."""
+        if member.track.shift or self.shifted_rest:
+            rest, shifted = self.shifted_rest or self.rest, with_shifted([member])[-1]
+            moved_m = math.dist(detected_place(rest.track), detected_place(shifted.track))
+            self.shifted_rest = shifted if moved_m > COURSE_M else rest
+        if math.dist(self.rest.track.position, member.track.position) > COURSE_M:
+            self.rest = member
+
     def others(self) -> Others:
-        """Return what the other observers made of it."""
-        last, own, place = self.last, self.observer, detected_place(self.last.track)
+        """Return what the other observers made of it. If they had it only by its other reading, none has missed it."""
+        others = self._others_of(self.last)
+        if (
+            self.other_reading
+            and not others.seen_by
+            and self._others_of(self.other_reading).seen_by
+        ):
+            return others._replace(missed_by=frozenset())
+        return others
+
+    def _others_of(self, last: Member) -> Others:
+        own, place = self.observer, detected_place(last.track)
         beside = self.patches[last.observer].members.keys() - {last.track.object}
         seen_by, missed_by, ids = set(), set(), set()
         for name, patch in self.patches.items():
@@ -196,8 +230,7 @@ class Following:
                 known.on_course_ns = at_ns
             if at_ns + ambiguous_ns > known.detected_ns + JITTER_NS:
                 known.detected_ns, known.patches = at_ns + ambiguous_ns, patches
-                if math.dist(known.rest.track.position, member.track.position) > COURSE_M:
-                    known.rest = member
+                known.note_rest(member)
             known.last = self._with_places(member, earlier) if earlier else member
             tracks[object_id] = known
         if tracks:

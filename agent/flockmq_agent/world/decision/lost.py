@@ -25,9 +25,9 @@ the time of the newest report.
 from __future__ import annotations
 
 import math
-from copy import copy
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
@@ -35,7 +35,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Track  # noqa: TC001 - msgspec reads the annotation
 from flockmq_agent.world.decision.coverage import distance_m, hides, is_within
-from flockmq_agent.world.decision.following import EDGE_M, SAME_ID_M, Following, Others
+from flockmq_agent.world.decision.following import EDGE_M, SAME_ID_M, Followed, Following, Others
 from flockmq_agent.world.floor.cautious import (
     SAME_PLACE_M,
     CautiousObject,
@@ -43,7 +43,6 @@ from flockmq_agent.world.floor.cautious import (
     detected_place,
     from_tracks,
     reach_m,
-    with_shifted,
 )
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.index import Circle
@@ -54,7 +53,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Unplaced
-    from flockmq_agent.world.decision.following import Followed
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
 
@@ -438,12 +436,7 @@ class LostObjects:
 
 
 def _by_each_reading(tracks: Iterable[Followed]) -> Iterator[Followed]:
-    """Yield each track, and one with a `shift` once for each of its places, so that each is cleared on its own."""
-    for followed in tracks:
-        for last in with_shifted([followed.last]):
-            reading = followed if last is followed.last else copy(followed)
-            reading.last = last
-            yield reading
+    return chain.from_iterable(map(Followed.readings, tracks))
 
 
 def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:

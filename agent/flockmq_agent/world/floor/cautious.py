@@ -35,6 +35,7 @@ __all__ = [
     "is_recent",
     "predicted_place",
     "reach_m",
+    "shift_change_m",
     "with_shifted",
 ]
 
@@ -115,6 +116,11 @@ def reach_m(track: Track, jumped_from: Iterable[tuple[int, Point]] = ()) -> floa
     for _, place in jumped_from:
         radius_m = max(radius_m, math.dist(track.position, place))
     return radius_m + math.hypot(*track.shift) if track.shift else radius_m
+
+
+def shift_change_m(old: Track, new: Track) -> float:
+    """Return by how much the `shift` of a track has changed."""
+    return math.dist(old.shift or (0, 0), new.shift or (0, 0))
 
 
 def with_shifted(members: Sequence[Member]) -> Sequence[Member]:

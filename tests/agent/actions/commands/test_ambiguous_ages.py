@@ -1,13 +1,14 @@
 """The command of a moving robot with an ambiguous age is as safe as with that age under its documented key."""
 
 import asyncio
+import math
 from statistics import fmean
 
 import pytest
 
 from flockmq.testing import LocalFleet
 from sim.judge.geometry import Box, relative
-from tests.agent.actions.commands.vehicles import Vehicle, repeat
+from tests.agent.actions.commands.vehicles import Vehicle, add_camera, repeat
 from tests.agent.sensors.floor.devices import places, thing
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -112,3 +113,37 @@ async def test_map_and_zones_without_commands_have_the_first_place_alone():
                 device.world.floor("map").zones[each].at_least("person") for each in zones
             ] == counts
             assert [kind for kind, *_ in places(device)] == ["person", "robot"]
+
+
+@pytest.mark.parametrize("key", ["age_ms", "ageMs"])
+async def test_person_who_stands_by_one_reading_is_remembered_as_standing(key):
+    turning, waiting = Vehicle("r1", 12), Vehicle("r2", 18, 0.9, -math.pi / 2)
+    turning.tables["floor"]["observers"]["lidar"]["view_deg"] = 120
+    waiting.scan, headings = lambda: None, [0.0] * 26
+
+    def scan():
+        x, y = relative((0, 0, headings[-26]), (6, 0))
+        return [thing("person", x, y) | {"frame": "self", key: 250}] if headings[-26] < 1 else []
+
+    turning.scan = scan
+    async with LocalFleet() as fleet:
+        await add_camera(fleet, [])
+        await turning.start(fleet)
+        await waiting.start(fleet)
+        await asyncio.sleep(3)
+        for step in range(300):  # without the age, a turn that quickens makes the person walk
+            turning.heading = 0.25 * (step / 100) ** 2
+            headings.append(turning.heading)
+            await asyncio.sleep(0.01)
+        assert await waiting.limit_after(20) <= 0.2
+
+
+async def test_robot_is_not_held_by_the_second_place_of_its_own_body():
+    passing, standing = Vehicle("r1", 12), Vehicle("r2", 22, 3, math.pi)
+    passing.scan = lambda: [thing("robot", 22 - passing.x, 3) | {"frame": "self", "age_s": 0.8}]
+    async with LocalFleet() as fleet:
+        await standing.start(fleet)
+        await passing.start(fleet)
+        await mean_limit(passing)
+        passing.scan = lambda: None
+        assert await standing.limit_after(10) == 0.2

@@ -4,6 +4,7 @@ import math
 from random import Random
 
 import msgspec
+import numpy as np
 import pytest
 
 from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
@@ -76,7 +77,9 @@ def test_camera_is_carried_to_both_poses():
 
 
 def test_sighting_of_a_sensor_in_python_is_placed_from_both_poses():
-    scan, _ = placed(None, OLD_POSE, {}, [Sighting("a", "person", "", 0, 3, 0, frame="self")])
+    scan, _ = placed(
+        None, OLD_POSE, {}, [Sighting("a", "person", "", 0, np.array(3.0), 0, frame="self")]
+    )
     assert (scan.detections[0].x_m, *scan.detections[0].shift_m) == pytest.approx((3, 1, 0))
 
 
