@@ -84,6 +84,8 @@ class Followed:
     """Whether it has ended, and a neighbour's track keeps its detection."""
     renamed_ns: float = -math.inf
     """When a merge last gave it another id. Its course until then may be that of a bystander."""
+    former_id: str = ""
+    """The id that the object which it now follows had before the last merge."""
     shifted_rest: Member | None = None
     """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
     other_reading: Member | None = None
@@ -225,6 +227,7 @@ class Following:
                 )
             earlier = known.last.jumped_from
             if may_jump and _has_jumped(known.last, member):
+                known.former_id = _former_id(member, ended, patch) or known.former_id
                 jumped.append(copy(known))
                 earlier = _detections(known.last)
                 known.on_course_ns = at_ns
@@ -305,10 +308,17 @@ def _is_twin(one: Member, other: Member) -> bool:
     return one.track.kind == other.track.kind and gap_m(one, other) <= limit_m
 
 
-def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Followed | None:
-    """Take the track that a merge has given a new id out of `ended`."""
+def _former_id(member: Member, ended: Mapping[str, Followed], patch: Patch) -> str:
+    """Return the id of the ended track that a merge has turned into `member`; empty if there is none."""
     for object_id, each in ended.items():
         if object_id not in patch.members and _is_twin(each.last, member):
-            each.renamed_ns = member.at_ns
-            return ended.pop(object_id)
-    return None
+            return object_id
+    return ""
+
+
+def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Followed | None:
+    """Take the track that a merge has given a new id out of `ended`."""
+    former_id = _former_id(member, ended, patch)
+    if renamed := ended.pop(former_id, None):
+        renamed.renamed_ns, renamed.former_id = member.at_ns, former_id
+    return renamed

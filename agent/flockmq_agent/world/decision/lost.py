@@ -14,9 +14,9 @@ end the doubt. While the observer has failed, one that has overlooked the object
 a robot. Nobody sees into a shelf or below this robot, so such a place is seen with the free ground next to it. An
 operator's release forgets the places that they have checked.
 
-With `age_ns`, trackers are doubted as well (`following.py`). For an object that stood, a track with its id ends the
-hold, but ends the doubt only if it has a trail from the place. So a jump leaves a doubt. A lone track that is discarded
-as a glitch is held for as long as a missed one counts.
+With `age_ns`, trackers are doubted as well (`following.py`). For an object that stood, or was merged with a bystander,
+a track with its id ends the hold, but ends the doubt only if it has a trail from the place. So a jump leaves a doubt. A
+lone track that is discarded as a glitch is held for as long as a missed one counts.
 
 Unlike the rest of the world, this memory depends on what one device has heard, and in which order. Its only clock is
 the time of the newest report.
@@ -287,9 +287,10 @@ class LostObjects:
         self._add(lost)
 
     def _doubt_jump(self, followed: Followed, observer: Observing) -> None:
-        """Doubt the place from which a track has jumped, if somebody stood there whom no track accounts for."""
+        """Doubt the place from which a track has jumped, if its object stood or was merged, and is not found."""
         now_ns = observer.published_ns
-        if _Lost.of(followed, _NOBODY).stored.has_stood and self._decider.takes(followed.last):
+        may_be_guess = followed.former_id or _Lost.of(followed, _NOBODY).stored.has_stood
+        if may_be_guess and self._decider.takes(followed.last):
             lost = _Lost.of(followed, followed.others())
             lost.has_failed = False
             if not self._is_found(lost, (observer.name, *lost.others.seen_by), now_ns):
@@ -323,9 +324,11 @@ class LostObjects:
     def _is_found(self, lost: _Lost, names: Iterable[str], now_ns: int) -> bool:
         """Return whether any of some observers follows a lost object. A guess that one does only ends the hold."""
         last = lost.last
-        is_guess = self._evidence_ns and lost.stored.has_stood and not last.track.is_held
+        doubts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
             for each in self._following.successors(name, last, lost.others):
+                is_bystander = each.former_id in lost.others.beside
+                is_guess = doubts_ids and (lost.stored.has_stood or is_bystander)
                 if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
                     return True
                 self._doubt(lost, now_ns)

@@ -132,6 +132,18 @@ def test_bystander_whom_a_merge_gives_the_id_of_a_missed_person_ends_no_doubt(me
     assert memory.hear(observer, replace(bystander, object=PERSON.object), times=9) == DOUBTED
 
 
+@pytest.mark.parametrize("missed_ms", [900, 1_900])
+def test_missed_walker_who_is_merged_with_a_bystander_leaves_a_doubt(memory, missed_ms):
+    walker, bystander = thing(1, X, Y, vy=0.5), thing(2, X, Y + 3)
+    memory.hear("camera", walker, bystander, times=4)
+    for age_ms in range(100, missed_ms, 100):
+        predicted = thing(1, X, Y + age_ms / 2_000, vy=0.5)
+        memory.hear("camera", replace(predicted, state="hidden", age_ms=age_ms), bystander)
+    merged = replace(bystander, object=walker.object)
+    assert memory.hear("camera", merged, times=20) == DOUBTED
+    assert memory.hear("camera", merged, times=90) == GONE
+
+
 def test_doubt_ends_when_the_track_is_back(memory):
     memory.hear("camera", PERSON, times=4)
     assert memory.hear("camera", thing(1, X, Y + 0.45, vy=1)) == DOUBTED
