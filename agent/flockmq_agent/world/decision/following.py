@@ -85,11 +85,11 @@ class Followed:
     renamed_ns: float = -math.inf
     """When a merge last gave it another id. Its course until then may be that of a bystander."""
     former_id: str = ""
-    """The id that the object which it now follows had before the last merge."""
+    """The id of the track that was last merged into this one; empty if none was."""
     shifted_rest: Member | None = None
     """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
     other_reading: Member | None = None
-    """For one of two `readings`: the track by the other one."""
+    """If this is one of the two copies that `readings` makes, the track at the other copy's position."""
 
     @property
     def is_sustained(self) -> bool:
@@ -121,7 +121,7 @@ class Followed:
         )
 
     def readings(self) -> list[Followed]:
-        """Return the track; one with a `shift` once for each of its places, so that each is remembered on its own."""
+        """Return this track, or an unshifted and a shifted copy if it has a `shift`. Each is remembered separately."""
         if not self.last.track.shift:
             return [self]
         first, second = copy(self), copy(self)
@@ -140,7 +140,10 @@ class Followed:
             self.rest = member
 
     def others(self) -> Others:
-        """Return what the other observers made of it. If they had it only by its other reading, none has missed it."""
+        """Return what the other observers made of the track.
+
+        If observers detected the object only at the position of `other_reading`, none counts as having missed it.
+        """
         others = self._others_of(self.last)
         if (
             self.other_reading

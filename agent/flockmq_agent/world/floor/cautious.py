@@ -124,7 +124,7 @@ def shift_change_m(old: Track, new: Track) -> float:
 
 
 def with_shifted(members: Sequence[Member]) -> Sequence[Member]:
-    """Return some tracks, each one that has a `shift` as two without: one at its own places, and one moved by it."""
+    """Return the tracks, and replace each that has a `shift` by an unshifted and a shifted copy."""
     if not any(map(_shift, members)):
         return members
     return [
