@@ -32,6 +32,7 @@ from tests.support.paths import ROOT
 from tests.support.program import poll_until
 
 COMMISSION, OPERATE = "docs/guide/commission.md", "docs/guide/operate.md"
+OPERATE_HALL = "docs/guide/operate-a-hall.md"
 CAMERAS, ROBOTS = ("cam1", "cam2", "cam3"), ("r1", "r2", "r3")
 AGE_MAX_MS = 3000
 """In place of the file's 500, which seven devices on the cores of one busy machine do not meet."""
@@ -144,7 +145,8 @@ def start_the_robots(hall):
 
 
 def look_inside(hall):
-    for line in commands(OPERATE) + commands("docs/guide/connect.md"):
+    pages = (OPERATE, OPERATE_HALL, "docs/guide/connect.md", "docs/guide/map.md")
+    for line in (line for page in pages for line in commands(page)):
         if line.startswith("mosquitto_sub"):
             assert hall.boards["r1"].shell(line.replace(" ", " -C 1 ", 1)), line
     issue, status, watch = commands("docs/guide/security.md", "Admit a person or a program")
@@ -154,7 +156,7 @@ def look_inside(hall):
 
 
 def move_a_shelf(hall):
-    fetch, publish, confirm = commands(OPERATE, "Move a shelf")
+    fetch, publish, confirm = commands(OPERATE_HALL, "Move a shelf")
     camera = hall.boards["cam2"]
     (camera.folder / "shelf").touch()
     hall.office.shell(fetch)
@@ -165,7 +167,7 @@ def move_a_shelf(hall):
     wait_for(camera, "flockmq status", "partly covered")
     hall.office.shell(confirm)
     poll_until(lambda: camera.shell("flockmq status"), lambda shown: "partly covered" not in shown)
-    hall.office.shell("\n".join(commands(OPERATE, "Undo a change")))
+    hall.office.shell("\n".join(commands(OPERATE_HALL, "Undo a change")))
     wait_for(hall.boards["r3"], "flockmq hall show", "7.2]")
 
 
@@ -187,13 +189,13 @@ def replace_a_board(hall):
 def release_a_robot(hall):
     (hall.boards["cam1"].folder / "person").write_text("5.8 1.4")
     hall.wait_for_speed("r1", 0)
-    wait_for(hall.office, commands(OPERATE, "Why did a robot stop?")[0], "seen by cam1/aisle")
+    wait_for(hall.office, commands(OPERATE_HALL, "Why did a robot stop?")[0], "seen by cam1/aisle")
     # A detection that ends within a few scans counts as a glitch, and leaves no lost object.
     hall.boards["r1"].shell("mosquitto_sub -t flock/v1/home/tracks/cam1/aisle -C 10")
     hall.programs["cam1"].close()
     wait_for(hall.boards["r1"], "flockmq status", "a person is assumed at")
     hall.wait_for_speed("r1", 0)
-    hall.office.shell(*commands(OPERATE, "Release a robot"))
+    hall.office.shell(*commands(OPERATE_HALL, "Release a robot"))
     hall.wait_for_speed("r1", 1.5)
 
 
@@ -205,6 +207,6 @@ def release_in_a_dead_spot(hall):
     hall.office.shell("ip link set to-r3 nomaster")
     wait_for(robot, "flockmq status", "cam3/aisle saw it there last")
     assert float(robot.shell(speed)) == 0
-    robot.shell(*commands(OPERATE, "In a radio dead spot"))
+    robot.shell(*commands(OPERATE_HALL, "In a radio dead spot"))
     # Its own LiDAR allows more than a crawl, but does not see behind the shelf.
     poll_until(lambda: float(robot.shell(speed)), lambda found: found > 1)
