@@ -52,7 +52,7 @@ MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
 each_release = pytest.mark.parametrize(
-    "release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+    "release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
 )
 
 
@@ -230,6 +230,13 @@ def test_device_toml_of_release_0_7_0_has_the_same_meaning():
     assert (command.pause.state.optional, command.pause.state.wait_ms) == (True, 2000)
 
 
+def test_device_toml_of_release_0_8_0_has_the_same_meaning():
+    config = load(DATA / "release-0.8.0" / "device.toml")
+    assert config.amqtt.port == 1883
+    assert config.floor.ambiguous_keys == {"age_s": "ignore"}
+    assert config.model.queue == 100
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -253,14 +260,16 @@ def manual_of(release, folder):
         yield name, path
 
 
-@pytest.mark.parametrize(("release", "files"), [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37)])
+@pytest.mark.parametrize(
+    ("release", "files"), [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37), ("0.8.0", 42)]
+)
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
     assert len([load(path) for _, path in manual_of(release, tmp_path)]) >= files
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "release", [pytest.param("0.5.0", marks=pytest.mark.long), "0.6.0", "0.7.0"]
+    "release", [pytest.param("0.5.0", marks=pytest.mark.long), "0.6.0", "0.7.0", "0.8.0"]
 )
 async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
     """The devices are not started, since the files name other machines."""

@@ -63,7 +63,8 @@ def publish(port, *options):
         pytest.param("0.4.0", marks=pytest.mark.long),
         pytest.param("0.5.0", marks=pytest.mark.long),
         pytest.param("0.6.0", marks=pytest.mark.long),
-        "0.7.0",
+        pytest.param("0.7.0", marks=pytest.mark.long),
+        "0.8.0",
     ],
 )
 def test_nothing_is_lost_by_an_upgrade_and_on_the_way_back(tmp_path, release):

@@ -15,7 +15,7 @@ from tests.support.program import started
 NAMES = "deploy/earlier_names"
 """With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones. Later ones use its installed copy."""
 RELEASES = [
-    pytest.param(name, marks=[pytest.mark.long] * (name in {"0.2.0", "0.4.0", "0.5.0", "0.6.0"}))
+    pytest.param(name, marks=[pytest.mark.long] * (name not in {"0.1.0", "0.3.0", "0.8.0"}))
     for name in COMMITS
 ]
 """All releases as parameters of an expensive test. Those that resemble a neighbour are left to `make test-long`."""
