@@ -1,22 +1,31 @@
-# The README's two commands with each supported Python, and the slow tests with one.
+# The README's two commands and the slow tests before each merge, and the remaining checks of .ci/run each night.
 name: test
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
-  test:
+  merge:
+    name: ${{ matrix.check }} (${{ matrix.python }})
     runs-on: ubuntu-latest
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        include:
+          - { check: test, python: "3.11" }
+          - { check: test, python: "3.12" }
+          - { check: test, python: "3.13" }
+          - { check: test, python: "3.14" }
+          - { check: test-slow, python: "3.11" }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,8 +33,29 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: sudo apt-get update && sudo apt-get install --yes mosquitto mosquitto-clients nats-server faketime haproxy
-      - run: make test PYTHON=python
+      - run: .ci/run ${{ matrix.check }}
+        env:
+          PYTHON: python
       - run: make demo
-      - run: make test-slow
-        if: matrix.python == '3.11'
+        if: matrix.check == 'test-slow'
+
+  # Left out: the job above covers `newer-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
+  nightly:
+    name: ${{ matrix.check }}
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        check: [imports, compose, upgrades, machine-code, tflite-runtime, oldest-opencv]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: .ci/run ${{ matrix.check }}
+        env:
+          PYTHON: python
