@@ -161,6 +161,10 @@ class ReadingView:
         """Return stamp and payload of the readings and deletions that a device has published itself, by name."""
         return self._registers.get(device, {})
 
+    def is_deleted(self, device: str, name: str) -> bool:
+        """Return whether a reading was explicitly deleted. An evicted reading does not count as deleted."""
+        return name in self._names.get(device, ()) and self.newest.get((device, name)) is None
+
     def verify(self, device: str, at_ns: int) -> None:
         """Record that no quiet reading of a device was missing at this time."""
         if device in self._names:

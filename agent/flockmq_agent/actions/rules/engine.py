@@ -17,6 +17,9 @@ successor has seen the marks, publishes the rest under the same id, and repeats 
 stalls, a device waits for WAIT_NS to learn what other devices have done. Values saved before a restart remain valid
 until new ones arrive (`state_file.py`).
 
+A reading that returns after a restart is no new event. If its alert has been deleted, the value is *dismissed*: the
+rule ignores it until the next one. The deletion of a reading ends its alert, which is then deleted too.
+
 A rule about the object that is nearest to a device has no standby: each device acts on its own value.
 
 The caller evaluates at `next_deadline_ns`, when `would_act` or `would_act_on_floor` says that a change matters, and
@@ -92,10 +95,13 @@ class RuleAction(NamedTuple):
 class _WatchedValue:
     """The state of one value that a rule watches."""
 
-    __slots__ = ("deaf_ns", "heard_ns", "holds", "since_ns", "value")
+    __slots__ = ("clock", "deaf_ns", "heard_ns", "holds", "is_dismissed", "since_ns", "value")
 
     def __init__(self, now_ns: int) -> None:
         self.value: Any = None
+        self.clock = 0
+        """The hybrid clock of the value's message, which identifies it; 0 if it has none."""
+        self.is_dismissed = False
         self.holds: bool | None = None
         """Whether the condition holds; None if the newest value does not decide."""
         self.since_ns = now_ns
@@ -120,8 +126,9 @@ class RuleEngine:
         device: The device's name.
         rules: The device's rules.
         now_ns: The start time.
-        is_deleted: Returns whether an alert that is missing from the world was deleted, rather than dropped for lack of
-            capacity.
+        deleted_clock: Returns the hybrid clock of an alert's deletion; None if the alert was not deleted, even if the
+            world has dropped it for lack of capacity.
+        is_reading_deleted: Returns whether the reading of a device and name was deleted.
         verified_ns: Returns when the world last had all quiet readings of a device; None if that is unknown.
     """
 
@@ -130,11 +137,13 @@ class RuleEngine:
         device: str,
         rules: Sequence[Rule],
         now_ns: int,
-        is_deleted: Callable[[AlertKey], bool] = lambda _: True,
+        deleted_clock: Callable[[AlertKey], int | None] = lambda _: None,
+        is_reading_deleted: Callable[[str, str], bool] = lambda *_: False,
         verified_ns: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         self._device = device
-        self._is_deleted = is_deleted
+        self._deleted_clock = deleted_clock
+        self._is_reading_deleted = is_reading_deleted
         self._verified_ns = verified_ns
         self._rules = {rule.name: rule for rule in rules}
         self._by_kind: dict[str, list[Rule]] = {}
@@ -143,6 +152,7 @@ class RuleEngine:
                 self._by_kind.setdefault(rule.path.kind, []).append(rule)
         self.next_deadline_ns: int | None = None
         """When, as of the last evaluation, the passing of time alone can next change what this device does."""
+        self._started_ns = now_ns
         self._listening_ns = self._evaluated_ns = now_ns
         """Since when this device has been receiving without a stall, and when `evaluate` last ran."""
         self._world_values: dict[str, Mapping[Any, Any]] = {}
@@ -190,6 +200,7 @@ class RuleEngine:
             before_ns = now_ns - off_ns
             watched = self._watched[key] = _WatchedValue(before_ns - int(each.heard_s * _S))
             watched.value, watched.holds = each.value, each.holds
+            watched.clock, watched.is_dismissed = each.clock, each.is_dismissed
             watched.since_ns = before_ns - int(each.since_s * _S)
             watched.deaf_ns = off_ns + int(each.deaf_s * _S)
             self._restored[key] = each
@@ -210,6 +221,8 @@ class RuleEngine:
                 deaf_s=watched.deaf_ns / _S,
                 is_listed=device in self._statuses,
                 on_s=self._on_s((rule, device, name), now_ns),
+                clock=watched.clock,
+                is_dismissed=watched.is_dismissed,
             )
             for (rule, device, name), watched in self._watched.items()
         ]  # fmt: skip
@@ -229,6 +242,7 @@ class RuleEngine:
         self._elect(world, now_ns)
         self._update_alerts(world.alerts, now_ns, clock)
         self._update_values(world, now_ns)
+        self._end_deleted_readings(now_ns)
         self._update_floor_values(world.floors, now_ns)
         if self._has_come(self._listening_ns + WAIT_NS):
             self._forget_removed()
@@ -295,7 +309,7 @@ class RuleEngine:
         self._record_alert(key, alert, self._on_ns.get(key, now_ns) if alert.again else now_ns)
 
     def take_obsolete(self) -> list[AlertKey]:
-        """Return and forget the alerts to delete because their values were evicted, like those of passing phones."""
+        """Return and forget the alerts to delete because their readings were deleted or evicted."""
         obsolete, self._obsolete = self._obsolete, []
         return [key for key in obsolete if self.acts(key[0])]
 
@@ -347,7 +361,7 @@ class RuleEngine:
 
     def counted(self, rule: str) -> tuple[int, int]:
         """Return how many values a rule watches, and for how many its alert is on."""
-        watched = sum(key[0] == rule for key in self._watched)
+        watched = sum(key[0] == rule and not v.is_dismissed for key, v in self._watched.items())
         return watched, sum(key[0] == rule and a.state == "on" for key, a in self._alerts.items())
 
     def problem(self, rule: str) -> str:
@@ -435,9 +449,10 @@ class RuleEngine:
                     self._record_alert(key, alert, self._on_ns.get(key, now_ns))
         for key in before.keys() - heard.keys():
             # Keep alerts that the world dropped for lack of capacity, or they would be republished endlessly.
-            if key in self._alerts and (key not in self._watched or self._is_deleted(key)):
+            is_deleted = self._deleted_clock(key) is not None
+            if key in self._alerts and (key not in self._watched or is_deleted):
                 self._forget_alert(key)
-                if key in self._restored or key in self._evicted:
+                if key in self._evicted:
                     self._forget(key)  # the sensor was removed
 
     def _forget_alert(self, key: AlertKey) -> None:
@@ -475,7 +490,8 @@ class RuleEngine:
                         value = each.value(rule.path.field)
                         if value is not None:
                             about = (rule.name, each.device, each.name)
-                            self._record_value(rule, about, value, heard_ns)
+                            clock = getattr(held, "clock", 0)
+                            self._record_value(rule, about, value, heard_ns, clock)
             removed = before.keys() - now.keys()
             if removed and kind == "sensor":
                 self._handle_removed_readings(removed, {device for device, _ in now})
@@ -484,6 +500,22 @@ class RuleEngine:
                 device, name, *_ = entry(kind, key, before[key])
                 for rule in self._rules_for(kind, device, name):
                     self._forget((rule.name, device, name))
+
+    def _end_deleted_readings(self, now_ns: int) -> None:
+        """End the alerts of deleted readings, with their commands and webhooks, and then give the values up."""
+        readings = self._world_values.get("sensor")
+        if readings is None:
+            return
+        for key in [key for key in self._watched | self._alerts if key[1:] not in readings]:
+            if self._rules[key[0]].path.kind != "sensor" or not self._is_reading_deleted(*key[1:]):
+                continue
+            if not (self._is_on(key) or key in self._partial or key in self._webhook_pending):
+                self._give_up(key)
+                continue
+            watched = self._watched.setdefault(key, _WatchedValue(now_ns))
+            if not watched.is_dismissed or watched.holds is None:
+                watched.heard_ns = now_ns  # the deletion is newer than the alert
+                self._dismiss(key, watched, holds=False)
 
     def _floor_values(
         self, floors: Mapping[str, Floor], now_ns: int
@@ -564,16 +596,25 @@ class RuleEngine:
             self._matching[kind, device, name] = matching
         return matching
 
-    def _record_value(self, rule: Rule, key: AlertKey, value: Any, heard_ns: int) -> None:
+    def _record_value(
+        self, rule: Rule, key: AlertKey, value: Any, heard_ns: int, clock: int = 0
+    ) -> None:
         watched = self._watched.get(key)
         if watched is None:
             watched = self._watched[key] = _WatchedValue(heard_ns)
             self.has_changed = True
         elif rule.silent_ns is not None and is_placeholder(value):
             return
+        elif clock and clock == watched.clock:
+            self._evicted.pop(key, None)
+            self._restored.pop(key, None)
+            return  # the same message, restored or fetched again
         elif key in self._restored and heard_ns < watched.heard_ns - PAUSE_NS:
             return  # a stored or repaired reading that is older than the saved value
-        watched.value, watched.heard_ns, watched.deaf_ns = value, heard_ns, 0
+        # A reading from before the start does not show what the sensor sent while this device was off.
+        watched.deaf_ns = min(watched.deaf_ns, max(0, self._started_ns - heard_ns))
+        watched.value, watched.heard_ns, watched.clock = value, heard_ns, clock
+        watched.is_dismissed = False
         self._evicted.pop(key, None)
         self._restored.pop(key, None)
         if rule.silent_ns is None:
@@ -594,15 +635,19 @@ class RuleEngine:
             return
         for key, watched in self._watched.items():
             silent_ns = self._rules[key[0]].silent_ns
-            if silent_ns is None:
+            if silent_ns is None or watched.is_dismissed:
                 continue
             began_ns = watched.heard_ns + watched.deaf_ns
-            if not self._has_come(began_ns + silent_ns):
-                if key not in self._restored:
-                    self._set_condition(key, watched, holds=False, at_ns=now_ns)
-            elif self._has_come(min(self._listening_ns, began_ns + silent_ns) + silent_ns):
-                # Any earlier, this device may merely have missed a value while it was off or stalled.
+            # Any earlier, this device may merely have missed a value while it was off or stalled.
+            if self._has_come(
+                max(began_ns, min(self._listening_ns, began_ns + silent_ns)) + silent_ns
+            ):
                 self._set_condition(key, watched, holds=True, at_ns=now_ns)
+            elif self._has_come(watched.heard_ns + silent_ns):
+                # So old a value cannot end an alert that another device has raised meanwhile.
+                self._set_condition(key, watched, holds=watched.holds or None, at_ns=now_ns)
+            elif key not in self._restored:
+                self._set_condition(key, watched, holds=False, at_ns=now_ns)
 
     def _set_condition(
         self, key: AlertKey, watched: _WatchedValue, *, holds: bool | None, at_ns: int
@@ -617,12 +662,17 @@ class RuleEngine:
         rule = self._rules[key[0]]
         acts = self.acts(rule.name)
         partial = self._partial.get(key)
-        if partial is not None:
+        if partial is not None and self._was_deleted(key, partial):
+            del self._partial[key]
+        elif partial is not None:
             return self._build_action(key, partial, clock) if acts else None
         watched = self._watched.get(key)
         holds = None if watched is None else watched.holds
         if holds is None or holds is self._is_on(key):
             del self._unsettled[key]
+            return None
+        if watched is not None and holds and self._is_cleared(rule, key, watched, clock):
+            self._dismiss(key, watched, holds=None)
             return None
         if not acts or watched is None or self._needs_newer_value(rule, key, watched):
             return None
@@ -637,6 +687,27 @@ class RuleEngine:
         return self._build_action(
             key, _PartialAlert(f"{rule.name}-{self._last_number}", state, frozenset()), clock
         )
+
+    def _was_deleted(self, key: AlertKey, partial: _PartialAlert) -> bool:
+        """Return whether an alert only seems unpublished: neighbours repeat its commands after a start."""
+        watched = self._watched.get(key)
+        if watched is not None and watched.is_dismissed and watched.holds is None:
+            return True
+        return (self._deleted_clock(key) or 0) > alert_number(partial.id)
+
+    def _is_cleared(self, rule: Rule, key: AlertKey, watched: _WatchedValue, clock: int) -> bool:
+        """Return whether a value is from before the start, and the alert that it caused has been deleted."""
+        deleted = self._deleted_clock(key) if watched.heard_ns < self._started_ns else None
+        if deleted is None:
+            return False
+        deleted_ns = self._evaluated_ns - (wall_ms_of(clock) - wall_ms_of(deleted)) * 1_000_000
+        return deleted_ns > max(watched.heard_ns, watched.since_ns + rule.for_ns)
+
+    def _dismiss(self, key: AlertKey, watched: _WatchedValue, *, holds: bool | None) -> None:
+        """Ignore a value until the next one comes. With `holds=False`, its alert ends."""
+        watched.value, watched.is_dismissed = None, True
+        self._type_errors.pop(key, None)
+        self._set_condition(key, watched, holds=holds, at_ns=self._evaluated_ns)
 
     def _build_action(self, key: AlertKey, partial: _PartialAlert, clock: int) -> RuleAction:
         rule, last, watched = self._rules[key[0]], self._alerts.get(key), self._watched.get(key)

@@ -77,7 +77,8 @@ class RulesPart(Part):
             here.device,
             tuple(self._rules.values()),
             time.monotonic_ns(),
-            lambda key: context.world.is_deleted(self._topic(*key)),
+            lambda key: context.world.deleted_clock(self._topic(*key)),
+            context.world.readings.is_deleted,
             context.world.readings.verified_ns,
         )
         self._state_file = RuleStateFile(Path(context.config.state))

@@ -50,6 +50,10 @@ class SavedRuleValue(msgspec.Struct, frozen=True):
     """Whether the value's device had a status. If it had one and has none after the restart, it was removed."""
     on_s: float | None = None
     """When the last `on` alert began; `pause_s` is measured from then."""
+    clock: int = 0
+    """The hybrid clock of the value's message, by which the same reading is recognised after a restart."""
+    is_dismissed: bool = False
+    """Whether the rule ignores this value, since it or its alert was deleted."""
 
 
 class _File(msgspec.Struct):

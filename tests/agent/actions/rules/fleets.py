@@ -68,7 +68,8 @@ class RuleFleet:
             device,
             [Rule(r) for r in self.rules],
             self.now_ns,
-            lambda key: world.is_deleted(alert_topic(*key)),
+            lambda key: world.deleted_clock(alert_topic(*key)),
+            world.readings.is_deleted,
         )
         for mark in self.marks:
             self.decisions[device].note(mark)
