@@ -47,7 +47,9 @@ class Limits:
     connections_max: int = 512
     # Token bucket for new connections from one address, or one IPv6 network (`transport/addresses.py`). The burst
     # allows all clients to reconnect at once after a restart, since containers and NAT hide many behind one address.
-    # The rate costs a Pi a fifth of a core, at an estimated 4 ms per TLS handshake.
+    # The rate costs a Pi a fifth of a core, at an estimated 4 ms per TLS handshake. Programs on the device
+    # itself are exempt, since a script may connect once for each message. A proxy on the device is exempt too, unless
+    # it names its clients.
     connections_burst_per_address: int = 512
     connections_per_address_per_s: float = 50.0
     # Addresses and networks that have a token bucket; LRU eviction.

@@ -139,7 +139,9 @@ class TlsListener:
     def _add(self, connection: socket.socket, address: str, peer: Peer | None) -> None:
         address = address if peer is None else peer[0]
         neighbour = self._trust.knows_neighbour_at(address)
-        if not self._connections.has_room(address, neighbour=neighbour):
+        if not self._connections.has_room(
+            address, connection.getsockname()[0], neighbour=neighbour
+        ):
             connection.close()
             return
         connection.setblocking(False)  # noqa: FBT003 - `setblocking` takes no keyword

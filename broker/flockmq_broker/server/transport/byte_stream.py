@@ -24,7 +24,7 @@ from flockmq_broker.mqtt.packets import PacketParser
 from flockmq_broker.mqtt.reason_codes import QUOTA_EXCEEDED, UNSPECIFIED_ERROR
 from flockmq_broker.server.limits import LINK_SLICE_S, READ_BYTES, Limits
 from flockmq_broker.server.statistics import Counters
-from flockmq_broker.server.transport.addresses import network_of
+from flockmq_broker.server.transport.addresses import is_own_host, network_of
 from flockmq_broker.server.transport.connection_slots import ConnectionSlots, SlotKind
 from flockmq_broker.server.transport.deadlines import READ_GRACE_S, Deadline
 from flockmq_broker.server.transport.lost_transport import LostTransport
@@ -33,6 +33,7 @@ from flockmq_broker.server.transport.sockets import (
     acknowledged_ago_s,
     enable_keepalive,
     has_closed,
+    own_address,
     peer_address,
     probe,
     read_rest,
@@ -82,16 +83,19 @@ class ConnectionTable:
         # Connections that have not sent CONNECT, the oldest first, by whether they use TLS.
         self._unauthenticated: dict[bool, dict[ByteStream, None]] = {False: {}, True: {}}
 
-    def has_room(self, address: str, *, counted: bool = False, neighbour: bool = False) -> bool:
+    def has_room(
+        self, address: str, dialled: str, *, counted: bool = False, neighbour: bool = False
+    ) -> bool:
         """Return whether the rate limit admits a new connection. Whether the client may stay is decided at CONNECT.
 
         Args:
             address: The peer's address.
+            dialled: The address of this device that the peer has dialled.
             counted: Whether the connection has already been counted towards its address's rate.
             neighbour: Whether the address is a neighbour's, which has a token bucket apart from the rest of its
                 network.
         """
-        if self._closed or counted:
+        if self._closed or counted or is_own_host(address, dialled):
             return not self._closed
         source = address if neighbour else network_of(address)
         if self._admissions.take(source, asyncio.get_running_loop().time()):
@@ -217,8 +221,10 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """Wait for CONNECT, or close the connection if there are too many."""
         # uvloop's transports have the same methods without inheriting from asyncio's.
         transport = self._transport = cast("asyncio.Transport", transport)
-        address = peer_address(transport)
-        if not self._connections.has_room(address, counted=self.counted, neighbour=self.is_tls):
+        address, dialled = peer_address(transport), own_address(transport)
+        if not self._connections.has_room(
+            address, dialled, counted=self.counted, neighbour=self.is_tls
+        ):
             self._is_closed = True
             transport.abort()
             return

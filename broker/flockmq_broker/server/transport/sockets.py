@@ -86,6 +86,11 @@ def peer_address(transport: asyncio.Transport) -> str:
     return str((transport.get_extra_info("peername") or ("an unknown address",))[0])
 
 
+def own_address(transport: asyncio.Transport) -> str:
+    """Return the address that the peer has dialled; empty if it is unknown."""
+    return str((transport.get_extra_info("sockname") or ("",))[0])
+
+
 def enable_keepalive(transport: asyncio.Transport, probe_after_s: int = PROBE_AFTER_S) -> None:
     """Have the kernel probe a peer after `probe_after_s` of silence, and close the connection if it does not answer."""
     sock = transport.get_extra_info("socket")

@@ -17,7 +17,7 @@ from websockets.protocol import Event
 
 from flockmq_broker.server.limits import REQUEST_BYTES_MAX
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
-from flockmq_broker.server.transport.sockets import peer_address, read_rest
+from flockmq_broker.server.transport.sockets import own_address, peer_address, read_rest
 
 
 class WebSocketConnection(ServerConnection):
@@ -37,7 +37,7 @@ class WebSocketConnection(ServerConnection):
         """Refuse the connection if there are too many, and drop the oldest handshake if too many are running."""
         connections, handshakes = self.connections, self.connections.upgrades
         transport = cast("asyncio.Transport", transport)
-        if not connections.has_room(peer_address(transport)):
+        if not connections.has_room(peer_address(transport), own_address(transport)):
             self._is_refused = True
             transport.abort()
             return

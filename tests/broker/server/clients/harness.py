@@ -324,8 +324,10 @@ def connect_packet(
 
 
 @asynccontextmanager
-async def socket_to(node: FakeNode) -> AsyncIterator[RawClient]:
-    reader, writer = await asyncio.open_connection("127.0.0.1", node.broker.port)
+async def socket_to(node: FakeNode, address: str = "127.0.0.1") -> AsyncIterator[RawClient]:
+    reader, writer = await asyncio.open_connection(
+        "127.0.0.1", node.broker.port, local_addr=(address, 0)
+    )
     try:
         yield RawClient(reader, writer)
     finally:

@@ -41,14 +41,26 @@ def test_address_may_connect_in_a_burst_and_then_at_a_rate() -> None:
 
 async def test_connections_over_the_rate_are_closed_and_others_are_served() -> None:
     limits = Limits(connections_burst_per_address=3, connections_per_address_per_s=0.001)
-    async with running(limits=limits) as node, client(node) as one, client(node):
-        async with client(node):
-            pass
+    async with running(limits=limits) as node, client(node) as one:
         for _ in range(3):
-            async with socket_to(node) as refused:
+            async with socket_to(node, "127.0.0.2") as served:
+                served.send(connect_packet("other"))
+                await served.expect(packets.CONNACK, b"\0\0")
+        for _ in range(3):
+            async with socket_to(node, "127.0.0.2") as refused:
                 assert await refused.closed() == []
         await one.quiet()
         assert node.broker.statistics().counters.connections_refused == 3
+
+
+async def test_script_on_the_device_may_connect_for_each_message() -> None:
+    limits = Limits(connections_burst_per_address=3, connections_per_address_per_s=0.001)
+    async with running(limits=limits) as node:
+        for _ in range(10):
+            async with client(node) as raw:
+                raw.send(publish("line", b"x", 1, packet_id=1))
+                await raw.expect(packets.PUBACK)
+        assert len(node.published) == 10
 
 
 async def test_slow_bytes_do_not_extend_the_time_for_connect() -> None:

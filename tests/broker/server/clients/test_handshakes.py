@@ -210,10 +210,12 @@ async def test_address_that_connects_too_often_gets_no_handshake(fleet):
     """Each connection counts once, not again after its handshake."""
     limits = Limits(connections_burst_per_address=2, connections_per_address_per_s=0.001)
     async with running(limits=limits, tls=fleet.tls("self")) as node:
-        assert await served(fleet, node)
-        assert await served(fleet, node)
-        async with half_open(node, 1) as ((reader, _),):
+        assert await served(fleet, node, address="127.0.0.2")
+        assert await served(fleet, node, address="127.0.0.2")
+        async with half_open(node, 1, "127.0.0.2") as ((reader, _),):
             await closed(reader)
+        for _ in range(3):
+            assert await served(fleet, node)  # a program on the device
         assert node.broker.statistics().counters.connections_refused == 1
 
 
@@ -241,8 +243,10 @@ async def test_broker_shuts_down_despite_half_open_handshakes(fleet):
 
 
 @contextlib.asynccontextmanager
-async def open_raw_websocket(node):
-    reader, writer = await asyncio.open_connection("127.0.0.1", node.broker.websocket_port)
+async def open_raw_websocket(node, address="127.0.0.1"):
+    reader, writer = await asyncio.open_connection(
+        "127.0.0.1", node.broker.websocket_port, local_addr=(address, 0)
+    )
     try:
         yield reader, writer
     finally:
@@ -368,6 +372,11 @@ async def test_address_that_connects_too_often_gets_no_websocket():
         await websocket.send(connect_packet("one"))
         async with asyncio.timeout(DEADLINE_S):
             assert (await websocket.recv())[0] >> 4 == packets.CONNACK
-        async with open_raw_websocket(node) as (reader, _):
+        async with (
+            open_raw_websocket(node, "127.0.0.2"),
+            open_raw_websocket(node, "127.0.0.2") as (reader, _),
+        ):
             await closed(reader)
+        async with browser(node):  # a program on the device
+            pass
         assert node.broker.statistics().counters.connections_refused == 1
