@@ -60,10 +60,11 @@ class ResultTopic:
         *,
         latency_ms: float,
         state_age_ms: float,
+        further_classes: Mapping[str, float] | None = None,
         **more: Any,
     ) -> Inference:
         """Publish outputs, as `result_fields` takes them, with `more` fields. Return the message without them."""
-        fields = result_fields(flat, outputs, tensors, self.readers.classes)
+        fields = result_fields(flat, outputs, tensors, self.readers.classes, further_classes)
         message = Inference(
             name=self.name,
             forecast=fields.forecast,

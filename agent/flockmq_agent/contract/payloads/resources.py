@@ -43,6 +43,8 @@ class Offer(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The number of queued and running requests."""
     streams: bool = False
     """Whether the model keeps its state between requests, so that a caller must stay with this device."""
+    jpeg: bool = False
+    """Whether the device takes the model's picture as JPEG, and scales it itself."""
 
 
 class Resources(Payload, frozen=True, omit_defaults=True):

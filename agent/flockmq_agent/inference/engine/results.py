@@ -6,6 +6,7 @@ The records are immutable. The receiver of a result owns its arrays.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import (
@@ -112,13 +113,15 @@ class Provenance(NamedTuple):
     """The source of the answer to an offloaded request.
 
     `device` ran the last stage, with `version` of its model. `kind` is `full`, `student` or `cached`. `published` is
-    true if that device has already published the decision.
+    true if that device has already published the decision. `further_classes` has the scores of the classes that a
+    teacher or the experts know, and this device's model lacks.
     """
 
     device: str
     version: str
     kind: Literal["full", "student", "cached"]
     published: bool = False
+    further_classes: Mapping[str, float] = MappingProxyType({})
 
 
 class InferenceResult(NamedTuple):

@@ -11,7 +11,7 @@ from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.backend import NAME_CHARACTERS_MAX, StateKind, TensorInfo
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
 
-__all__ = ["AS_DECLARED", "NAMES_BYTES_MAX", "Classes", "Usage"]
+__all__ = ["AS_DECLARED", "NAMES_BYTES_MAX", "Classes", "PixelScaling", "Usage"]
 
 NAMES_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of all class names. BirdNET's 6,522 names take a quarter of that."""
@@ -22,6 +22,7 @@ _Means: TypeAlias = Annotated[tuple[float, ...], Meta(min_length=1, max_length=3
 _Deviations: TypeAlias = Annotated[
     tuple[Annotated[float, Meta(gt=0)], ...], Meta(min_length=1, max_length=3)
 ]
+PixelScaling: TypeAlias = tuple[_Means, _Deviations]
 
 
 class Classes(msgspec.Struct, frozen=True):
@@ -66,7 +67,7 @@ class Usage(
     shapes: Annotated[dict[_Name, _Shape], Meta(max_length=TENSORS_MAX)] = {}
     """By input: its fixed shape, if the file has to leave that open."""
     classes: Classes | None = None
-    pixels: tuple[_Means, _Deviations] | None = None
+    pixels: PixelScaling | None = None
     """A picture's input is (pixel - mean) / deviation. Each has one value, or those of red, green and blue."""
     joined: Annotated[tuple[_Name, ...], Meta(max_length=TENSORS_MAX)] = ()
     """For a model in stages: the inputs that the device with the last stage fills."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.loop import InputAge
     from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.reducer import World
@@ -70,6 +71,8 @@ class FilledInput(NamedTuple):
     """When the input was taken from the world."""
     basis: FloorBasis | None = None
     """The evidence behind the floor inputs, by which commands judge the result."""
+    picture: PictureAtSize | None = None
+    """The picture behind the input, for a teacher or an expert."""
 
 
 class AdapterContext(NamedTuple):

@@ -49,6 +49,7 @@ class ResultPublisher:
             state_age_ms=decision.state_age_ns / 1e6,
             by=provenance.device if provenance and is_remote else "",
             kind=provenance.kind if provenance is not None else "full",
+            further_classes=provenance.further_classes if provenance is not None else None,
             label=label if may_publish else "",
         )
         self.forecast = message.forecast

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.features import InputOrigin
     from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.results import InferenceResult
+    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.strategies.base import OffloadPlan
 
@@ -41,6 +42,7 @@ class OffloadingClient:
         deadline_ms: How long an answer may take.
         origin: Returns the capture time and age of an input, given the result of `fill`.
         decide_at: The device that runs the last stage and publishes the decision; None for this device.
+        picture: Returns the picture behind the input that was just filled, if it is one.
     """
 
     def __init__(
@@ -51,6 +53,7 @@ class OffloadingClient:
         deadline_ms: int,
         origin: Callable[[Any], InputOrigin],
         decide_at: str | None = None,
+        picture: Callable[[], PictureAtSize | None] = lambda: None,
     ) -> None:
         self._own = own
         self._manifest = manifest
@@ -58,6 +61,7 @@ class OffloadingClient:
         self._deadline_s = deadline_ms / 1000
         self._origin = origin
         self._decide_at = decide_at
+        self._picture = picture
         self._usual = LatencyEstimate()
         self._probe: asyncio.Future[InferenceResult] | None = None
         """The last probe: a run of the local model that only measures its current latency."""
@@ -95,6 +99,7 @@ class OffloadingClient:
             origin.captured_ns / 1e9,
             now_s + self._deadline_s,
             purpose,
+            self._picture(),
         )
         too_slow = not info.joined and query.own_ms > self._deadline_s * 1000
         probing = self._probe is not None and not self._probe.done()

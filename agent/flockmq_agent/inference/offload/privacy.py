@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.offload import PrivacyConfig
 
-__all__ = ["Privacy", "PrivacyBudget"]
+__all__ = ["Privacy", "PrivacyBudget", "PrivacyRefusedError"]
 
 logger = get_logger(__name__)
 
@@ -121,6 +121,10 @@ class PrivacyBudget:
             file.write()
 
 
+class PrivacyRefusedError(JobRefusedError):
+    """A tensor must not leave this device. No helper is to blame for that."""
+
+
 class Privacy:
     """Adds noise to the tensors that one device sends, and charges them to its budget.
 
@@ -152,13 +156,13 @@ class Privacy:
         """Return a tensor with noise.
 
         Raises:
-            JobRefusedError: Today's budget is exhausted, or the tensor is not quantised.
+            PrivacyRefusedError: Today's budget is exhausted, or the tensor is not quantised.
         """
         why_not = self.why_not(packed.form.dtype)
         if why_not == FLOATS and not self._warned:
             self._warn(why_not)
         if why_not or not await self.budget.spend(self._epsilon):
-            raise JobRefusedError("failed", why_not or self.budget.problem or SPENT)
+            raise PrivacyRefusedError("failed", why_not or self.budget.problem or SPENT)
         # Use a thread, since an image of 300 x 300 pixels takes 60 ms.
         return await asyncio.to_thread(_with_noise, packed, self._scale)
 

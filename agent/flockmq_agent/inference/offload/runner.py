@@ -11,9 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+import msgspec
 
 from flockmq_agent.inference.offload.limits import REFRESH_S, REMOTE_WORKERS_MAX
+from flockmq_agent.inference.offload.privacy import PrivacyRefusedError
+from flockmq_agent.inference.offload.scheduling.missed_answers import MISSES_MAX, Miss
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
 from flockmq_agent.inference.offload.streams import OpenStreams
 from flockmq_agent.inference.offload.wire.messages import (
@@ -24,6 +28,7 @@ from flockmq_agent.inference.offload.wire.messages import (
     StageReport,
     StreamStep,
 )
+from flockmq_agent.inference.offload.wire.model_interface import INTERFACE_SERVICE, ModelInterface
 from flockmq_agent.inference.offload.wire.tensors import (
     InvalidTensorError,
     PackedTensor,
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.privacy import Privacy
     from flockmq_agent.inference.offload.scheduling.worker_selection import (
         RemoteWorker,
@@ -47,7 +53,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Calls, Request
 
-__all__ = ["InferenceJob", "JobResult", "JobRunner"]
+__all__ = ["InferenceJob", "JobAdapter", "JobResult", "JobRunner", "ModelMisfitError"]
 
 LATE_MS: Final = 20.0
 LATE_FACTOR: Final = 3.0
@@ -58,6 +64,23 @@ UNKNOWN_MS: Final = 1_000.0
 time, and a suspension also affects the worker's other models."""
 TRIES_MAX: Final = 3
 """Maximum number of workers that are tried for one stage. By then most deadlines have passed."""
+
+
+class ModelMisfitError(JobRefusedError):
+    """The version that a device runs cannot take a job's input, or its answer could not be used. Another may."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__("unknown", reason)
+
+
+class JobAdapter(Protocol):
+    """Fits a job that names a model to the version that will run it. Both methods raise JobRefusedError."""
+
+    async def for_helper(self, job: InferenceJob, worker: RemoteWorker) -> InferenceJob:
+        """Return the job for a remote worker."""
+
+    async def for_this_device(self, job: InferenceJob, manifest: Manifest) -> InferenceJob:
+        """Return the job for the version that this device runs."""
 
 
 class InferenceJob(NamedTuple):
@@ -81,7 +104,12 @@ class InferenceJob(NamedTuple):
     """Number of upcoming stages that must run on this device."""
     purpose: DelegatedDecision | None = None
     output_shape: tuple[int, ...] | None = None
-    """The shape of the answer, if `stages` fix it."""
+    """The shape of the answer, if it is known."""
+    version: str = ""
+    """The version that must answer; empty if any will do, or if `stages` fix it."""
+    adapter: JobAdapter | None = None
+    is_jpeg: bool = False
+    """Whether the bytes of `packed` are a JPEG file."""
     stream: StreamStep | None = None
     """For a streaming model: the step that the sender of a relayed job has stated."""
 
@@ -150,6 +178,8 @@ class JobRunner:
         self._refreshed_s = 0.0
         self._round_trips_ms: dict[str, float] = {}
         calls.serve(SERVICE, self._serve, binary=True)
+        if served:
+            calls.serve(INTERFACE_SERVICE, self._describe, binary=True)
 
     @property
     def shared(self) -> list[ServedModel]:
@@ -177,6 +207,18 @@ class JobRunner:
         return self._selector.ranked(
             wanted, size_bytes, now_s, round_trips_ms=self._round_trips_ms, without=without
         )
+
+    def lasting_misses(self) -> list[Miss]:
+        """Return the devices and models whose recent answers were all unusable or late."""
+        now_s = time.monotonic()
+        self._refresh(now_s)
+        return self._selector.misses.lasting(now_s, self._version_at)
+
+    def _version_at(self, device: str, name: str) -> str:
+        if device != self._device:
+            return self._selector.offered_version(device, name)
+        served = self.served(name)
+        return served.manifest.version if served is not None and served.manifest else ""
 
     async def run(self, job: InferenceJob) -> JobResult:
         """Run all stages of a job, locally or remotely.
@@ -220,11 +262,20 @@ class JobRunner:
         self, served: ServedModel, job: InferenceJob
     ) -> tuple[PackedTensor, StageReport, bool]:
         """Run one stage on this device, which also numbers the steps of senders up to release 0.7.0."""
+        if job.adapter is not None and (manifest := served.manifest) is not None:
+            try:
+                job = await job.adapter.for_this_device(job, manifest)
+            except JobRefusedError as refusal:
+                self._note_miss(self._device, served.name, manifest.version, refusal)
+                raise
+            self._selector.misses.clear(self._device, served.name)
         is_unnumbered = served.streams and job.stream is None
         with self._streams.step(job.stream_key, self._device, streams=is_unnumbered) as step:
-            return await served.run(
+            packed, report, cached = await served.run(
                 job.packed, job.due_s, own=job.own, caller=job.caller, stream=job.stream or step
             )
+        _check_version(job, report)
+        return packed, report, cached
 
     async def run_remotely(self, job: InferenceJob) -> JobResult:
         """Run a job on remote workers only.
@@ -250,17 +301,40 @@ class JobRunner:
         Raises:
             JobRefusedError: The worker refuses, or does not answer in time.
         """
-        with self._streams.step(
-            job.stream_key, worker.device, streams=worker.offer.streams
-        ) as step:
-            return await self._send(worker, job, step, alone=alone)
+        device, offer = worker.device, worker.offer
+        try:
+            if job.adapter is not None:
+                job = await job.adapter.for_helper(job, worker)
+            if self._privacy is not None and not job.relayed:
+                _left_ms(job)  # raises if the deadline has passed, before any budget is spent
+                job = job._replace(packed=await self._privacy.protect(job.packed))
+            with self._streams.step(job.stream_key, device, streams=offer.streams) as step:
+                result = await self._send(worker, job, step, alone=alone)
+        except PrivacyRefusedError:
+            raise
+        except JobRefusedError as refusal:
+            # A busy worker sheds load to the others. Only another model has no stand-in on this device.
+            if refusal.failure != "busy" or job.adapter is not None:
+                self._note_miss(device, offer.name, offer.version, refusal)
+            raise
+        except asyncio.CancelledError:
+            late = JobRefusedError("late", "it does not answer before the deadline")
+            self._note_miss(device, offer.name, offer.version, late)
+            raise
+        self._selector.misses.clear(device, offer.name)
+        return result
+
+    def _note_miss(self, device: str, name: str, version: str, refusal: JobRefusedError) -> None:
+        """Record a request without a usable answer. A misfit would repeat itself, so it is a problem at once."""
+        times = MISSES_MAX if isinstance(refusal, ModelMisfitError) else 1
+        reason, is_late = refusal.reason.removeprefix(f"{device}: "), refusal.failure == "late"
+        self._selector.misses.add(
+            Miss(device, name, version, reason, time.monotonic(), is_late, times)
+        )
 
     async def _send(
         self, worker: RemoteWorker, job: InferenceJob, step: StreamStep | None, *, alone: bool
     ) -> JobResult:
-        if self._privacy is not None and not job.relayed:
-            _left_ms(job)  # raises if the deadline has passed, before any budget is spent
-            job = job._replace(packed=await self._privacy.protect(job.packed))
         device, sent_s, left_ms = worker.device, time.monotonic(), _left_ms(job)
         request = InferenceRequest(
             tensor=job.packed.form,
@@ -270,6 +344,7 @@ class JobRunner:
             age_ms=max(0.0, (sent_s - job.captured_s) * 1000),
             purpose=job.purpose,
             stream=step,
+            jpeg=job.is_jpeg,
         )
         body = join(request, job.packed.data)
         self._selector.on_request_sent(device)
@@ -335,7 +410,11 @@ class JobRunner:
                 self._selector.on_failure(device, answer.reason or "it sent no answer", now_s)
             raise JobRefusedError(answer.failure or "failed", f"{device}: {answer.reason}")
         try:
+            _check_version(job, answer.steps[-1])
             packed = _checked(PackedTensor(answer.tensor, data), job.output_shape)
+        except JobRefusedError:
+            self._selector.on_cancelled(device)
+            raise
         except InvalidTensorError as error:
             self._selector.on_failure(device, str(error), now_s)
             raise JobRefusedError("failed", f"{device}: {error}") from None
@@ -443,6 +522,8 @@ class JobRunner:
             reason = f"{self._device} does not run {job.wanted[:32]}"
             return join(JobRefusedError("unknown", reason).answer())
         try:
+            if request.jpeg:
+                job = job._replace(packed=await served.input_from_jpeg(data))
             result = await self.run(job)
         except JobRefusedError as refusal:
             return join(refusal.answer(served.waiting))
@@ -451,6 +532,20 @@ class JobRunner:
         self.helped[call.sender] = self.helped.get(call.sender, 0) + 1
         answer = InferenceAnswer(result.packed.form, result.steps, result.kind, served.waiting)
         return join(answer, result.packed.data)
+
+    def _describe(self, call: Request) -> bytes:
+        """Return the interface of the shared model that a request names; empty if there is none."""
+        served = self.served(call.payload.decode(errors="replace"), own=False)
+        manifest = served.manifest if served is not None else None
+        if manifest is None or not manifest.plain:
+            return b""
+        return msgspec.json.encode(ModelInterface.of(manifest))
+
+
+def _check_version(job: InferenceJob, report: StageReport) -> None:
+    """Raise JobRefusedError if another version has answered than the one for which the job was prepared."""
+    if job.version not in {"", report.version}:
+        raise JobRefusedError("busy", f"the version of {report.model} has just changed; ask again")
 
 
 def _checked(packed: PackedTensor, shape: tuple[int, ...] | None) -> PackedTensor:

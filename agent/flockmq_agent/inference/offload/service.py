@@ -30,6 +30,8 @@ from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.fleet_models import SharedModels
+from flockmq_agent.inference.offload.other_models.consultant import Consultant
+from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
 from flockmq_agent.inference.offload.privacy import FILE, Privacy, PrivacyBudget
 from flockmq_agent.inference.offload.published_models import PublishedModels
 from flockmq_agent.inference.offload.runner import JobRunner
@@ -63,12 +65,14 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.models.manager import DeviceModels
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
     from flockmq_agent.inference.offload.strategies.base import OffloadPlan
+    from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Calls
 
@@ -135,23 +139,32 @@ class OffloadManager:
         self._privacy = privacy
         self.helpers = RemoteWorkerSelector(penalties)
         self.runner = JobRunner(here, calls, world, self.helpers, self._served, privacy)
-        self.models = SharedModels(PublishedModels(here), self.runner)
+        published = PublishedModels(here)
+        self._interfaces = HelperInterfaces(published, calls)
+        self.models = SharedModels(published, self.runner)
         """The interface through which this device's sensors and programs run models by name."""
+        self._consultant: Consultant | None = None
+        self.on_teacher_answer: Callable[[TeacherAnswer], None] = lambda _: None
+        """Gets each usable answer of the teacher, before it is published. It must neither block nor raise."""
 
     async def stop(self) -> None:
         """Stop the workers."""
         await asyncio.gather(*(client.stop() for client in self._clients))
 
     def problems(self) -> Iterator[ProblemFinding]:
-        """Yield what is wrong with the inputs and the results of last stages."""
+        """Yield what is wrong with helpers, and with the inputs and the results of last stages."""
+        yield from (miss.problem for miss in self.runner.lasting_misses())
+        if self._consultant is not None:
+            yield from self._consultant.problems()
         if self._stage_inputs is not None:
             yield from self._stage_inputs.problems()
         for served in self._served:
             yield from served.problems()
 
-    def offered(self) -> frozenset[str]:
-        """Return the ids of the models and stages that this device offers to other devices."""
-        return frozenset(served.id for served in self._served if served.offer() is not None)
+    def offered(self) -> frozenset[tuple[str, str, bool]]:
+        """Return the parts of this device's offers whose change other devices must learn at once."""
+        offers = (served.offer() for served in self._served)
+        return frozenset((each.id, each.version, each.jpeg) for each in offers if each is not None)
 
     @property
     def shares(self) -> list[str]:
@@ -164,6 +177,7 @@ class OffloadManager:
         own: FailoverClient,
         origin: Callable[[Any], InputOrigin],
         features: Features,
+        picture: Callable[[], PictureAtSize | None],
     ) -> OffloadingClient:
         """Create the offloading client, with the plan that `[ask]` selects.
 
@@ -172,7 +186,9 @@ class OffloadManager:
             own: Runs the device's own model.
             origin: Returns the capture time and age of an input, given the result of `fill`.
             features: The model's features, which may provide an uncertainty measure.
+            picture: Returns the picture behind the input that was just filled, if it is one.
         """
+        self._consultant = consultant = Consultant(ask, self.runner, self.helpers, self._interfaces)
         plan: OffloadPlan
         if ask.stages:
             plan = StagedPlan(self.runner, ask.stages)
@@ -181,15 +197,15 @@ class OffloadManager:
         elif ask.teacher is not None:
             doubt = features.doubt if isinstance(features, KnowsDoubt) else margin_doubt
             plan = StudentFirstPlan(
-                self._device, self.runner, ask.teacher, ask.teacher_share, doubt
+                self._device, consultant, ask.teacher, ask.teacher_share, doubt, self._pass_on
             )
         elif ask.gate is not None:
-            plan = ExpertsPlan(self.runner, ask.gate, ask.experts, ask.experts_at_once)
+            plan = ExpertsPlan(consultant, ask.gate, ask.experts, ask.experts_at_once)
         else:
             plan = LowestLatencyPlan(self.runner)
 
         self._client = OffloadingClient(
-            own, self._manifest, plan, ask.deadline_ms, origin, ask.decide_at
+            own, self._manifest, plan, ask.deadline_ms, origin, ask.decide_at, picture
         )
         return self._client
 
@@ -237,6 +253,9 @@ class OffloadManager:
 
     # Internal.
 
+    def _pass_on(self, answer: TeacherAnswer) -> None:
+        self.on_teacher_answer(answer)
+
     def _manifest(self) -> Manifest | None:
         """Return the manifest of the version that `[model]` runs; None if none runs or it cannot be offloaded."""
         active = self._active(self._main)
@@ -256,7 +275,7 @@ class OffloadManager:
         return (
             OffloadedModelStatus(devices={}, why_not=why_not)
             if why_not
-            else describe(wanted, self._ranked)
+            else describe(wanted, self._ranked, self.runner.lasting_misses())
         )
 
     def _ranked(self, wanted: str) -> list[RemoteWorker]:

@@ -149,4 +149,6 @@ class ModelPicturesPart(Part):
             except ValueError as error:
                 self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
             else:
-                self._inputs.take_picture(picture, arrived_ns)
+                self._inputs.take_picture(
+                    picture, arrived_ns, partial(decode_picture, message.payload)
+                )

@@ -62,7 +62,8 @@ class Calls:
         self.answer = InferenceAnswer(FORM, (StageReport("b", "m", "1", 0.0, 0.1),))
 
     def serve(self, service, handler, *, binary):
-        self.handler = handler
+        if service == "infer":
+            self.handler = handler
 
     async def call(
         self, to, service, payload, *, deadline_ms, binary, grace_s, repeatable, reroute

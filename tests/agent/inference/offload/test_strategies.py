@@ -4,13 +4,17 @@ import asyncio
 import time
 from random import Random
 from types import SimpleNamespace
-from typing import NamedTuple
 
 import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.backend import InferenceError, TensorInfo
-from flockmq_agent.inference.engine.results import InputRefused, ModelInfo
+from flockmq_agent.inference.engine.results import (
+    InferenceResult,
+    InputRefused,
+    ModelInfo,
+    Provenance,
+)
 from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.strategies.base import answer_with_fallback
 from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
@@ -164,22 +168,13 @@ async def test_inputs_by_name_are_asked_of_others_one_row_at_a_time():
 
 
 async def test_experts_are_heard_although_the_own_model_is_slow():
-    class Answer(NamedTuple):
-        output: np.ndarray
+    async def ask_expert(query, name):
+        result = InferenceResult(np.float32([[7.0]]), 0, None, Provenance("b", "1", "full"))
+        return await answer_soon(SimpleNamespace(result=result))
 
-    async def run(job):
-        if job["model"] == "gate":
-            return SimpleNamespace(values=lambda: np.float32([[1.0]]))
-        return await answer_soon(Answer(np.float32([[7.0]])))
-
-    class Asked(dict):
-        def _replace(self, **changes):
-            return Asked(self | changes)
-
-    question = SimpleNamespace(
-        due_s=time.monotonic() + 60, own_ms=60_000.0, job=Asked, result=lambda answer: answer
-    )
-    experts = ExpertsPlan(SimpleNamespace(run=run), "gate", ["east"], 1)
+    consultant = SimpleNamespace(ask_gate=lambda *_: answer_soon(np.ones(1)), ask_expert=ask_expert)
+    question = SimpleNamespace(due_s=time.monotonic() + 60, own_ms=60_000.0)
+    experts = ExpertsPlan(consultant, "gate", ["east"], 1)
     assert (await experts._ask(question)).output == 7.0
 
 

@@ -71,6 +71,7 @@ def result_fields(
     outputs: Mapping[str, Array],
     tensors: Sequence[TensorInfo],
     watched: Collection[str] = (),
+    further: Mapping[str, float] | None = None,
 ) -> ResultFields:
     """Return what a result says about a model's outputs.
 
@@ -82,12 +83,13 @@ def result_fields(
         outputs: The outputs by name, in the order of `tensors`.
         tensors: Their descriptions.
         watched: Classes that are listed whatever their score.
+        further: The scores of more classes, which compete with those of the outputs.
     """
     fields = ResultFields(published_outputs(flat), {}, {}, [])
     values_left, bytes_left = PUBLISHED_VALUES_MAX, OUTPUTS_BYTES_MAX
     for (name, array), tensor in zip(outputs.items(), tensors, strict=True):
         if tensor.classes:
-            fields.classes.update(_best_classes(array, tensor.classes, watched))
+            fields.classes.update(_best_classes(array, tensor.classes, watched, further))
             if _is_replaced(tensor):
                 continue
         data = b"" if array.size > values_left else _as_json(array)
@@ -128,11 +130,19 @@ def _is_replaced(tensor: TensorInfo) -> bool:
     return len(tensor.classes) > OUTPUTS_MAX
 
 
-def _best_classes(array: Array, names: Sequence[str], watched: Collection[str]) -> dict[str, float]:
+def _best_classes(
+    array: Array,
+    names: Sequence[str],
+    watched: Collection[str],
+    further: Mapping[str, float] | None,
+) -> dict[str, float]:
     """Return the best and the watched classes, best first. Several rows, such as a sound's frames, are averaged."""
     if not array.size or array.size % len(names):
         return {}
     scores = array.reshape(-1, len(names)).mean(axis=0, dtype=np.float32)
+    if further:
+        names = (*names, *further)
+        scores = np.append(scores, np.fromiter(further.values(), np.float32))
     found: dict[str, float] = {}
     unseen = {name for name in watched if name in names}
     for at in np.argsort(-scores, kind="stable").tolist():

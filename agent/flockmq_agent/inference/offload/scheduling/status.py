@@ -9,10 +9,11 @@ from flockmq_agent.core.reports.fields import OffloadedModelStatus
 from flockmq_agent.inference.models.manifest import status_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.offload.scheduling.missed_answers import Miss
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
 
 __all__ = ["OffloadTarget", "describe", "offload_targets"]
@@ -82,19 +83,23 @@ def offload_targets(
 
 
 def describe(
-    target: OffloadTarget, ranked: Callable[[str], list[RemoteWorker]]
+    target: OffloadTarget, ranked: Callable[[str], list[RemoteWorker]], misses: Sequence[Miss] = ()
 ) -> OffloadedModelStatus:
     """Return a target's remote workers with their expected latencies, and the reason if none is used.
 
     Args:
         target: The model or stage.
         ranked: Returns the remote workers that offer an id or a name, lowest expected latency first.
+        misses: The workers whose recent answers were all unusable or late.
     """
     if target.why_not:
         return OffloadedModelStatus(devices={}, why_not=target.why_not)
-    workers = ranked(target.id)
+    failing = {miss.device: miss.reason for miss in misses if miss.model == target.name}
+    workers = [worker for worker in ranked(target.id) if worker.device not in failing]
     why_not = ""
-    if len(workers) < target.devices:
+    if failing and len(workers) < target.devices:
+        why_not = "; ".join(f"{device}: {reason}" for device, reason in failing.items())
+    elif len(workers) < target.devices:
         other_versions = len(ranked(target.name)) >= target.devices
         few = (
             "one other device shares it, and two are needed"

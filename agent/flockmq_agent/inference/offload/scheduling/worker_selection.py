@@ -28,9 +28,10 @@ from flockmq_agent.inference.offload.limits import (
     SUSPECT_MAX_S,
 )
 from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
+from flockmq_agent.inference.offload.scheduling.missed_answers import Miss, MissedAnswers
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.messages import Offer, Resources
 
@@ -65,6 +66,10 @@ class RemoteWorker(NamedTuple):
     waiting: int
     is_timed: bool = True
     """Whether `expected_ms` is based on any measurement."""
+    overhead_ms: float = 0.0
+    """The part of `expected_ms` that the request and the answer spend on their way."""
+    has_missed: bool = False
+    """Whether the last request for this model got no usable answer."""
 
 
 @dataclass(slots=True)
@@ -101,6 +106,7 @@ class RemoteWorkerSelector:
         self._known: dict[str, _WorkerStats] = {}
         self._offers: dict[str, dict[str, tuple[Offer, float]]] = {}
         """Offer and penalty, keyed by model id or name and then by device. A device appears once, so it votes once."""
+        self.misses = MissedAnswers()
 
     def update(self, resources: Iterable[tuple[str, Resources]]) -> None:
         """Replace all offers with the offers in the resource reports of the live devices."""
@@ -146,8 +152,16 @@ class RemoteWorkerSelector:
                 recent = now_s - stats.waiting_s < RECENT_S
                 waiting = max(stats.in_flight, stats.waiting if recent else offer.waiting)
             expected_ms = overhead_ms + offer.ms * (waiting + 1) + penalty_ms
-            candidates.append(RemoteWorker(device, offer, expected_ms, waiting, is_timed))
+            has_missed = self.misses.latest(device, offer.name) is not None
+            candidates.append(
+                RemoteWorker(device, offer, expected_ms, waiting, is_timed, overhead_ms, has_missed)
+            )
         return sorted(candidates, key=lambda worker: (worker.expected_ms, worker.device))
+
+    def offered_version(self, device: str, name: str) -> str:
+        """Return the version of a model or stage that a device offers; empty if it offers none."""
+        offered = self._offers.get(name, {}).get(device)
+        return offered[0].version if offered is not None else ""
 
     @staticmethod
     def choose(ranked: list[RemoteWorker]) -> RemoteWorker | None:
@@ -198,6 +212,18 @@ class RemoteWorkerSelector:
         stats.failures += 1
         pause_s = min(BAN_MAX_S, BAN_FIRST_S * 2.0 ** min(stats.failures - 1, 16))
         stats.banned_until_s, stats.reason = now_s + pause_s, reason
+
+    def on_passed_over(
+        self, name: str, too_slow: Sequence[RemoteWorker], left_ms: float, now_s: float
+    ) -> None:
+        """Record that a model was not asked, since its workers are suspended, or `too_slow` for the time left."""
+        expected_ms = {worker.device: worker.expected_ms for worker in too_slow}
+        for device, (offer, _) in self._offers.get(name, {}).items():
+            if device in expected_ms:
+                reason = f"it needs {expected_ms[device]:.0f} ms, and deadline_ms in [ask] leaves {left_ms:.0f}"
+                self.misses.add(Miss(device, name, offer.version, reason, now_s, is_late=True))
+            elif (miss := self.misses.latest(device, name)) is not None:
+                self.misses.add(miss._replace(at_s=now_s, times=1))
 
     def on_wrong_answer(self, device: str, now_s: float) -> None:
         """Suspend a device that gave a wrong answer, with exponential back-off."""

@@ -21,6 +21,7 @@ from flockmq_agent.inference.offload.serving.worker_queue import (
     WorkerQueue,
     WorkerQueueFullError,
 )
+from flockmq_agent.inference.offload.wire.jpeg import decode_jpeg, load_codec
 from flockmq_agent.inference.offload.wire.messages import (
     DelegatedDecision,
     Failure,
@@ -28,6 +29,7 @@ from flockmq_agent.inference.offload.wire.messages import (
     StageReport,
     StreamStep,
 )
+from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.inference.offload.wire.tensors import (
     InvalidTensorError,
     PackedTensor,
@@ -125,6 +127,8 @@ class ServedModel:
         self._usual = LatencyEstimate(forgets=True)
         self._inferring: asyncio.Task[_TimedInference | JobRefusedError] | None = None
         """The current or most recent inference task."""
+        self._has_codec: asyncio.Future[bool] | None = None
+        """The loading of the JPEG codec, which begins with the first offer of a model of pictures."""
         self.served = 0
         """Number of answered requests from other devices."""
         self.refused: dict[Failure, int] = {}
@@ -188,10 +192,42 @@ class ServedModel:
         manifest = self.manifest
         if manifest is None or self.why_not:
             return None
+        takes_jpeg = self._takes_jpeg(manifest)
+        if self._has_codec is not None and not self._has_codec.done():
+            return None  # callers would begin with tensors, which a slow link delivers too late
         usual_ms = self._usual.ms(time.monotonic())
         return Offer(
-            _id(manifest), self.name, manifest.version, usual_ms, self._queue.waiting, self.streams
+            _id(manifest),
+            self.name,
+            manifest.version,
+            usual_ms,
+            self._queue.waiting,
+            self.streams,
+            takes_jpeg,
         )
+
+    def _takes_jpeg(self, manifest: Manifest) -> bool:
+        """Return whether callers may send pictures as JPEG, and start loading the codec if they would."""
+        if self.stage or not manifest.plain or ModelInterface.of(manifest).layout is None:
+            return False
+        if self._has_codec is None:
+            self._has_codec = asyncio.get_running_loop().run_in_executor(None, load_codec)
+        return self._has_codec.done() and self._has_codec.result()
+
+    async def input_from_jpeg(self, data: bytes) -> PackedTensor:
+        """Return a JPEG picture as the input of the running version. Raises JobRefusedError."""
+        manifest = self.manifest
+        if manifest is None or not self._takes_jpeg(manifest):
+            raise JobRefusedError("unknown", f"{self.name} takes no JPEG on {self._device} now")
+        interface = ModelInterface.of(manifest)
+        layout = interface.layout
+        assert layout is not None, "it takes pictures"
+        try:
+            return await asyncio.to_thread(
+                lambda: interface.tensor_of(decode_jpeg(data, (layout.height, layout.width)))
+            )
+        except (InvalidTensorError, InputRefused) as error:
+            raise JobRefusedError("invalid", str(error)) from None
 
     async def run(
         self,

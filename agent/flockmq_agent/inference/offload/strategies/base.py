@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.runner import JobResult
     from flockmq_agent.inference.offload.wire.messages import DelegatedDecision
@@ -43,6 +44,7 @@ class OffloadQuery:
         captured_s: When the reading was captured, on the monotonic clock.
         due_s: The deadline, on the same clock.
         purpose: Set if another device is to publish the decision.
+        picture: The picture behind the input; None if the input is not known to be one.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class OffloadQuery:
         captured_s: float,
         due_s: float,
         purpose: DelegatedDecision | None = None,
+        picture: PictureAtSize | None = None,
     ) -> None:
         self.manifest = manifest
         self.info = info
@@ -65,6 +68,7 @@ class OffloadQuery:
         self.captured_s = captured_s
         self.due_s = due_s
         self.purpose = purpose
+        self.picture = picture
 
     @property
     def size_bytes(self) -> int:

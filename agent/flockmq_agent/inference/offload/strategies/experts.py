@@ -1,7 +1,8 @@
 """Mixture of experts: a small local model, the gate, selects and weights expert models on other devices.
 
-The gate gets the same input as the device's model, and returns a weight for each expert. The result is the weighted
-mean of the experts' answers. An expert that is late or fails is omitted, and the remaining weights are renormalised.
+The gate sees what the device's model sees, and returns a weight for each expert. The result is the weighted mean of
+the experts' answers, class by class. An expert that is late or fails is omitted, and the remaining weights are
+renormalised.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import InferenceResult
-    from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
+    from flockmq_agent.inference.offload.other_models.consultant import Consultant
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
 __all__ = ["ExpertsPlan"]
@@ -35,14 +36,16 @@ class ExpertsPlan(OffloadPlan):
     """Queries the experts with the highest gate weights.
 
     Args:
-        runner: Runs the gate and sends the requests.
+        consultant: Asks the gate and the experts.
         gate: The name of the gate model, which this device runs.
         experts: The names of the experts, in the order of the gate's output.
         at_once: Number of experts that are queried for each input.
     """
 
-    def __init__(self, runner: JobRunner, gate: str, experts: Sequence[str], at_once: int) -> None:
-        self._runner = runner
+    def __init__(
+        self, consultant: Consultant, gate: str, experts: Sequence[str], at_once: int
+    ) -> None:
+        self._consultant = consultant
         self._gate = gate
         self._experts = experts
         self._at_once = at_once
@@ -52,15 +55,10 @@ class ExpertsPlan(OffloadPlan):
         return await answer_with_fallback(query, self._ask(query))
 
     async def _ask(self, query: OffloadQuery) -> InferenceResult:
-        job = query.job(model=self._gate)._replace(here=1, purpose=None)
-        gate = await self._runner.run(job)
-        weights = gate.values().ravel()
-        if len(weights) != len(self._experts):
-            text = f"the gate {self._gate} returns {len(weights)} weights for {len(self._experts)} experts"
-            raise JobRefusedError("failed", text)
+        weights = await self._consultant.ask_gate(query, self._gate)
         chosen = [int(i) for i in np.argsort(-weights)[: self._at_once] if weights[i] > 0]
         requests = {
-            asyncio.ensure_future(self._ask_expert(query, job, self._experts[i])): float(weights[i])
+            asyncio.ensure_future(self._ask_expert(query, self._experts[i])): float(weights[i])
             for i in chosen
         }
         if not requests:
@@ -80,10 +78,8 @@ class ExpertsPlan(OffloadPlan):
             raise JobRefusedError("late", "no expert has answered")
         return _combined(answers)
 
-    async def _ask_expert(
-        self, query: OffloadQuery, job: InferenceJob, name: str
-    ) -> InferenceResult:
-        return query.result(await self._runner.run(job._replace(model=name, here=0)))
+    async def _ask_expert(self, query: OffloadQuery, name: str) -> InferenceResult:
+        return (await self._consultant.ask_expert(query, name)).result
 
 
 def _combined(answers: list[tuple[float, InferenceResult]]) -> InferenceResult:
@@ -93,4 +89,12 @@ def _combined(answers: list[tuple[float, InferenceResult]]) -> InferenceResult:
         sum(result.output * np.float32(weight / total) for weight, result in answers), np.float32
     )
     _, first = max(answers, key=lambda answer: answer[0])
-    return first._replace(output=output)
+    assert first.provenance is not None, "an expert's answer has one"
+    further = [each.provenance.further_classes if each.provenance else {} for _, each in answers]
+    means = {name: 0.0 for scores in further for name in scores}
+    for (weight, result), scores in zip(answers, further, strict=True):
+        lacking = min(0.0, float(result.output.min()), *scores.values())  # see `MappedScores`
+        for name in means:
+            means[name] += scores.get(name, lacking) * weight / total
+    provenance = first.provenance._replace(further_classes=means)
+    return first._replace(output=output, provenance=provenance)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import bisect
 import math
-import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +12,7 @@ import numpy as np
 from flockmq_agent.inference.engine.results import Provenance
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.strategies.base import OffloadPlan
+from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import InferenceResult
-    from flockmq_agent.inference.offload.runner import JobRunner
+    from flockmq_agent.inference.offload.other_models.consultant import Consultant
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
 __all__ = ["StudentFirstPlan", "UncertaintySampler", "margin_doubt"]
@@ -70,25 +70,28 @@ class StudentFirstPlan(OffloadPlan):
 
     Args:
         device: This device's id.
-        runner: Sends the requests to the teacher.
+        consultant: Asks the teacher.
         teacher: The name of the larger model.
         share: The maximum fraction of inputs that are sent to the teacher.
         doubt: Returns the uncertainty of an output; larger is less certain.
+        on_answer: Gets each usable answer of the teacher.
     """
 
     def __init__(
         self,
         device: str,
-        runner: JobRunner,
+        consultant: Consultant,
         teacher: str,
         share: float,
         doubt: Callable[[FloatArray], float],
+        on_answer: Callable[[TeacherAnswer], None] = lambda _: None,
     ) -> None:
         self._device = device
-        self._runner = runner
+        self._consultant = consultant
         self._teacher = teacher
         self._sampler = UncertaintySampler(share)
         self._doubt = doubt
+        self._on_answer = on_answer
 
     async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`. The student's answer is used if the teacher does not answer in time."""
@@ -98,14 +101,16 @@ class StudentFirstPlan(OffloadPlan):
         )
         if not self._is_unsure(own.output):
             return student
-        ranked = self._runner.ranked(self._teacher, query.size_bytes)
-        if not ranked or ranked[0].expected_ms > (query.due_s - time.monotonic()) * 1000:
-            return student
         try:
-            answered = await self._runner.run_remotely(query.job(model=self._teacher))
-            return query.result(answered)
+            result, best = await self._consultant.ask_teacher(query, self._teacher)
         except JobRefusedError:
             return student
+        assert result.provenance is not None, "it comes from another device"
+        scores, version = result.output.ravel(), result.provenance.version
+        self._on_answer(
+            TeacherAnswer(query.manifest, query.values, scores, best, self._teacher, version)
+        )
+        return result
 
     def _is_unsure(self, output: FloatArray) -> bool:
         """Return whether the teacher should be asked."""

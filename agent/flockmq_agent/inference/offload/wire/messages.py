@@ -67,6 +67,8 @@ class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """Time since the capture of the reading."""
     purpose: DelegatedDecision | None = None
     stream: StreamStep | None = None
+    jpeg: bool = False
+    """Whether a JPEG file follows in place of the tensor, which then describes its RGB pixels. See `Offer.jpeg`."""
 
 
 class StageReport(msgspec.Struct, frozen=True):

@@ -1,0 +1,49 @@
+"""Gives an RGB picture the layout and the scaling that a model's package describes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import Array
+from flockmq_agent.inference.engine.tensors.image_input import picture_layout
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.backend import TensorInfo
+
+__all__ = ["PictureAtSize", "picture_as_input", "resized", "says_how_to_scale"]
+
+PictureAtSize: TypeAlias = Callable[[tuple[int, int]], Array]
+"""Returns one picture as RGB, stretched to any height and width. It may take milliseconds, so call it in a thread."""
+
+LUMA: Final = np.array([[0.299], [0.587], [0.114]], np.float32)
+"""The shares of red, green and blue in grey (ITU-R BT.601), as in Pillow and OpenCV."""
+
+
+def says_how_to_scale(tensor: TensorInfo) -> bool:
+    """Return whether an input's values follow from pixels: by its package, or because it takes them as they are."""
+    return bool(tensor.pixels) or tensor.dtype == "uint8"
+
+
+def resized(picture: Array, size: tuple[int, int]) -> Array:
+    """Stretch a picture to a height and a width, by nearest neighbours, which needs no OpenCV."""
+    if picture.shape[:2] == size:
+        return picture
+    rows, columns = (np.arange(size[axis]) * picture.shape[axis] // size[axis] for axis in (0, 1))
+    return picture[np.ix_(rows, columns)]
+
+
+def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
+    """Return an RGB picture as the values of an input that takes pictures."""
+    layout = picture_layout(tensor)
+    assert layout is not None, "the caller has checked it"
+    height, width, channels, channels_first = layout
+    picture = resized(picture, (height, width))  # it may have been made for another version
+    if channels == 1:
+        picture = np.rint(picture @ LUMA).astype(np.uint8)
+    if tensor.pixels:
+        mean, deviation = (np.array(each, np.float32) for each in tensor.pixels)
+        picture = (picture - mean) / deviation
+    return (picture.transpose(2, 0, 1) if channels_first else picture).reshape(tensor.shape)

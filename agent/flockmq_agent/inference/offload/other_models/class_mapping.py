@@ -1,0 +1,86 @@
+"""Translates another model's scores into the classes of the device's own model. This module does no I/O.
+
+Rules and commands read a result by the positions and names of the own model's classes, so classes are matched by name.
+Case, underscores and spaces do not matter. If either package names no classes, they are matched by position.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+if TYPE_CHECKING:
+    import numpy.typing as npt
+
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.inference.engine.usage import Classes
+
+__all__ = ["ClassMapping", "MappedScores", "class_mapping", "comparable_name"]
+
+MAPPINGS_MAX: Final = 128
+"""Number of cached mappings: two versions of each of the 64 experts that `[ask]` may name."""
+
+
+class MappedScores(NamedTuple):
+    """Another model's answer, in terms of the own model."""
+
+    output: FloatArray
+    """The scores in the shape and order of the own output. A class that the other model lacks has 0, or the lowest
+    score if that is negative, as logits may be."""
+    further: dict[str, float]
+    """The scores of the classes that only the other model has."""
+    best: int | None
+    """The position of the best class in `output`; None if it is one of `further`."""
+
+
+class ClassMapping(NamedTuple):
+    """Where each class of another model is among the own model's."""
+
+    positions: npt.NDArray[np.intp]
+    """For each class of the other model: its position among the own ones, or -1."""
+    own_count: int
+    further: tuple[tuple[int, str], ...]
+    """The position and the name of each class that only the other model has."""
+
+    @property
+    def has_common_class(self) -> bool:
+        """Whether the two models share any class."""
+        return len(self.further) < len(self.positions)
+
+    def apply(self, output: FloatArray, shape: tuple[int, ...]) -> MappedScores:
+        """Translate an output into the own `shape`. Several rows, such as a sound's frames, are averaged if need be."""
+        rows = output.reshape(-1, len(self.positions))
+        scores = rows.mean(axis=0, dtype=np.float32)
+        mapped = np.full(shape, min(0.0, float(rows.min())), np.float32)
+        own_rows, is_common = mapped.reshape(-1, self.own_count), self.positions >= 0
+        source = rows if len(rows) == len(own_rows) else scores
+        own_rows[:, self.positions[is_common]] = source[..., is_common]
+        listed: list[float] = scores.tolist()
+        further: dict[str, float] = {}
+        for at, name in self.further:  # a name may occur twice, as "crane" does in ImageNet
+            further[name] = max(listed[at], further.get(name, listed[at]))
+        best = int(self.positions[scores.argmax()])
+        return MappedScores(mapped, further, best if best >= 0 else None)
+
+
+@lru_cache(maxsize=MAPPINGS_MAX)
+def class_mapping(own: Classes, other: Classes) -> ClassMapping:
+    """Match two lists of classes by name. Names that occur several times are matched in their order."""
+    own_names, other_names = own.names(), other.names()
+    unmatched: defaultdict[str, deque[int]] = defaultdict(deque)
+    for at, name in enumerate(own_names):
+        unmatched[comparable_name(name)].append(at)
+    positions = np.full(len(other_names), -1, np.intp)
+    for at, name in enumerate(other_names):
+        if candidates := unmatched[comparable_name(name)]:
+            positions[at] = candidates.popleft()
+    further = tuple((at, name) for at, name in enumerate(other_names) if positions[at] < 0)
+    return ClassMapping(positions, len(own_names), further)
+
+
+def comparable_name(name: str) -> str:
+    """Return a class name in a form in which `Great_White_Shark` equals `great white shark`."""
+    return " ".join(name.replace("_", " ").casefold().split())

@@ -1,0 +1,117 @@
+"""Asks teachers, gates and experts, and returns their answers in terms of the device's own model."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.engine.results import InferenceResult, Provenance
+from flockmq_agent.inference.offload.other_models.class_mapping import MappedScores, class_mapping
+from flockmq_agent.inference.offload.other_models.comparison import describe_assumption
+from flockmq_agent.inference.offload.other_models.question import Question, Role
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.core.config.tables.offload import AskConfig
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
+    from flockmq_agent.inference.offload.runner import InferenceJob, JobResult, JobRunner
+    from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorkerSelector
+    from flockmq_agent.inference.offload.strategies.base import OffloadQuery
+
+__all__ = ["Consultant", "OtherAnswer"]
+
+
+class OtherAnswer(NamedTuple):
+    """The answer of a teacher or an expert."""
+
+    result: InferenceResult
+    """The answer as a result of the device's own model."""
+    best: int | None
+    """The position of the best class among the own model's; None if that lacks the class."""
+
+
+class Consultant:
+    """Asks the other models that `[ask]` names. Each method raises JobRefusedError if there is no usable answer.
+
+    Args:
+        ask: `[ask]` of device.toml.
+        runner: Sends the requests.
+        selector: Knows the helpers.
+        interfaces: Tells what a helper's version takes and gives.
+    """
+
+    def __init__(
+        self,
+        ask: AskConfig,
+        runner: JobRunner,
+        selector: RemoteWorkerSelector,
+        interfaces: HelperInterfaces,
+    ) -> None:
+        self._ask = ask
+        self._runner = runner
+        self._selector = selector
+        self._interfaces = interfaces
+        self._assumptions: dict[str, str] = {}
+        """By model: what its last answer was assumed to mean, since its package does not say it."""
+
+    async def ask_teacher(self, query: OffloadQuery, name: str) -> OtherAnswer:
+        """Ask a teacher on another device, unless none is expected to answer in time."""
+        ranked, now_s = self._runner.ranked(name, query.size_bytes), time.monotonic()
+        left_ms = max(0.0, (query.due_s - now_s) * 1000)
+        if not ranked or ranked[0].expected_ms > left_ms:
+            self._selector.on_passed_over(name, ranked, left_ms, now_s)
+            raise JobRefusedError("late", f"no device is expected to answer for {name} in time")
+        question, job = self._question(query, name, "teacher")
+        return self._translate(query, name, question, await self._runner.run_remotely(job))
+
+    async def ask_expert(self, query: OffloadQuery, name: str) -> OtherAnswer:
+        """Ask an expert, on this or another device."""
+        if not self._runner.ranked(name, 0):
+            self._selector.on_passed_over(name, (), 0.0, time.monotonic())
+        question, job = self._question(query, name, "expert")
+        return self._translate(query, name, question, await self._runner.run(job))
+
+    async def ask_gate(self, query: OffloadQuery, name: str) -> FloatArray:
+        """Return the weight of each expert, from the gate on this device."""
+        _, job = self._question(query, name, "gate")
+        return (await self._runner.run(job._replace(here=1))).values().ravel()
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a note for each model whose answers cannot be checked against its package."""
+        for name, assumption in self._assumptions.items():
+            if assumption:
+                yield ProblemFinding(
+                    "model", f"the answers of {name} may be misread", assumption,
+                    f"pack {name} with that, and publish it", NOTE, about=f"{name}/package",
+                )  # fmt: skip
+
+    def _question(
+        self, query: OffloadQuery, name: str, role: Role
+    ) -> tuple[Question, InferenceJob]:
+        question = Question(
+            ModelInterface.of(query.manifest), query.picture, role, self._interfaces, self._ask
+        )
+        return question, query.job(model=name)._replace(adapter=question)
+
+    def _translate(
+        self, query: OffloadQuery, name: str, question: Question, answered: JobResult
+    ) -> OtherAnswer:
+        own, other, output = ModelInterface.of(query.manifest), question.asked, answered.values()
+        assert other is not None, "it has answered"
+        self._assumptions[name] = describe_assumption(own, other)
+        if own.classes is None or other.classes is None:
+            scores = MappedScores(output, {}, int(output.argmax()))
+        else:
+            scores = class_mapping(own.classes, other.classes).apply(output, own.output.shape)
+        step = answered.steps[-1]
+        provenance = Provenance(
+            step.device, step.version, answered.kind, further_classes=scores.further
+        )
+        result = InferenceResult(scores.output, int(step.ran_ms * 1e6), query.info, provenance)
+        return OtherAnswer(result, scores.best)
