@@ -1,0 +1,285 @@
+"""The events and objects that amqtt's plugins have got since release 0.6.0."""
+
+import asyncio
+import ssl
+from typing import ClassVar
+
+import pytest
+from amqtt.adapters import StreamReaderAdapter, StreamWriterAdapter
+from amqtt.broker import RetainedApplicationMessage
+from amqtt.plugins.base import BasePlugin, BaseTopicPlugin
+from amqtt.session import IncomingApplicationMessage, Session
+
+from flockmq_broker.mqtt import packets
+from tests.agent.fleet.network.embedded_amqtt.devices import (
+    ANONYMOUS,
+    client_at,
+    configured,
+    device_with,
+    port_of,
+    publish,
+)
+from tests.broker.bridge.certificates import Authority
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.virtual_time
+
+WORKER = {"client_id": "worker", "clean": False}
+
+
+class Recorder(BasePlugin):
+    latest = None
+
+    def __init__(self, context):
+        super().__init__(context)
+        self.events, self.messages, self.packets, self.retained = [], [], [], []
+        Recorder.latest = self
+
+    async def on_broker_client_connected(self, client_id, client_session):
+        self.session = client_session
+        self.events.append(("connected", client_id, client_session.transitions.state))
+
+    async def on_broker_client_disconnected(self, client_id, client_session):
+        assert self.context.get_session(client_id) is client_session
+        self.events.append(("disconnected", client_id, client_session.transitions.state))
+
+    async def on_broker_client_subscribed(self, client_id, topic, qos):
+        self.events.append(("subscribed", client_id, topic, qos))
+
+    async def on_broker_client_unsubscribed(self, client_id, topic):
+        self.events.append(("unsubscribed", client_id, topic))
+
+    async def on_broker_message_received(self, *, client_id, message):
+        self._note("received", client_id, message)
+
+    async def on_broker_message_broadcast(self, *, client_id, message):
+        self._note("broadcast", client_id, message)
+
+    def _note(self, event, client_id, message):
+        if not message.topic.startswith(("flock/", "local/")):
+            self.message = message
+            self.messages.append((event, client_id, message.topic, bytes(message.data)))
+
+    async def on_broker_retained_message(self, *, client_id, retained_message):
+        if not retained_message.topic.startswith(("flock/", "local/")):
+            self.retained.append((client_id, retained_message.topic, bytes(retained_message.data)))
+
+    async def on_mqtt_packet_received(self, *, packet, session=None):
+        self.packets.append(("in", type(packet).__name__, session and session.client_id))
+
+    async def on_mqtt_packet_sent(self, *, packet, session=None):
+        self.packets.append(("out", type(packet).__name__, session and session.client_id))
+
+
+class Taboo(BaseTopicPlugin):
+    topics: ClassVar = {"taboo"}
+
+    async def topic_filtering(self, *, session=None, topic=None, action=None):
+        return topic not in self.topics
+
+
+class StoredValues(BasePlugin):
+    """Restores values as amqtt's SessionDBPlugin does."""
+
+    async def on_broker_post_start(self):
+        assert not self.context.subscriptions
+        assert not list(self.context.sessions)
+        for topic in "t/old", "t/only":
+            value = RetainedApplicationMessage(None, topic, b"plugin", 1)
+            self.context.retained_messages[topic] = value
+
+
+def recording(*more, **listeners):
+    plugins = {f"{__name__}.{each}": {} for each in ("Recorder", *more)}
+    return configured({ANONYMOUS: {}} | plugins, **listeners)
+
+
+async def test_session_has_the_login_and_follows_its_client(tmp_path):
+    login = {"username": "anna", "password": b"secret", "keep_alive_s": 30}
+    async with device_with(tmp_path, text=recording()) as device:
+        plugin, context = Recorder.latest, Recorder.latest.context
+        async with client_at(device, "a/#", 1, will=("w", b"gone", 1, True), **login, **WORKER):
+            await asyncio.sleep(0.1)
+            session = plugin.session
+            assert isinstance(session, Session)
+            assert (session.username, session.password) == ("anna", "secret")
+            assert (session.clean_session, session.keep_alive, session.parent) == (False, 30, 0)
+            assert (session.will_flag, session.will_topic) == (True, "w")
+            assert (session.will_message, session.will_qos, session.will_retain) == (
+                b"gone",
+                1,
+                True,
+            )
+            assert (session.remote_address, session.is_anonymous) == ("127.0.0.1", True)
+            assert session.remote_port
+            assert session.last_connect_time
+            assert list(context.sessions) == [session]
+            assert context.subscriptions == {"a/#": [(session, 1)]}
+            session.attributes["note"] = 1
+        await asyncio.sleep(3)
+        assert context.get_session("worker").last_disconnect_time
+        async with client_at(device, **login, **WORKER) as worker:
+            await asyncio.sleep(0.1)
+            assert (plugin.session.parent, plugin.session.attributes) == (1, {"note": 1})
+            assert context.subscriptions["a/#"][0][0] is plugin.session
+            worker.send(packets.encode_unsubscribe(2, ["a/#"]))
+            await asyncio.sleep(0.1)
+            assert not context.subscriptions
+        await asyncio.sleep(0.1)
+        async with client_at(device, "b", client_id="worker"):
+            await asyncio.sleep(0.1)
+        await until(lambda: not list(context.sessions), "the end of the clean session")
+        assert not context.subscriptions
+    visit = [("connected", "worker", "connected"), ("disconnected", "worker", "disconnected")]
+    assert plugin.events[::3] == visit[:1] * 3
+    assert plugin.events[2::3] == visit[1:] * 3
+    assert plugin.events[1::3] == [
+        ("subscribed", "worker", "a/#", 1),
+        ("unsubscribed", "worker", "a/#"),
+        ("subscribed", "worker", "b", 2),
+    ]
+
+
+async def test_session_has_the_certificate(tmp_path):
+    authority = Authority(tmp_path)
+    certificate, key = map(str, authority.issue("amqtt", "127.0.0.1"))
+    listener = {"ssl": True, "cafile": str(authority.path), "certfile": certificate, "keyfile": key}
+    tls = ssl.create_default_context(cafile=authority.path)
+    tls.load_cert_chain(*authority.issue("board"))
+    async with (
+        device_with(tmp_path, text=recording(tls=listener)) as device,
+        client_at(device, port=port_of(device, "tls"), tls=tls),
+    ):
+        await asyncio.sleep(0.1)
+        assert "board" in str(Recorder.latest.session.ssl_object.getpeercert()["subject"])
+
+
+async def test_each_message_is_received_once_and_broadcast_if_it_is_allowed(tmp_path):
+    async with (
+        device_with(tmp_path, text=recording("Taboo")) as device,
+        client_at(device, "t", client_id="c") as client,
+    ):
+        await device.publish("t", b"fleet")
+        await asyncio.sleep(0.1)
+        client.send(publish("taboo", b"1"), publish("$shadow/c/get", b"2"))
+        client.send(publish("t", b"3", 2, retain=True, packet_id=7))
+        await asyncio.sleep(1)
+    plugin = Recorder.latest
+    assert plugin.messages == [
+        ("received", "flockmq", "t", b"fleet"),
+        ("broadcast", "flockmq", "t", b"fleet"),
+        ("received", "c", "taboo", b"1"),
+        ("received", "c", "$shadow/c/get", b"2"),
+        ("received", "c", "t", b"3"),
+        ("broadcast", "c", "t", b"3"),
+    ]
+    assert isinstance(plugin.message, IncomingApplicationMessage)
+    assert (plugin.message.packet_id, plugin.message.qos, plugin.message.retain) == (7, 2, True)
+    assert plugin.message.publish_packet.retain_flag
+
+
+async def test_packets_are_amqtts_objects(tmp_path):
+    async with (
+        device_with(tmp_path, text=recording()) as device,
+        client_at(device, "t", 1, client_id="c") as client,
+    ):
+        client.send(publish("t", b"1", 1))
+        await asyncio.sleep(0.1)
+        client.send(packets.PINGREQ_PACKET)
+        await asyncio.sleep(0.1)
+        client.send(packets.DISCONNECT_PACKET)
+        await asyncio.sleep(0.1)
+    seen = Recorder.latest.packets
+    assert [each[1:] for each in seen if each[0] == "in"] == [("ConnectPacket", None)] + [
+        (f"{name}Packet", "c")
+        for name in ("Subscribe", "Publish", "Puback", "PingReq", "Disconnect")
+    ]
+    assert sorted(each[1:] for each in seen if each[0] == "out") == [
+        (f"{name}Packet", "c") for name in ("Connack", "PingResp", "Puback", "Publish", "Suback")
+    ]
+
+
+async def test_retained_values_and_messages_for_absent_clients_are_announced(tmp_path):
+    async with device_with(tmp_path, text=recording()) as device:
+        async with client_at(device, "job", **WORKER) as worker:
+            worker.send(publish("own", b"1", 1, retain=True))
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(0.1)
+        await device.publish("fleet", b"2", qos=1, retain=True)
+        await device.publish("job", b"3", qos=1)
+        await asyncio.sleep(1)
+    assert Recorder.latest.retained == [
+        (None, "own", b"1"),
+        (None, "fleet", b"2"),
+        ("worker", "job", b"3"),
+    ]
+
+
+async def test_plugins_values_and_dollar_topics_stay_among_amqtts_clients(tmp_path):
+    async with device_with(tmp_path, text=recording("StoredValues")) as device:
+        context = Recorder.latest.context
+        await device.publish("t/old", b"fleet", qos=1, retain=True)
+        await context.retain_message("t/kept", b"1", 1)
+        await asyncio.sleep(0.1)
+        assert context.retained_messages["t/kept"].data == b"1"
+        async with (
+            client_at(device, "t/#") as inside,
+            client_at(device, "$shadow/#") as shadow,
+            client_at(device, "t/#", port=device.port) as outside,
+            client_at(device, "$shadow/#", port=device.port) as no_shadow,
+        ):
+            await context.broadcast_message("$shadow/c/accepted", b"2")
+            await asyncio.sleep(1)
+    assert sorted(inside.got) == [
+        ("t/kept", b"1", 1, True),
+        ("t/old", b"fleet", 1, True),
+        ("t/only", b"plugin", 1, True),
+    ]
+    assert outside.got == [("t/old", b"fleet", 1, True)]
+    assert (shadow.payloads("$shadow/c/accepted"), no_shadow.got) == ([b"2"], [])
+
+
+@pytest.mark.filterwarnings("ignore:`BrokerSysPlugin`")
+async def test_amqtts_statistics_count_its_clients(tmp_path):
+    text = configured({ANONYMOUS: {}, "amqtt.plugins.sys.broker.BrokerSysPlugin": {}})
+    async with device_with(tmp_path, text=text) as device, client_at(device, "$SYS/#", 0) as client:
+        client.send(publish("t", b"1"))
+        await asyncio.sleep(21)
+    (version,) = client.payloads("$SYS/broker/version")
+    assert version.startswith(b"aMQTT version")
+    for name in "clients/connected", "messages/publish/received", "messages/subscriptions/count":
+        assert client.payloads(f"$SYS/broker/{name}") == [b"1"]
+
+
+async def test_right_that_a_plugin_withdraws_ends_without_a_new_login(tmp_path, monkeypatch):
+    async with (
+        device_with(tmp_path, text=recording("Taboo")) as device,
+        client_at(device, "t") as inside,
+        client_at(device, "t", port=device.port) as outside,
+    ):
+        for topics in set(), {"t"}:
+            monkeypatch.setattr(Taboo, "topics", topics)
+            inside.send(publish("t", b"in"))
+            outside.send(publish("t", b"out"))
+            await asyncio.sleep(3)
+    assert sorted(inside.payloads("t")) == [b"in", b"out"]
+    assert sorted(outside.payloads("t")) == [b"in", b"out", b"out"]
+
+
+async def test_external_listener_serves_the_streams_of_a_plugin(tmp_path):
+    async def connected(reader, writer):
+        broker = Recorder.latest.context._broker_instance
+        streams = StreamReaderAdapter(reader), StreamWriterAdapter(writer)
+        await broker.external_connected(*streams, "web")
+
+    async with (
+        device_with(tmp_path, text=recording(web={"type": "external"})) as device,
+        await asyncio.start_server(connected, "127.0.0.1", 0) as server,
+    ):
+        async with client_at(device, "t", port=server.sockets[0].getsockname()[1]) as client:
+            client.send(publish("t", bytes(1000), 1, retain=True))
+            await until(lambda: client.got, "its message")
+            assert device.node.retained_value("t") == bytes(1000)
+            assert Recorder.latest.session.remote_address == "127.0.0.1"
+        await until(lambda: Recorder.latest.events[-1][0] == "disconnected", "the end")
+        await asyncio.sleep(3)
