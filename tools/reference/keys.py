@@ -35,6 +35,7 @@ ROOTS: Final[dict[type, str]] = {
     inputs.SamplesInput: "inputs: samples",
     inputs.CameraInput: "inputs: camera",
     inputs.PicturesInput: "inputs: pictures",
+    inputs.ObjectsInput: "inputs: objects",
     inputs.NearestInput: "inputs: nearest",
     inputs.GridInput: "inputs: grid",
     HallPlan: "hall file",

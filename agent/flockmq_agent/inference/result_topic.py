@@ -5,6 +5,7 @@ Both a device's own model and the last stage of another device's model publish t
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any, Final
 
 import orjson
@@ -83,14 +84,32 @@ class ResultTopic:
                     "%s: too large to be published: %s", self.name, ", ".join(fields.too_large)
                 )
             self._too_large, self._incomplete = fields.too_large, self._incomplete + 1
+        self._send(message, fields.outputs)
+        return message
+
+    def publish_empty(self, last: Inference) -> None:
+        """Publish a result that says that there is nothing to classify. The classes of the last one get the score 0."""
+        message = Inference(
+            name=self.name,
+            version=last.version,
+            tick_s=time.monotonic(),
+            horizon_s=0.0,
+            forecast=(),
+            latency_ms=0.0,
+            state_age_ms=0.0,
+            at_ms=self._here.now_ms(),
+            classes=dict.fromkeys(last.classes, 0.0),
+        )
+        self._send(message, {})
+
+    def _send(self, message: Inference, outputs: Mapping[str, Any]) -> None:
         try:
             payload = encode(message)
-            if fields.outputs:  # they are valid JSON already, which `encode` would decode again
-                payload = b'%b,"outputs":%b}' % (payload[:-1], orjson.dumps(fields.outputs))
+            if outputs:  # they are valid JSON already, which `encode` would decode again
+                payload = b'%b,"outputs":%b}' % (payload[:-1], orjson.dumps(outputs))
             self._here.node.publish_nowait(self.topic, payload)
         except (NotBelieved, Refused, PayloadInvalid) as error:
             logger.warning("%s: %s was not published: %s", self._here.device, self.topic, error)
-        return message
 
     def problems(self, outputs: Sequence[TensorInfo]) -> Iterator[ProblemFinding]:
         """Yield the problems of a running version with these outputs."""

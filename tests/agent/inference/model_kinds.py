@@ -110,6 +110,20 @@ def tflite_colour_means():
     return graph.finish([x], [y])
 
 
+def tflite_colour_softmax():
+    """Return a classifier whose three classes are the colours."""
+    graph, options = Builder(), schema.SoftmaxOptionsT()
+    x = graph.tensor("input", (1, 8, 8, 3), np.float32)
+    means, y = (graph.tensor(name, (1, 3), np.float32) for name in ("means", "scores"))
+    axes = graph.tensor("axes", (2,), np.int32, data=np.array([1, 2]))
+    options.beta = 10.0
+    graph.operator(OPERATOR.MEAN, [x, axes], [means])
+    graph.operator(
+        OPERATOR.SOFTMAX, [means], [y], options=(schema.BuiltinOptions.SoftmaxOptions, options)
+    )
+    return graph.finish([x], [y])
+
+
 def tflite_quadrupling(dtype, quantised=None, *, is_open=False):
     graph = Builder()
     x, h, y = (

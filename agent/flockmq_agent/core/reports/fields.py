@@ -136,6 +136,8 @@ class WorkerStatus(msgspec.Struct, frozen=True):
 
     pid: int | None = None
     inferences: int = 0
+    unchanged: int = 0
+    """Results that were repeated without an inference, because the picture had not changed."""
     superseded: int = 0
     late: int = 0
     deadline_ms: int = 0

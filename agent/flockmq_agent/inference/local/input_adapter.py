@@ -24,10 +24,12 @@ from flockmq_broker.api.topics import topic_names
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
+    from flockmq_agent.inference.local.picture_input import PictureSource
     from flockmq_agent.inference.loop import InputAge
     from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.reducer import World
@@ -54,6 +56,8 @@ class Trigger(NamedTuple):
     """The age of the message that triggered the model. It counts for commands, but not for the inference's deadline."""
     saved: tuple[Any, FilledInput] | InputRefused | None = None
     """For a queued reading: the model's inputs when it arrived, or why there were none."""
+    revision: int = 0
+    """Equal for triggers between which the inputs have not changed; 0 if that is unknown."""
 
     @property
     def tick_s(self) -> float:
@@ -73,6 +77,8 @@ class FilledInput(NamedTuple):
     """The evidence behind the floor inputs, by which commands judge the result."""
     picture: PictureAtSize | None = None
     """The picture behind the input, for a teacher or an expert."""
+    object: DetectedObject | None = None
+    """The object whose picture is the input."""
 
 
 class AdapterContext(NamedTuple):
@@ -106,6 +112,8 @@ class InputAdapter(ABC):
     """Whether changes of the world trigger the model, rather than this device's sensor."""
     has_step = False
     """Whether windows with a step trigger the model, each of which must give a result."""
+    picture: PictureSource | None = None
+    """The input that takes pictures, if there is one."""
     drives_commands = False
     """Whether commands take the model's results."""
 

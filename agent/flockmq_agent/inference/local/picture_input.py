@@ -11,7 +11,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.error_messages import ValidationExplainer
-from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
+from flockmq_agent.core.config.tables.inputs import PICTURE_TABLES, ObjectsInput
 from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
 from flockmq_agent.inference.engine.tensors.image_input import picture_layout
 from flockmq_agent.inference.engine.tensors.picture_tensor import (
@@ -21,6 +21,8 @@ from flockmq_agent.inference.engine.tensors.picture_tensor import (
 )
 
 if TYPE_CHECKING:
+    from flockmq_agent.contract.messages import DetectedObject
+    from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
     from flockmq_agent.inference.engine.tensors.image_input import PictureLayout
 
@@ -32,8 +34,13 @@ class PictureSource:
 
     def __init__(self, name: str, table: dict[str, Any]) -> None:
         self.setting = f"inputs.{name}"
-        self.config: CameraInput | PicturesInput
-        kind: Any = CameraInput if "camera" in table else PicturesInput
+        self.config: CameraInput | PicturesInput | ObjectsInput
+        if "crop" in table and not _is_crop(table["crop"]):
+            raise ConfigError(
+                f"[model]: {self.setting}: crop = {table['crop']!r:.60} is no region within the picture; write "
+                "[left, top, right, bottom] as shares from 0 to 1, or one share for a square in the centre"
+            )
+        kind: Any = next(kind for key, kind in PICTURE_TABLES.items() if key in table)
         try:
             self.config = msgspec.convert(table, kind)
         except msgspec.ValidationError as error:
@@ -44,6 +51,10 @@ class PictureSource:
         self.captured_ns = 0
         self.at_size: PictureAtSize | None = None
         """The same picture at the size that another model takes."""
+        self.takes_objects = isinstance(self.config, ObjectsInput)
+        self.object: DetectedObject | None = None
+        """The object that the picture shows; None once the last one has left."""
+        self.rest_ms = 0 if isinstance(self.config, ObjectsInput) else self.config.rest_ms
 
     def layout_for(self, tensor: TensorInfo) -> PictureLayout:
         """Return the layout in which an input takes pictures. Raises InputRefused if it takes none."""
@@ -67,3 +78,14 @@ class PictureSource:
             raise InputIncomplete(f"{self.setting}: no picture has arrived yet")
         self.layout_for(tensor)
         return picture_as_input(picture, tensor)
+
+
+def _is_crop(value: Any) -> bool:
+    """Return whether a value of `crop` names a region that lies within the picture and is not empty."""
+    if type(value) in {int, float}:
+        return bool(0 < value <= 1)
+    if not isinstance(value, list | tuple) or len(value) != 4:
+        return False
+    left, top, right, bottom = value
+    are_numbers = all(type(each) in {int, float} for each in value)
+    return are_numbers and 0 <= left < right <= 1 and 0 <= top < bottom <= 1

@@ -54,6 +54,11 @@ class ReadingQueue:
         self.dropped = 0
         """The number of readings for which the queue had no room."""
 
+    @property
+    def waiting(self) -> int:
+        """The number of entries."""
+        return len(self._entries)
+
     def note_reading(self, now_ns: int) -> None:
         """Record the arrival of a reading, which need not make an entry."""
         before_ns, self._heard_ns = self._heard_ns, now_ns

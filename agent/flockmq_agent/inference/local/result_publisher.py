@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from flockmq_agent.inference.engine.tensors.outputs import published_outputs
 
 if TYPE_CHECKING:
+    from flockmq_agent.contract.messages import DetectedObject, Inference
     from flockmq_agent.core.interfaces.features import Features
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.local.input_adapter import Trigger
@@ -26,9 +27,15 @@ class ResultPublisher:
         self._world = world
         self.forecast: tuple[float, ...] = ()
         """The numbers of the newest result."""
+        self._about_object: Inference | None = None
+        """The newest result, if it is about an object."""
 
     def publish(
-        self, decision: Decision[Trigger], version: str | None, learner: Learner | None
+        self,
+        decision: Decision[Trigger],
+        version: str | None,
+        learner: Learner | None,
+        about: DetectedObject | None = None,
     ) -> None:
         """Label and publish a result, unless its version is unknown or the device that computed it has done so."""
         label = learner.recognise(decision) if learner is not None else ""
@@ -51,7 +58,15 @@ class ResultPublisher:
             kind=provenance.kind if provenance is not None else "full",
             further_classes=provenance.further_classes if provenance is not None else None,
             label=label if may_publish else "",
+            object=about,
         )
+        self._about_object = message if about is not None else None
         self.forecast = message.forecast
         if label and not may_publish:
             self._world.own_labels[message.name] = message.at_ms, label
+
+    def withdraw(self) -> None:
+        """Replace a result about an object by one without it, which ends the alerts about its classes."""
+        if self._about_object is not None:
+            self._results.publish_empty(self._about_object)
+            self._about_object, self.forecast = None, ()

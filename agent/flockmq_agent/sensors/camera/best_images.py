@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Sequence
 
-    from flockmq_agent.core.interfaces.images import Renderer
+    from flockmq_agent.core.interfaces.images import Points, Renderer
     from flockmq_agent.sensors.camera.capture.reader import Frame, Picture
     from flockmq_agent.sensors.camera.detection.detections import Box
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["CameraImages"]
+__all__ = ["BestImages", "CameraImages"]
 
 IMPROVEMENT_MIN: Final = 1.1
 """Factor by which an image must beat the previous best, since each costs milliseconds to crop and encode."""
@@ -43,6 +43,37 @@ CUT_OFF: Final = 0.1
 MARGIN: Final = 0.15
 """The margin of a crop around its box, as a share of the box's longer side. Boxes often cut off a head or a hand."""
 WHOLE: Final = (0.0, 0.0, 1.0, 1.0)
+
+
+class BestImages:
+    """Selects the best image of each object in sight, with at most `side_max` pixels on a side."""
+
+    def __init__(self, side_max: int) -> None:
+        self._side_max = side_max
+        self._quality: dict[str, float] = {}
+        """The quality of the best image of each object in sight."""
+        self._improved: dict[str, BestImage] = {}
+        """The images that have improved since the last `take`, by id."""
+        self._checked_ns = 0
+
+    def see(self, frame: Frame, tracks: Sequence[Track], masks: Sequence[Points]) -> None:
+        """Process a frame, given the objects in sight and the regions that must be black."""
+        self._quality = {track.id: self._quality.get(track.id, 0.0) for track in tracks}
+        if frame.captured_ns - self._checked_ns < GAP_NS:
+            return
+        self._checked_ns = frame.captured_ns
+        for track in tracks:
+            quality = track.score * _visible_area(track.box)
+            is_better = quality > IMPROVEMENT_MIN * self._quality[track.id]
+            if is_better and track.seen_ns == frame.captured_ns:
+                self._quality[track.id] = quality
+                crop = _render(frame, masks, _with_margin(track.box, frame.aspect), self._side_max)
+                self._improved[track.id] = BestImage(track.id, track.kind, crop)
+
+    def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
+        """See `SensorImages.take`."""
+        improved, self._improved = self._improved, {}
+        return list(improved.values()), frozenset(self._quality)
 
 
 class CameraImages:
@@ -59,11 +90,7 @@ class CameraImages:
         self.fault = ""
         """See `SensorView.fault`."""
         self._newest: tuple[Frame, Sequence[Track], Counter[tuple[str, int]]] | None = None
-        self._quality: dict[str, float] = {}
-        """The quality of the best image of each object in sight."""
-        self._improved: dict[str, BestImage] = {}
-        """The images that have improved since the last `take`, by id."""
-        self._checked_ns = 0
+        self._best = BestImages(SIDE_MAX)
 
     def configure(self, options: Options, overridden: tuple[str, ...]) -> None:
         """Take other options, and the names of those that come from the setting."""
@@ -72,17 +99,7 @@ class CameraImages:
     def see(self, frame: Frame, tracks: Sequence[Track], crossed: Counter[tuple[str, int]]) -> None:
         """Process a frame, given the objects in sight and the crossings so far by (line, direction)."""
         self._newest = frame, tracks, crossed
-        self._quality = {track.id: self._quality.get(track.id, 0.0) for track in tracks}
-        if frame.captured_ns - self._checked_ns < GAP_NS:
-            return
-        self._checked_ns = frame.captured_ns
-        for track in tracks:
-            quality = track.score * _visible_area(track.box)
-            is_better = quality > IMPROVEMENT_MIN * self._quality[track.id]
-            if is_better and track.seen_ns == frame.captured_ns:
-                self._quality[track.id] = quality
-                crop = self._render(frame, _with_margin(track.box, frame.aspect), SIDE_MAX)
-                self._improved[track.id] = BestImage(track.id, track.kind, crop)
+        self._best.see(frame, tracks, self._geometry.masks)
 
     def newest(self) -> tuple[SensorView, Renderer] | None:
         """See `SensorImages.newest`."""
@@ -97,30 +114,30 @@ class CameraImages:
             self._overridden,
             self.fault,
         )
-        return view, partial(self._render, frame, WHOLE)
+        return view, partial(_render, frame, self._geometry.masks, WHOLE)
 
     def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
         """See `SensorImages.take`."""
-        improved, self._improved = self._improved, {}
-        return list(improved.values()), frozenset(self._quality)
+        return self._best.take()
 
-    def _render(self, frame: Frame, region: Box, side_max: int) -> Picture:
-        """Return a region of a frame, masked and RGB: of the whole frame if there is one, else of the model's input."""
-        whole = frame.whole
-        if whole is None:
-            height = frame.picture.shape[0]
-            size = max(1, round(height * frame.aspect)), height
-            whole = cast("Picture", cv2.resize(frame.picture, size))[..., ::-1]
-        sides = np.array(whole.shape[:2])
-        start = np.floor(region[:2] * sides).astype(int)
-        end = np.ceil(region[2:] * sides).astype(int)
-        part = whole[start[0] : end[0], start[1] : end[1]]
-        picture = cast("Picture", cv2.cvtColor(shrunk(part, side_max), cv2.COLOR_BGR2RGB))
-        scale = np.divide(picture.shape[:2], part.shape[:2])
-        for mask in self._geometry.masks:
-            pixels = (np.fliplr(mask) * sides - start) * scale
-            cv2.fillPoly(picture, [np.fliplr(pixels).round().astype(np.int32)], (0, 0, 0))
-        return picture
+
+def _render(frame: Frame, masks: Sequence[Points], region: Box, side_max: int) -> Picture:
+    """Return a region of a frame, masked and RGB: of the whole frame if there is one, else of the model's input."""
+    whole = frame.whole
+    if whole is None:
+        height = frame.picture.shape[0]
+        size = max(1, round(height * frame.aspect)), height
+        whole = cast("Picture", cv2.resize(frame.picture, size))[..., ::-1]
+    sides = np.array(whole.shape[:2])
+    start = np.floor(region[:2] * sides).astype(int)
+    end = np.ceil(region[2:] * sides).astype(int)
+    part = whole[start[0] : end[0], start[1] : end[1]]
+    picture = cast("Picture", cv2.cvtColor(shrunk(part, side_max), cv2.COLOR_BGR2RGB))
+    scale = np.divide(picture.shape[:2], part.shape[:2])
+    for mask in masks:
+        pixels = (np.fliplr(mask) * sides - start) * scale
+        cv2.fillPoly(picture, [np.fliplr(pixels).round().astype(np.int32)], (0, 0, 0))
+    return picture
 
 
 def _seen(track: Track) -> SeenObject:

@@ -49,7 +49,7 @@ from flockmq_agent.sensors.images.limits import WHOLE_SIDE_MAX
 from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import InputArray
@@ -59,6 +59,8 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.capture.libraries import Open
     from flockmq_agent.sensors.camera.detection.detections import Detection
     from flockmq_agent.sensors.camera.detection.local_detector import Detector
+    from flockmq_agent.sensors.camera.detection.model import DetectionModel
+    from flockmq_agent.sensors.camera.tracking.tracker import Track
 
 
 __all__ = ["CameraSensor", "Options", "make"]
@@ -112,6 +114,8 @@ class CameraSensor:
             from flockmq_agent.sensors.camera.best_images import CameraImages  # noqa: PLC0415 - OpenCV takes 40 MB
 
             self.pictures = CameraImages(options)
+        self.watcher: Callable[[Frame, Sequence[Track], Options], None] | None = None
+        """Gets each whole frame with the objects in sight. Set it before the camera starts."""
         self._gate = MotionGate(options.rest_ns)
         self._sight = SightCheck(options, {})
         self._view_file: ViewFile | None = None
@@ -162,6 +166,11 @@ class CameraSensor:
                     yield observation._replace(
                         counts=tuple((line, way * number) for (line, way), number in counts.items())
                     )
+
+    @property
+    def model(self) -> DetectionModel:
+        """The detection model in use."""
+        return self._detector.model
 
     async def check_model(self) -> None:
         """See `ChecksModel.check_model`."""
@@ -276,7 +285,7 @@ class CameraSensor:
         """Return the function that opens the source, given the width and height of the model's input."""
         opener = partial(self._open_source, self._source, placing=self._detector.model.placing)
         if self._source.kind is not SourceKind.PI_CAMERA:
-            side = 0 if self.pictures is None else WHOLE_SIDE_MAX
+            side = WHOLE_SIDE_MAX if self.pictures or self.watcher else 0
             opener = partial(
                 opener, whole_side=side, cameras=len(_CAMERAS), resolution=self._options.resolution
             )
@@ -348,6 +357,8 @@ class CameraSensor:
         if self.pictures is not None:
             self.pictures.fault = self._sight.state
             self.pictures.see(frame, self._scene.objects, self._scene.crossed)
+        if self.watcher is not None:
+            self.watcher(frame, self._scene.objects, options)
         for observation in self._newest:
             self._counted.update(observation.counts)
         self._decided_or_ended.set()

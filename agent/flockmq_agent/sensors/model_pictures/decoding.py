@@ -9,20 +9,22 @@ import cv2
 import numpy as np
 
 from flockmq_agent.inference.engine.tensors.picture_files import declared_pixels
+from flockmq_agent.sensors.camera.capture.crop import cropped
 from flockmq_agent.sensors.camera.capture.opencv import prepared
 from flockmq_agent.sensors.camera.detection.formats import ImageFit
 
 if TYPE_CHECKING:
+    from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["decode_picture"]
+__all__ = ["decode_picture", "region_at_size"]
 
 PIXELS_MAX: Final = 16_000_000
 """Maximum size of a picture: a phone's photo, which takes 48 MB when decoded."""
 
 
-def decode_picture(data: bytes, size: tuple[int, int]) -> Picture:
-    """Return a file's picture as RGB, stretched to a height and a width. Raises ValueError with the reason."""
+def decode_picture(data: bytes, size: tuple[int, int], crop: Crop | None = None) -> Picture:
+    """Return a region of a file's picture as RGB, stretched to a height and a width. Raises ValueError."""
     try:
         if (pixels := declared_pixels(data)) > PIXELS_MAX:
             raise ValueError(f"has {pixels:,} pixels; send at most {PIXELS_MAX:,}")
@@ -31,4 +33,9 @@ def decode_picture(data: bytes, size: tuple[int, int]) -> Picture:
         picture = None
     if picture is None:
         raise ValueError("is a damaged picture")
-    return prepared(cast("Picture", picture), size, ImageFit.STRETCHED)
+    return region_at_size(cast("Picture", picture), size, crop)
+
+
+def region_at_size(picture: Picture, size: tuple[int, int], crop: Crop | None) -> Picture:
+    """Return a region of a BGR picture as RGB, stretched to a height and a width."""
+    return prepared(cropped(picture, crop), size, ImageFit.STRETCHED)

@@ -1,6 +1,7 @@
-"""Feeds a device's own model with the frames of a camera, or with the pictures on a topic.
+"""Feeds a device's own model with the frames of a camera, the pictures on a topic, or detected objects (`objects.py`).
 
-Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed.
+Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed. The motion
+gate sees a picture after it is cropped, so what moves outside the region does not run the model.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -13,16 +14,20 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import numpy as np
+
 from flockmq_agent.contract.errors import ConfigError, SensorError
-from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
+from flockmq_agent.core.config.tables.inputs import CameraInput, ObjectsInput, PicturesInput
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
 from flockmq_agent.inference.part import InferencePart
 from flockmq_agent.sensors.camera.capture.libraries import opener_for
-from flockmq_agent.sensors.camera.capture.reader import Capture
+from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
 from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
+from flockmq_agent.sensors.camera.motion_gate import CELL, MotionGate
+from flockmq_agent.sensors.images.limits import SIDE_MAX
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_broker.api.topics import topic_names
 
@@ -31,13 +36,17 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.sensors.camera.capture.reader import Frame
+    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
+    from flockmq_agent.sensors.camera.capture.reader import Picture
+    from flockmq_agent.sensors.model_pictures.objects import ObjectPictures
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ModelPicturesPart"]
 
 CHECK_S: Final = 0.2
 """Interval at which a camera checks the size that the running version takes: one frame at the default rate."""
+DETECTOR_WITHIN_S: Final = 10.0
+"""Time after start-up by which a camera knows the classes of a detector that other devices share. An estimate."""
 
 
 class ModelPicturesPart(Part):
@@ -53,7 +62,11 @@ class ModelPicturesPart(Part):
             inputs.picture.config,
             inputs.picture.setting,
         )
+        self._gate = MotionGate(inputs.picture.rest_ms * 1_000_000)
+        self._objects: ObjectPictures | None = None
         self._capture: Capture | None = None
+        self._superseded = 0
+        """The frames that the capture had replaced by newer ones when it passed on the last."""
         self._files: deque[tuple[Delivered, int]] = deque()
         """The messages that wait to be decoded, each with its time of arrival."""
         self._bytes = 0
@@ -62,8 +75,17 @@ class ModelPicturesPart(Part):
             if isinstance(self._config, CameraInput):
                 self._source = source_of(self._config.camera)
                 self._open = opener_for(self._source.kind)
-            else:
+                ask = context.config.ask
+                if (
+                    ask
+                    and (ask.teacher or ask.experts)
+                    and self._source.kind is not SourceKind.PI_CAMERA
+                ):
+                    self._open = partial(self._open, whole_side=SIDE_MAX)  # they take other sizes
+            elif isinstance(self._config, PicturesInput):
                 self._subscribe(context, self._config)
+            else:
+                self._objects = self._watch_objects(context, self._config)
         except SensorError as error:
             reason = str(error).replace("source in [sensor]", "camera")
             raise ConfigError(f"[model]: {self._setting}: {reason}") from None
@@ -71,13 +93,18 @@ class ModelPicturesPart(Part):
     def runs(self) -> PartTasks:
         if isinstance(self._config, CameraInput):
             return {"camera of the model": partial(self._watch, self._config)}
-        return {"pictures of the model": self._decode}
+        return {} if self._objects else {"pictures of the model": self._decode}
 
     def problems(self) -> Iterator[ProblemFinding]:
         if self._capture is not None and (capture := self._capture.statistics()).state == "away":
             yield ProblemFinding(
                 "sensor", f"the camera of {self._setting} is silent", capture.last_problem,
                 "check its power, cable and address", about=self._setting,
+            )  # fmt: skip
+        if self._objects is not None and (missing := self._objects.describe_missing_kind()):
+            yield ProblemFinding(
+                "model", f"{self._setting} names a kind that is never detected", missing,
+                "correct device.toml", about=self._setting, after_s=DETECTOR_WITHIN_S,
             )  # fmt: skip
 
     def _size(self) -> tuple[int, int] | None:
@@ -90,7 +117,8 @@ class ModelPicturesPart(Part):
         """Capture frames, and open the camera anew for a version that takes another size."""
         while True:
             if (size := self._size()) is not None:
-                opener = partial(self._open, self._source, size[1], size[0])
+                opener = partial(self._open, self._source, size[1], size[0], crop=camera.crop)
+                self._superseded = 0
                 self._capture = Capture(
                     self._source.shown, opener, camera.frames_per_s, self._on_frame
                 )
@@ -104,8 +132,31 @@ class ModelPicturesPart(Part):
                     await capture.close()
 
     def _on_frame(self, frame: Frame) -> None:
-        self._model.note_readings(0)
-        self._inputs.take_picture(frame.picture, frame.captured_ns - frame.lag_ns)
+        before = self._superseded
+        if self._capture is not None:
+            self._superseded = self._capture.statistics().superseded
+        self._model.note_readings(self._superseded - before)
+        at_size = None
+        if frame.whole is not None:
+            from flockmq_agent.sensors.model_pictures.decoding import region_at_size  # noqa: PLC0415 - a Pi's camera needs no OpenCV
+
+            at_size = partial(region_at_size, frame.whole, crop=self._config.crop)
+        self._take(frame.picture, frame.captured_ns - frame.lag_ns, at_size)
+
+    def _take(self, picture: Picture, captured_ns: int, at_size: PictureAtSize | None) -> None:
+        """Pass a picture to the model, or say that it shows nothing new."""
+        is_new = self._gate.passes(Frame(_in_whole_cells(picture), captured_ns), is_needed=False)
+        at_size = None if self._model.has_backlog else at_size
+        self._inputs.take_picture(picture if is_new else None, captured_ns, at_size)
+
+    def _watch_objects(self, context: PartContext, config: ObjectsInput) -> ObjectPictures:
+        """Attach the model to a camera. Raises SensorError."""
+        if context.config.ask is not None and context.config.ask.decide_at is not None:
+            raise SensorError("only this device can name the objects; remove decide_at in [ask]")
+        opener_for(SourceKind.FILE)  # OpenCV also cuts the objects out
+        from flockmq_agent.sensors.model_pictures.objects import ObjectPictures  # noqa: PLC0415 - it needs OpenCV
+
+        return ObjectPictures(config, context.sensors, self._model, self._inputs, self._size)
 
     def _subscribe(self, context: PartContext, topic: PicturesInput) -> None:
         """Subscribe to the pictures. Raises SensorError."""
@@ -144,11 +195,18 @@ class ModelPicturesPart(Part):
             (message, arrived_ns), size = self._take_file(), self._size()
             if size is None:
                 continue
+            at_size = partial(decode_picture, message.payload, crop=self._config.crop)
             try:
-                picture = await asyncio.to_thread(decode_picture, message.payload, size)
+                picture = await asyncio.to_thread(at_size, size)
             except ValueError as error:
                 self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
             else:
-                self._inputs.take_picture(
-                    picture, arrived_ns, partial(decode_picture, message.payload)
-                )
+                self._take(picture, arrived_ns, at_size)
+
+
+def _in_whole_cells(picture: Picture) -> Picture:
+    """Repeat the last rows and columns until they fill a cell of the motion gate, since a picture may be tiny."""
+    rows, columns = (-length % CELL for length in picture.shape[:2])
+    return (
+        np.pad(picture, ((0, rows), (0, columns), (0, 0)), "edge") if rows or columns else picture
+    )

@@ -1,6 +1,7 @@
 """Simulated cameras that follow a script, and pictures for the tiny detection model."""
 
 import numpy as np
+import pytest
 
 from flockmq_agent.sensors.camera.capture.reader import SourceLost
 from tests.support.paths import DATA
@@ -88,3 +89,15 @@ class _Opened:
 
     def close(self):
         self._source.closed += 1
+
+
+def film(path, pictures, frames_per_s=5):
+    """Write RGB pictures into a lossless video file."""
+    cv2 = pytest.importorskip("cv2")
+    height, width = pictures[0].shape[:2]
+    writer = cv2.VideoWriter(
+        str(path), cv2.VideoWriter.fourcc(*"FFV1"), frames_per_s, (width, height)
+    )
+    for picture in pictures:
+        writer.write(np.ascontiguousarray(picture[..., ::-1]))
+    writer.release()

@@ -29,10 +29,10 @@ def bench(monkeypatch):
     sys.modules.pop("flockmq_agent.sensors.camera.capture.picamera", None)
 
 
-def opened(where="picamera", width=64, height=64):
+def opened(where="picamera", width=64, height=64, **more):
     from flockmq_agent.sensors.camera.capture.picamera import PiCameraSource  # noqa: PLC0415 - it imports the stand-in
 
-    return PiCameraSource(source_of(where), width, height)
+    return PiCameraSource(source_of(where), width, height, **more)
 
 
 def open_files():
@@ -61,6 +61,13 @@ def test_pictures_have_the_size_of_the_model(bench, size):
         picture = source.picture()
         assert picture.shape == (size[1], size[0], 3)
         assert tuple(picture[size[1] * 3 // 8, size[0] // 8]) == RED
+
+
+def test_crop_fills_the_frame(bench):
+    with contextlib.closing(opened(crop=(0, 0.25, 0.25, 0.5))) as source:
+        assert bench.opened[0].camera_configuration()["main"]["size"] == (256, 256)
+        assert source.grab()
+        assert np.array_equal(source.picture(), np.full((64, 64, 3), RED))
 
 
 def test_second_camera_is_another_one(bench):

@@ -1,6 +1,7 @@
 """docs/guide/published-models.md: each recipe runs as printed, with a small model of the same kind."""
 
 import shlex
+import shutil
 from contextlib import asynccontextmanager
 
 import numpy as np
@@ -9,6 +10,7 @@ import pytest
 from flockmq_agent.inference.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import Workbench
+from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, film, scene
 from tests.project.docs.pages import blocks, commands
 from tests.support.waiting import until
 
@@ -26,6 +28,7 @@ def recipe(tmp_path, call, monkeypatch):
         (tmp_path / words[2]).write_bytes(model)
         assert call(*words)[0] == 0
         tables = blocks(PAGE, heading)[0].text.replace("camera = 0", 'camera = "frame.jpg"')
+        tables = tables.replace("source = 0", 'source = "feeder.avi"')
         async with Workbench(tmp_path, call).device(tables) as pi:
             assert not await pi.publish(read_package(*tmp_path.glob("*-1")).draft)
             yield pi
@@ -42,6 +45,28 @@ async def test_camera_raises_an_alert_on_a_class(recipe, tmp_path):
         (result,) = await pi.results(1)
         assert (result["best"], list(result["classes"])) == ("goose", ["goose", "drake", "hen"])
         await until(lambda: pi.device.world.snapshot().alerts, "the alert")
+
+
+async def test_alert_lasts_while_a_jay_is_at_the_feeder(recipe, tmp_path):
+    """The detector calls red things birds and green ones cats. The classifier calls a red picture a jay."""
+    shutil.copy(DETECTOR, "ssd_mobilenet.tflite")
+    (tmp_path / "coco.txt").write_text("bird\ncat\ndog\n")
+    (tmp_path / "birds.txt").write_text("jay\nrobin\nwren\n")
+    cat = (2, 3, GREEN)
+    film("feeder.avi", [scene((1, 1, RED), cat)] * 10 + [scene(cat)] * 20)
+    async with recipe("A detector, then a classifier", kinds.tflite_colour_softmax()) as pi:
+
+        def alert():
+            return [each.message.state for each in pi.device.world.snapshot().alerts.values()]
+
+        (jay,) = await pi.results(1)
+        assert (jay["best"], jay["object"]["camera"], jay["object"]["kind"]) == (
+            "jay",
+            "feeder",
+            "bird",
+        )
+        await until(lambda: alert() == ["on"], "the alert")
+        await until(lambda: alert() == ["off"], "the end of the alert")
 
 
 async def test_every_frame_of_a_sound_continues_the_state(recipe):

@@ -413,6 +413,8 @@ def _worker_line(runtime: str, worker: WorkerStatus) -> str:
         f"skipped readings: {worker.superseded} replaced by newer ones, {worker.late} later than "
         f"{worker.deadline_ms} ms, {worker.stale} with inputs older than {worker.state_age_max_ms} ms"
     )
+    if worker.unchanged:
+        text += f"\nresults repeated for unchanged pictures: {worker.unchanged}"
     if worker.last_failure:
         text += f"\n[yellow]last reading without a result:[/yellow] {escaped(worker.last_failure)}"
     return text

@@ -3,7 +3,7 @@
 `inference/local/` accepts the keys of these classes. It checks the values itself, so that its errors can show examples.
 """
 
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
@@ -12,11 +12,14 @@ from flockmq_agent.core.config.tables.types import ConfigTable
 __all__ = [
     "DEFAULT_COLUMNS",
     "NEAREST_MAX",
+    "PICTURE_TABLES",
     "CameraInput",
     "ConstantInput",
+    "Crop",
     "GridInput",
     "NamedInput",
     "NearestInput",
+    "ObjectsInput",
     "PicturesInput",
     "SamplesInput",
     "WindowInput",
@@ -26,6 +29,8 @@ __all__ = [
 NEAREST_MAX: Final = 256
 """Maximum rows of `nearest`, which is the number of tracks that one observer may have."""
 DEFAULT_COLUMNS: Final = ("x", "y", "vx", "vy", "present")
+
+Crop: TypeAlias = float | tuple[float, float, float, float]
 
 
 class ConstantInput(ConfigTable, frozen=True):
@@ -86,7 +91,24 @@ class SamplesInput(ConfigTable, frozen=True):
     """The number of samples from one window to the next; by default `samples`, so that windows do not overlap."""
 
 
-class CameraInput(ConfigTable, frozen=True):
+class PictureInput(ConfigTable, frozen=True, kw_only=True):
+    """The keys that all inputs with pictures have."""
+
+    crop: Crop | None = None
+    """The part of the picture that the model gets: `[left, top, right, bottom]`, as shares of the picture from its top
+    left corner. One number cuts a square from the centre, whose side is that share of the shorter side. Most
+    classifiers of photos were trained with 0.875. Default: the whole picture."""
+
+
+class SceneInput(PictureInput, frozen=True, kw_only=True):
+    """The keys of the inputs whose pictures show the same scene again and again."""
+
+    rest_ms: Annotated[int, Meta(ge=0, le=3_600_000)] = 0
+    """Maximum time for which the model rests while the picture does not change; its last result is then repeated. A
+    change is measured against the last picture that it got, so slow changes add up. With 0 it gets every picture."""
+
+
+class CameraInput(SceneInput, frozen=True):
     """The frames of a camera, as in `inputs.image = { camera = 0 }`.
 
     A frame is stretched to the model's size, as RGB or grey, and scaled as `flockmq model pack --mean` has stated.
@@ -98,11 +120,25 @@ class CameraInput(ConfigTable, frozen=True):
     """Maximum frames per second that the model gets."""
 
 
-class PicturesInput(ConfigTable, frozen=True):
+class PicturesInput(SceneInput, frozen=True):
     """JPEG or PNG files on a topic, as in `inputs.image = { pictures = "door/snapshot" }`. They are used as frames."""
 
     pictures: Annotated[str, Meta(min_length=1)]
     """The topic filter. A topic below `local/` keeps the pictures on this device."""
+
+
+class ObjectsInput(PictureInput, frozen=True):
+    """The objects that a camera of this device detects, as in `inputs.image = { objects = "door", kinds = ["bird"] }`.
+
+    The model gets the picture of each new object, and again whenever there is a better one. That is its box with a
+    margin, cut from the whole frame. No other value runs the model, and it has a queue. Each result names its object.
+    When the last object has left, one more result has no object, and the score 0 for all classes.
+    """
+
+    objects: Annotated[str, Meta(min_length=1)]
+    """The `name` of the camera in `[sensor]`; `sensor` if it has none. It needs no `pictures`."""
+    kinds: tuple[str, ...] = ()
+    """The detector's classes that count, in upper or lower case; default: all."""
 
 
 class NearestInput(ConfigTable, frozen=True):
@@ -142,6 +178,10 @@ class GridInput(ConfigTable, frozen=True):
     """The kinds that count; default: all."""
 
 
+PICTURE_TABLES: Final = {"camera": CameraInput, "pictures": PicturesInput, "objects": ObjectsInput}
+"""The inputs with pictures, by the key that identifies each."""
+
+
 def is_picture_table(table: object) -> bool:
-    """Return whether a value of `inputs` is a `CameraInput` or a `PicturesInput`."""
-    return isinstance(table, dict) and ("camera" in table or "pictures" in table)
+    """Return whether a value of `inputs` is one of `PICTURE_TABLES`."""
+    return isinstance(table, dict) and not table.keys().isdisjoint(PICTURE_TABLES)

@@ -57,11 +57,11 @@ class ModelConfig(ConfigTable, frozen=True):
     queue: Annotated[int, Meta(ge=1, le=100_000)] | None = None
     """Gives the model every reading in order, and lets this many wait, up to 64 MiB. Beyond that the oldest is lost.
     `deadline_ms` then skips none, but `flockmq status` reports a lasting delay. By default only the newest reading is
-    used, except that a streaming model or a window with a step has a queue of 4,096."""
+    used, except that a streaming model, a window with a step, and `objects` have a queue of 4,096."""
 
     @property
     def takes_pictures(self) -> bool:
-        """Whether one of the `inputs` is a camera, or a topic with pictures."""
+        """Whether one of the `inputs` is a camera, a camera's objects, or a topic with pictures."""
         is_built_in = self.features == SHORT_FORMS["model"]["inputs"]
         inputs = self.options.get("inputs") if is_built_in else None
         return isinstance(inputs, dict) and any(map(is_picture_table, inputs.values()))

@@ -31,6 +31,7 @@ os.environ.setdefault("OPENCV_FFMPEG_CAPTURE_OPTIONS", "rtsp_flags;prefer_tcp|fp
 
 import cv2
 
+from flockmq_agent.sensors.camera.capture.crop import cropped
 from flockmq_agent.sensors.camera.capture.reader import SourceLost
 from flockmq_agent.sensors.camera.capture.source import SourceKind
 from flockmq_agent.sensors.camera.detection.formats import ImageFit
@@ -38,6 +39,7 @@ from flockmq_agent.sensors.camera.detection.letterbox import fitted
 from flockmq_agent.sensors.camera.detection.resampling import with_rows
 
 if TYPE_CHECKING:
+    from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
     from flockmq_agent.sensors.camera.capture.source import Source
 
@@ -92,6 +94,7 @@ class OpenCvSource:
         whole_side: Maximum pixels on the longer side of the frames for display; 0: none are wanted.
         cameras: The number of cameras that share the CPU, including this one.
         resolution: Width and height that a camera of this machine must deliver.
+        crop: The region that the returned frames show; the frames for display stay whole.
 
     Raises:
         SourceLost: The source cannot be opened.
@@ -107,6 +110,7 @@ class OpenCvSource:
         whole_side: int = 0,
         cameras: int = 1,
         resolution: tuple[int, int] | None = None,
+        crop: Crop | None = None,
     ) -> None:
         self.aspect = 1.0
         self.whole: Picture | None = None
@@ -114,6 +118,7 @@ class OpenCvSource:
         self._whole_side = whole_side
         self._input_size = (height, width)
         self._placing = placing
+        self._crop = crop
         self._buffer: Picture | None = None
         """The last frame's memory, which the next one reuses: new memory costs 3 ms at 1080p."""
         self._attempts = 1 if source.kind is SourceKind.DEVICE else DAMAGED_MAX
@@ -162,7 +167,7 @@ class OpenCvSource:
         if self._whole_side:
             self.whole = shrunk(taken, self._whole_side)
         self._buffer = None if self.whole is taken else taken
-        return prepared(taken, self._input_size, self._placing)
+        return prepared(cropped(taken, self._crop), self._input_size, self._placing)
 
     def close(self) -> None:
         """Close the source."""

@@ -7,7 +7,7 @@ access to the system's packages. The camera itself scales the frames, which show
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
@@ -15,11 +15,13 @@ os.environ.setdefault("LIBCAMERA_LOG_LEVELS", "*:WARN")  # libcamera reads it on
 
 from picamera2 import Picamera2
 
+from flockmq_agent.sensors.camera.capture.crop import cropped, region_of
 from flockmq_agent.sensors.camera.capture.reader import SourceLost
 from flockmq_agent.sensors.camera.detection.formats import ImageFit
 from flockmq_agent.sensors.camera.detection.letterbox import fitted
 
 if TYPE_CHECKING:
+    from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
     from flockmq_agent.sensors.camera.capture.source import Source
 
@@ -39,13 +41,20 @@ class PiCameraSource:
         width: Width of the returned frames.
         height: Height of the returned frames.
         placing: How frames are fitted to this size; one side is shorter if they stay undistorted.
+        crop: The region that the returned frames show.
 
     Raises:
         SourceLost: The camera cannot be opened.
     """
 
     def __init__(
-        self, source: Source, width: int, height: int, *, placing: ImageFit = ImageFit.STRETCHED
+        self,
+        source: Source,
+        width: int,
+        height: int,
+        *,
+        placing: ImageFit = ImageFit.STRETCHED,
+        crop: Crop | None = None,
     ) -> None:
         self.period_s = 0.0
         self.aspect = 1.0
@@ -53,6 +62,7 @@ class PiCameraSource:
         self.stamp_ns: int | None = None
         self._shape = (height, width, 3)
         self._placing = placing
+        self._crop = crop
         self._request: Any = None
         connected = len(Picamera2.global_camera_info())
         if int(source.where) >= connected:
@@ -74,6 +84,10 @@ class PiCameraSource:
         self.aspect = whole_width / whole_height
         height, width = fitted((whole_height, whole_width), (height, width), self._placing)
         self._shape = (height, width, 3)
+        if self._crop is not None:  # the region gets the pixels, as far as the sensor has them
+            left, top, right, bottom = region_of(self._crop, self.aspect)
+            width = min(round(width / (right - left)), whole_width // 4 * 2)
+            height = min(round(height / (bottom - top)), whole_height // 4 * 2)
         size = (width + width % 2, height + height % 2)  # picamera2 accepts only even numbers
         main = {"format": RGB, "size": size, "preserve_ar": False}
         raw = {"size": (whole_width // 4 * 2, whole_height // 4 * 2)}
@@ -99,7 +113,7 @@ class PiCameraSource:
 
     def picture(self) -> Picture:
         """Return the grabbed frame, RGB."""
-        picture = cast("Picture", self._request.make_array("main"))
+        picture = cropped(self._request.make_array("main"), self._crop, self.aspect)
         if picture.shape == self._shape:
             return picture
         # The camera may round the size to what its hardware can do.

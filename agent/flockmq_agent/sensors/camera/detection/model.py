@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     Shapes = Mapping[str, tuple[int, ...]]
 
-__all__ = ["ClassSelection", "DetectionModel"]
+__all__ = ["ClassSelection", "DetectionModel", "describe_unknown_class"]
 
 logger = get_logger(__name__)
 
@@ -57,13 +57,13 @@ class ClassSelection(NamedTuple):
         """
         matched, unknown = match_names(self.kinds, labels)
         if unknown:
-            problem = _unknown_name("kinds", unknown[0], labels)
+            problem = f"kinds in [sensor]: {describe_unknown_class(unknown[0], labels)}"
             if not any(kind in labels.values() for kind in self.kinds):
                 raise SensorError(problem)
             logger.warning("%s", problem)  # release 0.1.0 accepted this, and counted the known ones
         heights, unknown = match_names(self.heights_m, labels)
         if unknown:
-            logger.warning("%s", _unknown_name("heights_m", unknown[0], labels))
+            logger.warning("heights_m in [sensor]: %s", describe_unknown_class(unknown[0], labels))
         heights_m = {label: self.heights_m[name] for name, label in heights.items()}
         return frozenset(matched.values()), heights_m
 
@@ -288,11 +288,11 @@ def _shown(outputs: Shapes) -> str:
     return ", ".join(f"{name} {shape}" for name, shape in list(outputs.items())[:8])
 
 
-def _unknown_name(option: str, name: str, labels: Mapping[int, str]) -> str:
+def describe_unknown_class(name: str, labels: Mapping[int, str]) -> str:
     """Explain that a name in an option is none of the labels."""
     known = list(labels.values())
     near = difflib.get_close_matches(name.casefold(), known, n=1)
     advice = f'did you mean "{near[0]}"?' if near else f"known are: {', '.join(known[:20])}"
     if not labels:
         advice = "set labels to the file with the model's names"
-    return f'{option} in [sensor]: no class is called "{name}"; {advice}'
+    return f'no class is called "{name}"; {advice}'

@@ -1,0 +1,158 @@
+"""A model's pictures: the crop, the motion gate, and the objects of a camera."""
+
+import asyncio
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.sensors.camera.capture.reader import Frame
+from flockmq_agent.sensors.camera.tracking.tracker import Track
+from flockmq_agent.sensors.model_pictures.part import ModelPicturesPart
+from tests.agent.inference import model_kinds as kinds
+from tests.agent.inference.workbench import MODEL, Workbench
+from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, film, scene
+
+cv2 = pytest.importorskip("cv2")
+
+MEANS = kinds.colour_means([1, 4, 6, 3], [1, 2])
+SECOND = 10**9
+
+
+@pytest.fixture
+def workbench(tmp_path, call):
+    return Workbench(tmp_path, call)
+
+
+def means(result):
+    return [round(each) for each in result["outputs"]["scores"][0]]
+
+
+async def show(pi, picture):
+    await pi.device.node.publish("photo", cv2.imencode(".png", picture[..., ::-1])[1].tobytes())
+    return (await pi.results(1))[0]
+
+
+def wide_picture():
+    """Return a black picture of 80 x 40 with a green centre of 20 x 20, and a red corner at the top right."""
+    picture = np.zeros((40, 80, 3), np.uint8)
+    picture[10:30, 30:50], picture[:10, 60:] = GREEN, RED
+    return picture
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ['pictures = "photo"', 'camera = "film.avi"'])
+@pytest.mark.parametrize(("crop", "colour"), [("[0.75, 0, 1, 0.25]", RED), ("0.5", GREEN)])
+async def test_model_sees_only_the_crop(workbench, monkeypatch, source, crop, colour):
+    monkeypatch.chdir(workbench.folder)
+    film("film.avi", [wide_picture()] * 3)
+    async with workbench.device(f"{MODEL}inputs.input = {{ {source}, crop = {crop} }}") as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        assert means(await show(pi, wide_picture())) == list(colour)
+
+
+@pytest.mark.parametrize(
+    "crop",
+    [
+        [10, 20, 300, 400],
+        [-0.1, 0, 1, 1],
+        [0.5, 0, 0.5, 1],
+        [0, 1, 1, 0],
+        [0, 0, 1],
+        0,
+        224,
+        True,
+        "centre",
+        float("nan"),
+        ["0", 0, 1, 1],
+    ],
+)
+def test_crop_outside_the_picture_is_refused(crop):
+    with pytest.raises(
+        ConfigError, match=r"inputs.x: crop = .*; write \[left, top, right, bottom\]"
+    ):
+        make("pi", {"inputs": {"x": {"camera": 0, "crop": crop}}})
+
+
+def grey(level):
+    return np.full((8, 8, 3), level, np.uint8)
+
+
+@pytest.mark.slow
+async def test_unchanged_picture_repeats_the_result_until_dusk_or_a_new_version(workbench):
+    table = f'{MODEL}inputs.input = {{ pictures = "photo", rest_ms = 600_000 }}'
+    async with workbench.device(table) as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        results = [await show(pi, grey(level)) for level in range(100, 76, -4)]
+        assert [means(each)[0] for each in results] == [100, 100, 100, 88, 88, 88]
+        assert [each.get("kind") for each in results] == [None, "cached", "cached"] * 2
+        assert pi.worker["unchanged"] == 4
+        await pi.publish(workbench.version(MEANS, "--deviation 2"))
+        result = await show(pi, grey(88))
+        assert (result["version"], result.get("kind"), means(result)[0]) == ("2", None, 44)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", ["", ", rest_ms = 1"])
+async def test_model_gets_an_unchanged_picture_without_rest_or_after_it(workbench, key):
+    async with workbench.device(f'{MODEL}inputs.input = {{ pictures = "photo"{key} }}') as pi:
+        await pi.publish(workbench.version(MEANS, "--deviation 1"))
+        await show(pi, grey(100))
+        await asyncio.sleep(0.002)
+        assert means(await show(pi, grey(101)))[0] == 101
+
+
+def camera(workbench, table, more=""):
+    (workbench.folder / "kinds.txt").write_text("bird\ncat\ndog\n")
+    film(workbench.folder / "film.avi", [scene()])
+    return workbench.device(
+        f'{MODEL}inputs.input = {table}\n[[sensor]]\nname = "door"\nsource = "film.avi"\n'
+        f'model = "{DETECTOR}"\nlabels = "kinds.txt"\n{more}'
+    )
+
+
+@pytest.mark.slow
+async def test_each_object_of_a_kind_is_classified_until_it_leaves(workbench):
+    async with camera(workbench, '{ objects = "door", kinds = ["Bird"], crop = 0.5 }') as pi:
+        door = pi.device._parts.require(ModelPicturesPart)._objects._camera
+        watcher, door.watcher = door.watcher, None
+        whole = scene((1, 1, RED), (2, 2, GREEN))[..., ::-1]
+        red, green, small = (0.25, 0.25, 0.5, 0.5), (0.5, 0.5, 0.75, 0.75), (0.3, 0.3, 0.4, 0.4)
+
+        async def see(second, results, *things):
+            tracks = [Track(*each, second * SECOND) for each in things]
+            watcher(Frame(whole, second * SECOND, 1.0, whole), tracks, SimpleNamespace(masks=()))
+            return [
+                (each.get("object", {}).get("id"), each.get("best"))
+                for each in await pi.results(results)
+            ]
+
+        a, b = ("a", "bird", red), ("b", "bird", green)
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="rgb"))
+        both = [("door-a", "r"), ("door-b", "g")]
+        assert await see(1, 2, ("a", "bird", small), b, ("c", "cat", red)) == both
+        assert await see(2, 1, a, b) == both[:1], "a better picture"
+        assert await see(3, 0, a, b) == []
+        assert await see(4, 1, b) == both[1:], "the object that stays"
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="RGB"))
+        assert await see(5, 1, b) == [("door-b", "G")]
+        assert await see(6, 1) == [(None, None)]
+        assert pi.device.world.result("pi", "m").message.classes == dict.fromkeys("RGB", 0)
+        assert not pi.worker["problem"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("table", "more", "sentence"),
+    [
+        ('{ objects = "door", kinds = ["birds"] }', "", 'no class is called "birds"; did you mean "bird"'),
+        ('{ objects = "door", kinds = ["bird"] }', 'kinds = ["cat"]', "add it to kinds in"),
+        ('{ objects = "gate" }', "", 'no camera "gate"; write objects = "door"'),
+    ],
+)  # fmt: skip
+async def test_objects_that_would_never_come_are_refused(workbench, table, more, sentence):
+    with pytest.raises(ConfigError, match=sentence):
+        async with camera(workbench, table, more):
+            pass
