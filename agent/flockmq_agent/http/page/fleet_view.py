@@ -12,8 +12,9 @@ from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.http.page import floor_records
 from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.commands import command_records
-from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S
+from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S, SHARED_MAX
 from flockmq_agent.http.page.results import result_record
+from flockmq_agent.http.page.shared_state import count_record, set_record
 from flockmq_agent.world.agreement import AgreementCheck
 
 if TYPE_CHECKING:
@@ -122,12 +123,15 @@ class FleetView:
             "decisions": ViewSection(_decision),
             "results": ViewSection(result_record),
             "readings": ViewSection(_reading),
+            "counts": ViewSection(count_record, SHARED_MAX),
+            "sets": ViewSection(set_record, SHARED_MAX),
         }
 
     @property
     def left_out(self) -> dict[str, int]:
-        """By section: the number of obstacles and objects that are not sent to the page."""
-        return {"obstacles": self._sections["obstacles"].left_out, "objects": self._floors.left_out}
+        """By section: the number of values that are not sent to the page."""
+        limited = {name: self._sections[name].left_out for name in ("obstacles", "counts", "sets")}
+        return limited | {"objects": self._floors.left_out}
 
     def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Steps[Changes]:
         """Return the records that have changed since the last call.
@@ -158,6 +162,8 @@ class FleetView:
             "decisions": recent,
             "results": recent,
             "readings": world.all_readings,
+            "counts": world.counts,
+            "sets": world.tasks,
         }
         for name, source in sources.items():
             yield

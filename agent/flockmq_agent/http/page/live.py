@@ -5,7 +5,7 @@ A frame is JSON and is encoded once, however many pages are open. It holds the c
     now       this device's monotonic time in milliseconds, which all times in frames refer to
     fleet     records by section and key, null for removed ones (`fleet_view.py`)
     events, seconds, figures    the new entries of the journal
-    more      by section, the number of obstacles and objects that were left out
+    more      by section, the number of values that were left out
     silent    since when a remote site has been silent; 0 if that is unknown
     full      true if the frame replaces all earlier state
 

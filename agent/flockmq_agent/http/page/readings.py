@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["ReadingsQuery", "find_readings"]
+__all__ = ["ReadingsQuery", "find_readings", "shown_value"]
 
 KINDS: Final = ("sensor", "inference", "hourly", "count")
 _TIMES: Final = frozenset({OWN_TIME, "from_ms"})
@@ -82,7 +82,7 @@ async def find_readings(
             path = prefix + field
             if ask.paths and path not in ask.paths:
                 continue
-            shown = _shown(value)
+            shown = shown_value(value)
             if words and not _has_all(f"{path} {shown}".lower(), words):
                 continue
             if len(rows) < ask.rows:
@@ -120,7 +120,7 @@ def _has_all(text: str, words: list[str]) -> bool:
     return all(word in text for word in words)
 
 
-def _shown(value: Any) -> Any:
+def shown_value(value: Any) -> Any:
     """Format a value for the page: numbers and booleans unchanged, anything else as a short string."""
     if isinstance(value, int | float) and -_EXACT_MAX < value < _EXACT_MAX:
         return value

@@ -14,13 +14,14 @@ if TYPE_CHECKING:
 __all__ = ["result_record"]
 
 CLASSES_SHOWN: Final = 3
+OUTPUTS_SHOWN: Final = 4
 VALUES_SHOWN: Final = 4
-"""The numbers of classes and values that fit beside the map. The page's readings and topics have the whole result."""
+"""How many classes, outputs, and values of an output fit beside the map. The readings have the whole result."""
 TEXT_CHARACTERS_MAX: Final = 40
 
 
 def result_record(key: tuple[str, str], heard: Heard[Inference]) -> tuple[str, Any]:
-    """Return the page's key, and the result as items. Each item is a list of texts and numbers."""
+    """Return the page's key, and the result as items. Each item is a name, followed by its numbers."""
     result = heard.message
     items: list[list[Any]]
     if result.label:
@@ -29,11 +30,20 @@ def result_record(key: tuple[str, str], heard: Heard[Inference]) -> tuple[str, A
         best = sorted(result.classes.items(), key=lambda pair: -pair[1])
         items = [[name[:TEXT_CHARACTERS_MAX], score] for name, score in best[:CLASSES_SHOWN]]
     else:
-        values = _flattened(result.outputs or result.forecast)
-        items = [[value] for value in islice(values, VALUES_SHOWN + 1)]
-        if len(items) > VALUES_SHOWN:
-            items[-1] = ["…"]
+        outputs = result.outputs or {"forecast": result.forecast}
+        items = [
+            [name[:TEXT_CHARACTERS_MAX], *_first(_flattened(values), VALUES_SHOWN)]
+            for name, values in islice(outputs.items(), OUTPUTS_SHOWN)
+        ]
+        if len(outputs) > OUTPUTS_SHOWN:
+            items.append(["…"])
     return " ".join(key), items
+
+
+def _first(values: Iterator[Any], count: int) -> list[Any]:
+    """Return the first values, followed by an ellipsis if there are more."""
+    first = list(islice(values, count + 1))
+    return first if len(first) <= count else [*first[:count], "…"]
 
 
 def _flattened(value: Any) -> Iterator[Any]:

@@ -38,3 +38,8 @@ CONTRASTS = """() => {
   return found.sort(([a], [b]) => a - b);
 }"""
 """Returns each visible text with its contrast by WCAG 2, the lowest first."""
+
+CLIPPED = """(root) => [root, ...root.querySelectorAll("*")]
+  .filter((each) => getComputedStyle(each).overflowY !== "visible" && each.scrollHeight > each.clientHeight + 1)
+  .map((each) => each.textContent)"""
+"""Returns the texts of an element and its descendants whose lower end is cut off, or hidden by scrolling."""

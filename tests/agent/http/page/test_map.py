@@ -13,6 +13,7 @@ from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.agent.fleet.history.stopping import CAMERA, hall_after_a_stop
+from tests.agent.http.page.measures import CLIPPED
 from tests.agent.http.page.pages import (
     heartbeat,
     landmark,
@@ -96,6 +97,8 @@ def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_
     messages = (
         layout("east", (90, 1, 0)), layout("west", (1, 1, 0)), link("east", "west"), scan("east", *cars),
         *running("east", forecast=(1.234, 2, 3, 4, 5)),
+        layout("north", (45, 9, 0)),
+        *running("north", forecast=(0.5, 1, 2), outputs={"speed": [[0.5]], "goal": [[1.0, 2.0]]}),
         *running("west", forecast=(), classes={"owl": 0.9, "hawk": 0.06, "jay": 0.02, "hen": 0.01}),
     )  # fmt: skip
 
@@ -108,8 +111,12 @@ def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_
     async def story(here, page):
         repeating = asyncio.create_task(repeat(here))
         await page.goto("/")
-        for result in ("1.23 · 2 · 3 · 4 · …", "owl 0.9 · hawk 0.06 · jay 0.02"):
-            await page.locator("#map").get_by_text(f"net version 2 result: {result}").wait_for()
+        for result in (
+            "forecast 1.23 2 3 4 …",
+            "speed 0.5 · goal 1 2",
+            "owl 0.9 · hawk 0.06 · jay 0.02",
+        ):
+            await page.locator("#map").get_by_text(f"net version 2 {result}").wait_for()
             await page.locator("#devices").get_by_text(result, exact=True).wait_for()
         await page.locator("#map .legend .link").wait_for()
         await page.locator("#map .legend .thing").wait_for()
@@ -193,3 +200,26 @@ def test_stop_of_another_device_is_shown_on_a_map_of_nav2(in_browser, tmp_path):
     (tmp_path / "map.pgm").write_bytes(b"P5 3 2 255\n\xcd\xfe\xfe\xfe\xfe\xfe")
     (tmp_path / "map.yaml").write_text("{image: map.pgm, resolution: 6, origin: [-9, -6, 0]}")
     in_browser(story)
+
+
+@pytest.mark.parametrize(("width", "height"), [(1366, 768), (1440, 900), (390, 844)])
+def test_problems_above_the_map_are_shown_whole(run, tmp_path, width, height):
+    problems = [
+        {"kind": "sensor", "device": name, "what": f"door {name} is silent", "why": "it is stuck " * 12, "do": "oil it"}
+        for name in "abcdef"
+    ]  # fmt: skip
+
+    async def story(here, page):
+        await page.set_viewport_size({"width": width, "height": height})
+        await here.node.publish(CAPTION_TOPIC, b'{"text": "A hall"}', retained=True)
+        here.problems.update = lambda _report: problems
+        for topic, payload in HALL:
+            here.node.publish_nowait(topic, payload)
+        await page.goto("/")
+        await page.locator("#map canvas").wait_for()
+        await page.locator("#verdict li").nth(4).wait_for()
+        assert await page.locator("#verdict").evaluate(CLIPPED) == []
+        await page.get_by_text("more problems").click()
+        await page.locator("#verdict li").first.wait_for(state="hidden")
+
+    run(story, tmp_path)

@@ -17,6 +17,7 @@ import { Devices, Events, Models, Verdict } from "./panels.js";
 import { Pictures } from "./pictures.js";
 import { Readings } from "./readings.js";
 import { Rules } from "./rules.js";
+import { SharedState } from "./shared.js";
 import { Sheet } from "./sheet.js";
 import { Sites } from "./sites.js";
 import { Stops } from "./stops.js";
@@ -58,6 +59,7 @@ const parts = [
   [{ update: showObstacles }, ["obstacles", "objects"]],
   [new Models(at("models"), (model) => sheet.showRollback(model)), ["models", "running", "states"]],
   [new Devices(at("devices"), showDevice), DEVICE],
+  [new SharedState(at("shared")), ["counts", "sets"]],
   [new Events(at("events")), ["events"]],
   [sheet, [...DEVICE, "commands"]],
 ];

@@ -218,7 +218,7 @@ export class FloorMap {
 /** Return the versions that a device runs, and its newest result. */
 function modelWords({ models, result }) {
   const versions = models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "does not run"}`);
-  return [names(versions, 2), result && `result: ${result}`].filter(Boolean).join("\n");
+  return [names(versions, 2), result].filter(Boolean).join("\n");
 }
 
 /** The caption that a demo publishes. */

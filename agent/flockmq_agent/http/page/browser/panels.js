@@ -134,6 +134,7 @@ export class Verdict {
     this.title = section.querySelector("h1");
     this.text = section.querySelector("p");
     this.figures = section.querySelector("dl");
+    this.fold = section.querySelector("details");
     this.others = section.querySelector("ol");
   }
 
@@ -141,7 +142,8 @@ export class Verdict {
     const { level, title, text, others = [] } = fleet.verdict();
     const second = fleet.seconds.at(-1) ?? [];
     this.say(level, title, text);
-    this.others.hidden = !others.length;
+    this.fold.hidden = !others.length;
+    write(this.fold.firstChild, count(others.length, "more problem"));
     show(this.others, others.keys(), (at) => at, () => h("li", {}, h("b"), " ", h("span")), (item, at) => {
       write(item.firstChild, others[at].title);
       write(item.lastChild, others[at].text);

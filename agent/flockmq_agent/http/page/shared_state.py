@@ -1,0 +1,22 @@
+"""Converts the fleet's counters and sets to records for the page."""
+
+from __future__ import annotations
+
+import heapq
+from typing import Any
+
+from flockmq_agent.http.page.limits import ELEMENTS_SHOWN
+from flockmq_agent.http.page.readings import shown_value
+
+__all__ = ["count_record", "set_record"]
+
+
+def count_record(name: str, total: int) -> tuple[str, Any]:
+    """Return the page's key, and a counter's total."""
+    return name, shown_value(total)
+
+
+def set_record(name: str, elements: frozenset[str]) -> tuple[str, Any]:
+    """Return the page's key, and a set's size with its first elements in alphabetical order."""
+    first = heapq.nsmallest(ELEMENTS_SHOWN, elements)
+    return name, [len(elements), [shown_value(element) for element in first]]

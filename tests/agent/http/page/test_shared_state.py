@@ -1,0 +1,55 @@
+"""The page shows the fleet's counters and sets."""
+
+import json
+
+import pytest
+
+from flockmq_agent.http.page.limits import ELEMENTS_SHOWN, SHARED_MAX
+from flockmq_agent.http.page.shared_state import count_record
+from flockmq_broker.topics.topic_names import count_topic, task_topic
+from tests.agent.http.page.pages import SITE
+
+
+def share(device, name, total):
+    """Return topic and payload of a device's share of a counter."""
+    payload = json.dumps({"replicas": {"1": [total, 0]}})
+    return count_topic(site=SITE, device=device, name=name), payload.encode()
+
+
+def replica(name, elements, additions):
+    """Return topic and payload of a set, to which device `a` has added so many times."""
+    dots = {element: [["a:1", number]] for number, element in enumerate(elements, 1)}
+    payload = json.dumps({"elements": dots, "context": {"a:1": additions}})
+    return task_topic(site=SITE, device="a", task=name), payload.encode()
+
+
+def test_total_that_a_browser_would_round_is_sent_as_text():
+    assert count_record("bytes", 2**53 + 1) == ("bytes", "9007199254740993")
+
+
+@pytest.mark.slow
+def test_counters_and_sets_are_shown_also_when_they_are_empty(run, tmp_path):
+    async def story(here, page):
+        async def shows(*texts):
+            await page.locator("#shared li", has_text="".join(texts)).wait_for()
+
+        await page.goto("/")
+        await page.locator("#topics").wait_for()
+        assert await page.locator("#shared").is_hidden()
+        for message in (share("a", "rocks", 5), share("b", "rocks", 2), share("a", "holes", 0)):
+            here.node.publish_nowait(*message)
+        here.node.publish_nowait(*replica("tasks", ["dig", "<b>charge</b>"], 2))
+        await shows("rocks", "7")
+        await shows("holes", "0")
+        await shows("tasks", "2 elements", "<b>charge</b> · dig")
+        here.node.publish_nowait(*replica("tasks", [], 2))
+        await shows("tasks", "0 elements")
+
+        many = [f"job {number:02}" for number in range(ELEMENTS_SHOWN + 3)]
+        here.node.publish_nowait(*replica("jobs", many, len(many)))
+        await shows(many[ELEMENTS_SHOWN - 1], " · 3 more")
+        for number in range(SHARED_MAX):
+            here.node.publish_nowait(*share("a", f"line-{number}", 1))
+        await page.locator("#shared").get_by_text("2 more are left out").wait_for()
+
+    run(story, tmp_path)
