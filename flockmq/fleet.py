@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 from weakref import finalize
@@ -10,6 +11,8 @@ from weakref import finalize
 from flockmq.loop_thread import LoopThread
 from flockmq.member import join
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
+from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.work_stream import WorkStream
 from flockmq_agent.world.values.newest_readings import NewestReadings
@@ -124,6 +127,55 @@ class Fleet:
     def publish(self, topic: str, payload: Payload, *, qos: QoS = 0, retain: bool = False) -> None:
         """Publish a message; see `Node.publish`."""
         self._thread.run(self._member.publish(topic, payload, qos, retain=retain))
+
+    def report_obstacle(
+        self,
+        obstacle: str,
+        kind: str,
+        x_m: float,
+        y_m: float,
+        *,
+        ttl_s: float = OBSTACLE_TTL_S,
+        frame: str = "",
+    ) -> None:
+        """Report an obstacle, or move and renew it; see `Device.report_obstacle`.
+
+        Like all operations, this is done by the device that the program is linked to, and returns once it is stored.
+
+        Raises:
+            ValueError: An argument is invalid, or a limit is reached. Nothing has changed.
+            CallError: The device does not answer, or cannot store the operation. It may have been applied.
+        """
+        report = {"kind": kind, "x": x_m, "y": y_m, "ttl_s": ttl_s, "frame": frame}
+        self._operate("obstacle", obstacle, "report", report)
+
+    def remove_obstacle(self, obstacle: str) -> None:
+        """Remove an obstacle; see `Device.remove_obstacle`."""
+        self._operate("obstacle", obstacle, "remove")
+
+    def add_to_count(self, name: str, amount: int = 1) -> None:
+        """Add to a counter; see `Device.add_to_count`."""
+        # A device that restarts may get a call twice.
+        self._operate("count", name, "add", {"amount": amount, "id": secrets.token_hex(12)})
+
+    def add_to_set(self, name: str, element: str) -> None:
+        """Add an element to a set; see `Device.add_to_set`."""
+        self._operate("set", name, "add", element)
+
+    def remove_from_set(self, name: str, element: str) -> None:
+        """Remove an element from a set; see `Device.remove_from_set`."""
+        self._operate("set", name, "remove", element)
+
+    def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
+        """Say that an agent is alive; see `Device.heartbeat`."""
+        self._operate("agent", agent, "heartbeat", timeout_s)
+
+    def goodbye(self, agent: str) -> None:
+        """Say that an agent ends on purpose."""
+        self._operate("agent", agent, "goodbye")
+
+    def _operate(self, kind: str, name: str, verb: str, value: object = None) -> None:
+        self._thread.run(self._member.operate(message_for(kind, name, verb, value)))
 
     def messages(
         self, topic_filter: str, *, timeout: float | None = None

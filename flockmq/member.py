@@ -19,7 +19,8 @@ from flockmq.node import Node
 from flockmq.program_name import borrowed_name
 from flockmq_agent.cli.connection.device_client import ConnectionEndedError, DeviceClient
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
-from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.contract.errors import ConfigError, NoDevice, OperationRefused
+from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
@@ -28,10 +29,17 @@ from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
+from flockmq_broker.api.errors import CallFailed
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
 from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour, ask_ports
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
-from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic, topic_names
+from flockmq_broker.api.topics import (
+    OPERATION_SERVICE,
+    Delivered,
+    resources_topic,
+    sensor_topic,
+    topic_names,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -39,6 +47,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
+    from flockmq_agent.contract.operations import OperationMessage
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.inference.offload.fleet_models import Answered, SharedModels
     from flockmq_agent.world.changes import ChangeKind, ChangeStream
@@ -67,11 +76,13 @@ class FleetClient:
     Args:
         node: The node.
         site: The node's site.
+        device: The device that the node links to.
         held: Holds the node's name, and is closed when the node has stopped.
     """
 
-    def __init__(self, node: Node, site: str, held: ExitStack) -> None:
+    def __init__(self, node: Node, site: str, device: str, held: ExitStack) -> None:
         self.node = node
+        self._device = device
         self._held = held
         self.has_failed = False
         """Whether the program is exiting with an exception, in which case its work queue jobs are not done."""
@@ -137,6 +148,23 @@ class FleetClient:
         if self._confirming is None:
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
+    async def operate(self, message: OperationMessage) -> None:
+        """Have the device apply an operation: it keeps the replicas, since this node's state ends with the program."""
+        request = [message.topic, message.payload.decode()]
+        try:
+            answer = await self.calls.call(
+                self._device, OPERATION_SERVICE, request, timeout=2 * OPERATION_S
+            )
+        except CallFailed as error:
+            if error.kind != "no-service":
+                raise
+            raise OperationRefused(
+                f"{self._device} runs release 0.8.0 or earlier, which has no operations",
+                "upgrade it",
+            ) from None
+        if "refused" in answer:
+            raise OperationRefused(*answer["refused"])
+
     async def stop(self) -> None:
         """Stop the node, first waiting until the device has all published messages: the node's state is temporary."""
         self._changes.close()
@@ -194,7 +222,7 @@ async def join(
             tls_port=0,
             plain_listen=plain,
         )
-        member = FleetClient(node, site, held)
+        member = FleetClient(node, site, neighbour.name, held)
         try:
             await node.start()
             await _wait_for(cast("broker_node.Node", node), neighbour, deadline_s)

@@ -18,6 +18,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
+from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.context import PartContext
@@ -26,6 +28,7 @@ from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node, users_from
 from flockmq_agent.fleet.network.part import NetworkPart
+from flockmq_agent.fleet.operations.part import OperationsPart
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
 from flockmq_agent.sensors.capabilities import SeesBoxes
@@ -80,6 +83,7 @@ PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
+    _PartSpec("operations", "fleet.operations:OperationsPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
     _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
     _PartSpec(
@@ -119,6 +123,7 @@ PARTS: Final = (
         "http.kserve:KServePart",
         lambda context: context.config.http and context.config.uses_offloading,
     ),
+    _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),
     _PartSpec("floor", "sensors.floor:FloorPart"),
     _PartSpec("interest", "fleet.interest:InterestPart"),
     _PartSpec("sensors", "sensors:SensorsPart"),
@@ -287,6 +292,64 @@ class Device(Startable):
         if not self._is_started and self._stopping is None:
             warn_not_started(self._name, f"the message on {topic}")
         await self.node.publish(topic, payload, qos=qos, retained=retain)
+
+    async def report_obstacle(
+        self,
+        obstacle: str,
+        kind: str,
+        x_m: float,
+        y_m: float,
+        *,
+        ttl_s: float = OBSTACLE_TTL_S,
+        frame: str = "",
+    ) -> None:
+        """Report an obstacle to the fleet, or move and renew it. Like all operations, this returns once it is stored.
+
+        Args:
+            obstacle: Its id at this device. Ids and names have 1 to 32 characters of `a-z`, `0-9` and `-`.
+            kind: What it is, such as `rock`.
+            x_m: Its position on the map.
+            y_m: Its position on the map.
+            ttl_s: The time after which it is forgotten unless it is reported again; an hour at most.
+            frame: The map's frame. The default is that of `[floor]`.
+
+        Raises:
+            ValueError: An argument is invalid, or a limit is reached. Nothing has changed.
+            Refused: A neighbour has been far behind for ten seconds. Nothing has changed.
+            StoreFailed: The disk could not be written.
+        """
+        report = {"kind": kind, "x": x_m, "y": y_m, "ttl_s": ttl_s, "frame": frame}
+        await self._operate("obstacle", obstacle, "report", report)
+
+    async def remove_obstacle(self, obstacle: str) -> None:
+        """Remove an obstacle that was reported to this device."""
+        await self._operate("obstacle", obstacle, "remove")
+
+    async def add_to_count(self, name: str, amount: int = 1) -> None:
+        """Add to a fleet-wide counter; a negative amount subtracts. The total is in `Snapshot.counts`."""
+        await self._operate("count", name, "add", {"amount": amount})
+
+    async def add_to_set(self, name: str, element: str) -> None:
+        """Add a text of up to 64 characters to a fleet-wide set. The elements are in `Snapshot.tasks`."""
+        await self._operate("set", name, "add", element)
+
+    async def remove_from_set(self, name: str, element: str) -> None:
+        """Remove an element from a set. An addition that this device has not seen yet keeps it there."""
+        await self._operate("set", name, "remove", element)
+
+    async def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
+        """Say that an agent is alive. All devices show it as lost after `timeout_s` without a heartbeat or goodbye."""
+        await self._operate("agent", agent, "heartbeat", timeout_s)
+
+    async def goodbye(self, agent: str) -> None:
+        """Say that an agent ends on purpose."""
+        await self._operate("agent", agent, "goodbye")
+
+    async def _operate(self, kind: str, name: str, verb: str, value: object = None) -> None:
+        message = message_for(kind, name, verb, value)
+        if not self._is_started and self._stopping is None:
+            warn_not_started(self._name, f"the operation on {message.topic}")
+        await self._parts.require(OperationsPart).perform(message)
 
     def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:
         """Return the messages that match an MQTT topic filter; see `Node.messages`."""

@@ -9,6 +9,7 @@
     ├── NoDevice            no broker, or no flockmq device, answers at an address
     ├── NoAnswer            no device answers an inference request
     ├── NotTaught           a device cannot learn or forget a label now
+    ├── OperationRefused    an agent's operation is invalid, or beyond a limit
     ├── NotAcceptedError    a broker refuses a message or a subscription
     └── RecordingError      a file of recorded messages cannot be read or written
 
@@ -62,6 +63,17 @@ class NoAnswer(AgentError):
 
 class NotTaught(AgentError):
     """A device cannot learn or forget a label now. The message gives the reason."""
+
+
+class OperationRefused(AgentError, ValueError):
+    """An agent's operation is invalid or beyond a limit, and has changed nothing."""
+
+    def __init__(self, reason: str, remedy: str) -> None:
+        super().__init__(reason, remedy)
+        self.reason, self.remedy = reason, remedy
+
+    def __str__(self) -> str:
+        return f"{self.reason}; {self.remedy}"
 
 
 class NotAcceptedError(AgentError):

@@ -43,6 +43,31 @@ NOISE_MAX: Final = 1e6
 would leave gaps in the distribution, and a scale beyond 1e18 would give no noise at all."""
 REASON_CHARACTERS_MAX: Final = 200
 """Maximum length of an error reason: two lines on a terminal."""
+BOOT_BITS: Final = 20
+"""Low bits of an obstacle's version: a million events per id and incarnation. With 32 bits of incarnation above them,
+versions stay exact in JSON."""
+
+# Operations of agents
+ELEMENT_CHARACTERS_MAX: Final = 64
+"""Maximum length of an element of a set. Earlier releases refuse longer ones."""
+AMOUNT_MAX: Final = 1_000_000_000
+"""Maximum amount of one addition to a counter, so that a timestamp sent by mistake is refused."""
+COUNTERS_WRITTEN_MAX: Final = 200
+"""Maximum counters to which the agents of one device add. Every world has room for 224 of each device."""
+OPERATION_IDS_MAX: Final = 1_024
+"""Ids of additions that a device remembers. A client repeats at most its window, which is 20 messages in paho."""
+OBSTACLE_TTL_S: Final = 60.0
+"""Default lifetime of an obstacle that an agent reports."""
+REPORTED_OBSTACLES_MAX: Final = 512
+"""Maximum obstacles of one device's agents, counting removed ones until their lifetime ends. Every world has room for
+560 of each device."""
+AGENTS_MAX: Final = 32
+"""Maximum agents that send heartbeats to one device. Each takes up to 40 bytes in every `resources` message."""
+AGENT_TIMEOUT_S: Final = 5.0
+"""Default silence after which an agent is lost. It suits a heartbeat every second or two."""
+AGENT_TIMEOUT_S_MAX: Final = 86_400
+OPERATION_S: Final = 10.0
+"""How long a Python program's operation waits for a full mesh, as an MQTT client's message does."""
 
 # The world
 KEPT_TOPICS_MAX: Final = 90_000

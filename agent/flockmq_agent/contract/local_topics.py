@@ -5,6 +5,7 @@ from typing import Final
 from flockmq_broker.api.topics import RELEASE_TOPIC, SCAN_TOPIC
 
 __all__ = [
+    "AGENTS_TOPIC",
     "COUNT_TOPIC",
     "EXPLAINED_TOPIC",
     "EXPLAIN_TOPIC",
@@ -12,6 +13,7 @@ __all__ = [
     "LABELS_TOPIC",
     "LABEL_TOPIC",
     "NODE_TOPIC",
+    "OBSTACLES_TOPIC",
     "RELEASED_TOPIC",
     "RELEASE_TOPIC",
     "REMOVED_TOPIC",
@@ -19,6 +21,7 @@ __all__ = [
     "SCAN_TOPIC",
     "SETTINGS_TOPIC",
     "SETTING_TOPIC",
+    "SET_TOPIC",
     "STATUS_TOPIC",
     "TAUGHT_TOPIC",
     "TEACH_TOPIC",
@@ -51,7 +54,13 @@ EXPLAIN_TOPIC: Final = "local/flockmq/explain"
 EXPLAINED_TOPIC: Final = "local/flockmq/explained"
 """The answer to each such query."""
 COUNT_TOPIC: Final = "local/flockmq/count/"
-"""Prefix of the retained topics that carry fleet-wide totals, and of their subtopics for corrections."""
+"""Prefix of the retained topics that carry fleet-wide totals."""
+SET_TOPIC: Final = "local/flockmq/set/"
+"""Prefix of the retained topics that carry the elements of fleet-wide sets."""
+OBSTACLES_TOPIC: Final = "local/flockmq/obstacles"
+"""The obstacles of all devices. Built only while a client subscribes."""
+AGENTS_TOPIC: Final = "local/flockmq/agents"
+"""The state of each agent in the fleet, retained."""
 LABELS_TOPIC: Final = "local/flockmq/labels"
 """The labels that the device knows, and who taught them. Built only for a client that subscribes to exactly this topic.
 """

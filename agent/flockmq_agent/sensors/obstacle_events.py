@@ -19,6 +19,7 @@ import math
 import time
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from flockmq_agent.contract.limits import BOOT_BITS
 from flockmq_agent.contract.messages import Obstacle
 from flockmq_agent.core.interfaces.sensor import Sighting
 
@@ -30,9 +31,6 @@ __all__ = ["OBSTACLES_MAX", "ObstacleTracker"]
 OBSTACLES_MAX: Final = 512
 """Maximum obstacles that one device reports at a time; further ones are skipped. Enough for sixteen cameras full of
 cars."""
-BOOT_BITS: Final = 20
-"""Low bits of a version: a million events per id and incarnation. With 32 bits of incarnation above them, versions stay
-exact in JSON."""
 MOVE_NS: Final = 1_000_000_000
 """Minimum time between two events for an obstacle's movement, since each is written to disk."""
 MOVED_M: Final = 0.5

@@ -250,6 +250,8 @@ class SensorsPart(Part, ReadsClientTopics):
         except PayloadInvalid:
             return  # counted by the world
         assert isinstance(event, Obstacle)
+        if event.reported_by:
+            return  # an agent's, which stays until the agent removes it
         obstacle = contract.parse(message.topic)["id"]
         names = [name for name in self._sensors if not name or obstacle.startswith(f"{name}-")]
         if names:  # the longest prefix wins: door-2-seen-1 belongs to door-2, not to door

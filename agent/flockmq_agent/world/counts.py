@@ -67,6 +67,10 @@ class Counts:
         """Return all that a device is known to have counted."""
         return self._shares[key].joined if key in self._shares else Share()
 
+    def number_of(self, device: str) -> int:
+        """Return how many counters have a share of a device."""
+        return sum(key[0] == device and bool(each.message) for key, each in self._shares.items())
+
     def set_newest(self, key: Key, message: Count | None, clock: int) -> None:
         """Apply the newest message on a device's topic; None for a deletion, or with `clock` 0 for an eviction."""
         known = self._shares.setdefault(key, KnownShares())

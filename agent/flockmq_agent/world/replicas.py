@@ -18,6 +18,7 @@ __all__ = [
     "share_of",
     "task_set_of",
     "to_count",
+    "to_task_set",
 ]
 
 
@@ -57,6 +58,12 @@ def task_set_of(message: TaskSet) -> OrSet:
     return OrSet(
         {element: frozenset(dots) for element, dots in message.elements.items()}, message.context
     )
+
+
+def to_task_set(replica: OrSet) -> TaskSet:
+    """Return the message for a replica that includes all earlier ones of its device."""
+    elements = {element: tuple(sorted(dots)) for element, dots in replica.elements.items()}
+    return TaskSet(elements, dict(replica.context), extends=True)
 
 
 def prune_context(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:

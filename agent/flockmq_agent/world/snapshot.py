@@ -61,7 +61,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     hourly: Mapping[tuple[str, str], Hourly] = {}
     """By (device, name): the device's count for its last hour, with noise added."""
     tasks: Mapping[str, frozenset[str]]
-    """By name of the set: its tasks."""
+    """By name: the elements of each set."""
     model_status: Mapping[tuple[str, str], ModelStatus]
     """By (device, name): the model version that the device runs, and the reason if that is not the newest."""
     all_readings: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
@@ -83,6 +83,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     settings: Mapping[str, Any] = {}
     """By name: the fleet-wide settings, which operators set with `flockmq setting`."""
+
+    retained: Mapping[str, Any] = {}
+    """By topic: the retained values that this device's `retained/` paths name, as decoded JSON or as text."""
 
     layouts: Mapping[tuple[str, str], FloorLayout] = {}
     """By (device, frame): the zones and the fixed place that the device has configured."""
@@ -140,6 +143,25 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         factor = self.patience_factor
         return tuple(
             sorted(name for name, peer in self.peers.items() if peer.is_alive(now_ns, factor))
+        )
+
+    def agents(self, now_ns: int) -> dict[tuple[str, str], str]:
+        """Return by (device, name) whether each agent is `up` or `lost`. It is lost if its device is not up."""
+        found: dict[tuple[str, str], str] = {}
+        for device, heard in self.resources.items():
+            if agents := heard.message.agents:
+                is_up = self._is_up(device, now_ns)
+                found |= {
+                    (device, name): each if is_up else "lost" for name, each in agents.items()
+                }
+        return found
+
+    def _is_up(self, device: str, now_ns: int) -> bool:
+        """Return whether a device is up: by its heartbeats, or by its status until the first has arrived."""
+        if (peer := self.peers.get(device)) is not None:
+            return peer.is_alive(now_ns, self.patience_factor)
+        return (
+            device == self.device or device not in self.status or self.status[device].state == "up"
         )
 
     def states(self, now_ns: int) -> dict[str, str]:

@@ -7,6 +7,8 @@ from flockmq_broker.topics.slugs import as_id
 from flockmq_broker.topics.topic_names import is_id
 
 __all__ = [
+    "OPERATION_PREFIXES",
+    "OPERATION_SERVICE",
     "RELEASE_SERVICE",
     "RELEASE_TOPIC",
     "SCAN_TOPIC",
@@ -15,6 +17,12 @@ __all__ = [
     "robot_to_release",
 ]
 
+OPERATION_PREFIXES: Final = tuple(
+    f"local/flockmq/{kind}" for kind in ("obstacle", "count", "set", "agent")
+)
+"""How the topics of agents' operations begin. They lack the slash, so that a misspelt `counter/` is reported too."""
+OPERATION_SERVICE: Final = "flockmq-operation"
+"""The service through which `flockmq.connect` sends operations to its device."""
 RELEASE_TOPIC: Final = "local/flockmq/release"
 """Request topic: releases this device from what it no longer knows. Its subtopics name any robot of the site."""
 RELEASE_SERVICE: Final = "flockmq-release"
@@ -25,7 +33,7 @@ OBSERVER_CHARACTERS_MAX: Final = 15
 """Maximum length of an observer's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 _ANSWERS: Final = re.compile(
     r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
-    r"|(floor|setting|label)/.*|count/[^/]*)"
+    r"|obstacles|agents|(floor|setting|label)/.*|(count|set)/[^/]*)"
 )
 
 

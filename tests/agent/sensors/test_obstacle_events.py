@@ -3,10 +3,11 @@
 import math
 from types import SimpleNamespace
 
+from flockmq_agent.contract.limits import BOOT_BITS
 from flockmq_agent.contract.messages import Obstacle, decode
 from flockmq_agent.core.interfaces.sensor import Sighting
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.sensors.obstacle_events import BOOT_BITS, OBSTACLES_MAX, ObstacleTracker
+from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.publisher import ObservationPublisher
 from flockmq_broker.base.errors import Refused
 

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import (
+    AGENTS_MAX,
     RELEASE_CHARACTERS_MAX,
     RULES_MAX,
     RUNTIME_CHARACTERS_MAX,
@@ -97,3 +98,7 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The checksum of the readings that it has of absent devices."""
     settings: Annotated[str, Meta(max_length=32)] = ""
     """The digest of the settings in force (`fleet/agreement/`); empty in most messages."""
+    agents: Annotated[
+        dict[Id, Annotated[str, Meta(max_length=16)]], Meta(max_length=AGENTS_MAX)
+    ] = msgspec.field(default_factory=dict)
+    """The state of each agent that sends heartbeats to the device: `up` or `lost`."""

@@ -1,6 +1,7 @@
 """The local device: its name, site, node and clock, with helpers that publish typed messages.
 
-A message that is invalid, or that the node refuses, is logged and dropped. No method blocks.
+A message that is invalid, or that the node refuses, is logged and dropped, unless an agent waits for it. No method
+blocks.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
+from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.messages import Payload, PayloadInvalid, encode
 from flockmq_broker.api.errors import NotBelieved, Refused
 from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
@@ -44,6 +47,22 @@ class LocalDevice:
             logger.warning("%s: %s was not published: %s", self.device, topic, error)
             return False
         return True
+
+    def publish_effect(self, topic: str, payload: bytes) -> int:
+        """Publish the effect of an agent's operation, and return its clock.
+
+        It counts as the client's own message: it is synced before the acknowledgement, and waits for slow neighbours.
+
+        Raises:
+            OperationRefused: The value should be retained, and there is no room for it.
+            Refused: The mesh is full; try again later.
+        """
+        retained = bool(classify(topic).retained)
+        if retained and not self.node.can_retain(topic, payload):
+            raise OperationRefused(
+                "the fleet's retained values fill their quota", "delete unused counters and sets"
+            )
+        return self.node.client_publish(topic, payload, 1, retained=retained)
 
     def publish_local(self, topic: str, report: dict[str, Any]) -> None:
         """Publish a retained JSON object on one of this device's `local/` topics."""

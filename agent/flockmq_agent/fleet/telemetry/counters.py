@@ -1,8 +1,8 @@
-"""Publishes this device's share of the fleet-wide counters of obstacles and of line crossings seen by cameras.
+"""Publishes this device's share of the fleet-wide counters: those of its agents, of obstacles, and of line crossings.
 
-`count/{device}/{name}` holds this device's share, and the total is the sum over all devices. Counting errors
-accumulate, so a user may correct a total by publishing the right number on `local/flockmq/count/{name}/set`; this
-device then adds the difference. The total is retained on `local/flockmq/count/{name}`.
+`count/{device}/{name}` holds this device's share, and the total is the sum over all devices. What sensors count is
+published once a second. An agent's addition is published at once, since the agent waits for it to be stored. Counting
+errors accumulate, so a user may correct a total; this device then adds the difference.
 
 A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
 replace a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
@@ -14,17 +14,16 @@ from __future__ import annotations
 
 import secrets
 import time
-from dataclasses import dataclass
+from contextlib import suppress
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from flockmq_agent.contract.limits import COUNT_MAX
+from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.limits import COUNT_MAX, COUNTERS_WRITTEN_MAX
 from flockmq_agent.contract.local_topics import COUNT_TOPIC
-from flockmq_agent.contract.messages import OutdoneCount
+from flockmq_agent.contract.messages import Count, OutdoneCount, PayloadInvalid, decode, encode
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
-from flockmq_agent.world.replicas import to_count
-from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.runtime import get_logger
+from flockmq_agent.world.replicas import share_of, to_count
 from flockmq_broker.api.topics import Delivered, topic_names
 
 if TYPE_CHECKING:
@@ -34,8 +33,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
 
 __all__ = ["OBSTACLES_COUNT", "FleetCounters"]
-
-logger = get_logger(__name__)
 
 OBSTACLES_COUNT: Final = "obstacles"
 """Name of the counter of obstacles that devices have reported."""
@@ -47,17 +44,6 @@ STARTS_LISTED_ALONE: Final = 64
 """Starts that a share lists without a link. Folding them sooner would cover the starts of a replaced disk."""
 START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
-SET: Final = "/set"
-
-
-@dataclass(slots=True)
-class _PendingCount:
-    """The unpublished changes of one counter."""
-
-    ups: int = 0
-    downs: int = 0
-    total: int | None = None
-    """A corrected total from a user, which is applied before `ups` and `downs`."""
 
 
 class FleetCounters:
@@ -71,42 +57,47 @@ class FleetCounters:
     def __init__(self, here: LocalDevice, world: World) -> None:
         self._here = here
         self._world = world
-        here.node.recall.prefix = f"flock/v1/{here.site}/count/{here.device}/"
-        self._pending: dict[str, _PendingCount] = {}
+        self._prefix = f"flock/v1/{here.site}/count/{here.device}/"
+        here.node.recall.prefixes += (self._prefix,)
+        self._pending: dict[str, Sums] = {}
+        """By counter: what sensors have counted since the last message."""
         self._own: dict[str, tuple[int, Sums]] = {}
         """By counter: the id under which this start counts, and what it has published under it."""
-        self._totals: dict[str, int] = {}
-        """The totals that were last published locally."""
 
     def add(self, counts: Iterable[tuple[str, int]]) -> None:
         """Add (name, amount) pairs to the counters. Negative amounts count down."""
         for name, number in counts:
-            pending = self._pending_for(name)
-            if pending is not None and number > 0:
-                pending.ups += number
-            elif pending is not None:
-                pending.downs -= number
+            self._add_pending(name, number)
 
-    def correct(self, topic: str, payload: bytes) -> None:
-        """Apply a user's correction of a total, from a message below `COUNT_TOPIC`."""
-        name = topic.removeprefix(COUNT_TOPIC).removesuffix(SET)
-        if not topic.endswith(SET):
-            return  # a total that this device published itself
-        from flockmq_agent.contract.text.written_values import TableNotation  # noqa: PLC0415 - few devices need it
+    def add_now(self, name: str, amount: int) -> None:
+        """Add an agent's amount to a counter, and publish the share in this turn.
 
-        parsed = TableNotation(is_local=True).number(payload.decode(errors="replace"))
-        total = int(parsed) if parsed is not None and parsed == parsed // 1 else -1
-        known = self._world.snapshot().counts.keys() | self._pending.keys()
-        if not 0 <= total <= COUNT_MAX:
-            logger.warning(
-                "%s: %r is not a total; publish a number such as 12", topic, payload[:80]
+        Raises:
+            OperationRefused: The counter is flockmq's own, or a limit is reached.
+            Refused: The mesh is full; try again later.
+        """
+        if name == OBSTACLES_COUNT:
+            raise OperationRefused(
+                f"flockmq itself counts {name}, as each appears", "choose another name"
             )
-        elif name not in known:
-            logger.warning(
-                "%s: nothing is counted as %r; known are: %s", topic, name, ", ".join(sorted(known))
-            )
-        else:
-            self._pending[name] = _PendingCount(total=total)
+        self._add_now(name, amount)
+
+    def correct(self, name: str, total: int) -> None:
+        """Add whatever gives a counter this total. Raises what `add_now` does."""
+        known = self._world.snapshot().counts.keys() | self._pending.keys() | self._own.keys()
+        if name not in known:
+            if total:
+                raise OperationRefused(
+                    f"nothing is counted as {name}; known are: {', '.join(sorted(known)) or 'none'}",
+                    f"correct the name, or begin the count on {COUNT_TOPIC}{name}/add",
+                )
+            return
+        applied = self._world.counts.share((self._here.device, name))
+        start, sums = self._own.get(name, (0, (0, 0)))
+        published = applied.join(Share(starts={start: sums}))
+        current = self._world.counter(name).value + _net(published.sums) - _net(applied.sums)
+        self._add_now(name, total - current)
+        self._pending.pop(name, None)  # the new total includes it
 
     def on_share(self, message: Delivered) -> None:
         """Handle a message on `count/` that the world has applied."""
@@ -118,7 +109,7 @@ class FleetCounters:
         if is_new and share.folded_until == message.clock:
             del self._own[name]  # a program has replaced or deleted the share
         elif self._own[name][0] not in share.starts:
-            self._pending_for(name)  # a share of a lost disk has displaced this start
+            self._add_pending(name, 0)  # a share of a lost disk has displaced this start
 
     def publish(self) -> None:
         """Publish this device's changed counters, and the shares that the retained values lack."""
@@ -128,11 +119,7 @@ class FleetCounters:
                 old.origin, 0, old.clock, old.rank, topic, old.payload, retained=True, rebuild=True
             )
             self._world.apply(message, time.monotonic_ns())
-        for name, pending in list(self._pending.items()):
-            correction = (
-                0 if pending.total is None else pending.total - self._world.counter(name).value
-            )
-            added = pending.ups + max(correction, 0), pending.downs + max(-correction, 0)
+        for name, added in list(self._pending.items()):
             if self._publish_share(name, added):
                 del self._pending[name]
         for (device, name), known in list(self._world.counts.unsettled.items()):
@@ -145,21 +132,39 @@ class FleetCounters:
                 for share_id in known.outdone:
                     here.delete(self._outdone_topic(device, name, share_id))
 
-    def publish_totals(self) -> None:
-        """Publish changed fleet totals to the clients of this device."""
-        for name, total in self._world.snapshot().counts.items():
-            if name == OBSTACLES_COUNT or self._totals.get(name) == total:
-                continue
-            try:
-                self._here.node.publish_nowait(f"{COUNT_TOPIC}{name}", b"%d" % total, retained=True)
-            except Refused as error:
-                logger.warning("the total of %s was not published: %s", name, error)
-            self._totals[name] = total
+    def _add_now(self, name: str, amount: int) -> None:
+        counts, key = self._world.counts, (self._here.device, name)
+        is_new = name not in self._own and not any(counts.share(key).sums)
+        if is_new and max(len(self._own), counts.number_of(key[0])) >= COUNTERS_WRITTEN_MAX:
+            raise OperationRefused(
+                f"this device has {COUNTERS_WRITTEN_MAX} counters, so {name} is not counted",
+                f"delete an unused one by an empty message on {self._prefix}NAME",
+            )
+        message, own = self._next_share(name, _as_sums(amount))
+        try:
+            payload = encode(message)
+        except PayloadInvalid:
+            raise OperationRefused(
+                f"this device's additions to {name} would exceed {COUNT_MAX}", "use a new counter"
+            ) from None
+        self._here.publish_effect(self._topic(name), payload)
+        self._own[name] = own
 
     def _publish_share(self, name: str, added: Sums) -> bool:
         """Publish all that this device is known to have counted, and more. Return whether the node has it."""
-        node, topic = self._here.node, self._topic(name)
+        message, own = self._next_share(name, added)
+        if not self._here.publish(self._topic(name), message):
+            return False
+        self._own[name] = own
+        return True
+
+    def _next_share(self, name: str, added: Sums) -> tuple[Count, tuple[int, Sums]]:
+        """Return the message with further sums, and the entry for `_own` once it is published."""
+        node = self._here.node
         share = self._world.counts.share((node.device, name))
+        if share == Share() and (stored := node.retained_value(topic := self._topic(name))):
+            with suppress(PayloadInvalid):  # the world has evicted a share that is still retained
+                share = share_of(cast("Count", decode("count", stored)), node.retained_clock(topic))
         start, sums = self._own.get(name, (0, (0, 0)))
         if (
             start <= share.folded_until
@@ -170,10 +175,7 @@ class FleetCounters:
         share = share.join(Share(starts={start: sums}))
         listed = STARTS_LISTED if node.has_neighbours() else STARTS_LISTED_ALONE
         share = share.fold(max(listed, sum(each >= start for each in share.starts)))
-        if not self._here.publish(topic, to_count(share, start, node.incarnation)):
-            return False
-        self._own[name] = start, sums
-        return True
+        return to_count(share, start, node.incarnation), (start, sums)
 
     def _publish_outdone(self, device: str, name: str, share: Share) -> None:
         starts = dict(sorted(share.starts.items()))
@@ -192,8 +194,14 @@ class FleetCounters:
         site = self._here.site
         return topic_names.outdone_count_topic(site=site, device=device, name=name, share=share_id)
 
-    def _pending_for(self, name: str) -> _PendingCount | None:
-        """Return the pending changes of a counter, creating the entry; None if COUNTERS_MAX is reached."""
-        if name not in self._pending and len(self._pending) >= COUNTERS_MAX:
-            return None
-        return self._pending.setdefault(name, _PendingCount())
+    def _add_pending(self, name: str, amount: int) -> None:
+        if name in self._pending or len(self._pending) < COUNTERS_MAX:
+            self._pending[name] = add_up((self._pending.get(name, (0, 0)), _as_sums(amount)))
+
+
+def _as_sums(amount: int) -> Sums:
+    return max(amount, 0), max(-amount, 0)
+
+
+def _net(sums: Sums) -> int:
+    return sums[0] - sums[1]

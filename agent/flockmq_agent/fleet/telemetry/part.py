@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from flockmq.version import version
 from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
-from flockmq_agent.contract.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
+from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Heartbeat, Resources
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, ResourcesChangedEvent
@@ -67,7 +67,7 @@ class TelemetryPart(Part):
             each.name for each in context.config.neighbour
         )
         """Neighbours without a link, which this device declares lost if they are silent."""
-        self._counts = FleetCounters(here, world)
+        self.counters = FleetCounters(here, world)
         self._sequence = 0
         self._seconds_silent = 0
         """Seconds since this device's last heartbeat."""
@@ -86,9 +86,9 @@ class TelemetryPart(Part):
     def listens(self) -> Listeners:
         return {
             "local": self._on_local,
-            "count": lambda message, _: self._counts.on_share(message),
+            "count": lambda message, _: self.counters.on_share(message),
             LinkChangedEvent: self._on_link,
-            CountEvent: lambda counted: self._counts.add(counted.counts),
+            CountEvent: lambda counted: self.counters.add(counted.counts),
             ResourcesChangedEvent: lambda _: self._publish_resources(),
         }
 
@@ -100,7 +100,7 @@ class TelemetryPart(Part):
 
     async def stop(self) -> None:
         self._publish_status("down")
-        self._counts.publish()
+        self.counters.publish()
 
     def _publish_status(self, state: Literal["up", "down"]) -> None:
         topic = topic_names.status_topic(site=self._site, device=self._device)
@@ -112,8 +112,6 @@ class TelemetryPart(Part):
                 self._here, self._world.snapshot(), message.payload, secured=self._is_secured
             )
             self._here.publish_local(REMOVED_TOPIC, removed)
-        elif message.topic.startswith(COUNT_TOPIC):
-            self._counts.correct(message.topic, message.payload)
 
     def _on_link(self, link: LinkChangedEvent) -> None:
         peer = link.peer
@@ -157,8 +155,7 @@ class TelemetryPart(Part):
         # A new disk is about to get its old share. Subscribers of the topic would otherwise see less for a moment.
         is_syncing = self._node.joining and self._links_up
         if not is_syncing or any(map(self._node.has_values_of, self._links_up)):
-            self._counts.publish()
-        self._counts.publish_totals()
+            self.counters.publish()
         if self._must_announce_rules:
             self._publish_resources()
 

@@ -60,6 +60,10 @@ class NewestMap(Generic[ValueT]):
         entry = self._entries.get(key)
         return None if entry is None else entry.register
 
+    def entry(self, key: str) -> WeightedEntry[ValueT] | None:
+        """Return the register and the weight of a key; None if there is none."""
+        return self._entries.get(key)
+
     def items(self) -> list[tuple[str, WeightedEntry[ValueT]]]:
         """Return all entries, sorted by key."""
         return sorted(self._entries.items(), key=_key_of)
@@ -148,6 +152,10 @@ class JoinMap(Generic[ReplicaT]):
     def get(self, key: str) -> ReplicaT | None:
         """Return the join of all replicas of `key`, or None."""
         return self._joined.get(key)
+
+    def replica(self, key: str, writer: str) -> ReplicaT | None:
+        """Return one writer's replica of `key`, or None."""
+        return self._replicas.get(key, {}).get(writer)
 
     def replicas(self, key: str) -> Iterable[ReplicaT]:
         """Return the replicas of `key`, one for each writer."""

@@ -16,7 +16,7 @@ context. If that is violated, elements may vanish, but devices that join the sam
 Source: Bieniusa et al. 2012 (arXiv 1210.3368); Pekko `ORSet.scala`, `riak_dt_orswot.erl`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 import msgspec
 
@@ -64,6 +64,20 @@ class OrSet(msgspec.Struct, frozen=True):
         context = dict(self.context)
         for replica, number in other.context.items():
             context[replica] = max(number, context.get(replica, 0))
+        return OrSet(elements, context)
+
+    def writers_of(self, element: str) -> list[str]:
+        """Return the replicas whose dots keep an element."""
+        return [replica for replica, _ in self.elements.get(element, ())]
+
+    def restricted(self, replicas: Container[str]) -> "OrSet":
+        """Return what the set knows of the additions of some replicas. Joining it affects no others."""
+        elements = {
+            element: kept
+            for element, dots in self.elements.items()
+            if (kept := frozenset(dot for dot in dots if dot[0] in replicas))
+        }
+        context = {name: seen for name, seen in self.context.items() if name in replicas}
         return OrSet(elements, context)
 
     def covers(self, other: "OrSet") -> bool:

@@ -22,23 +22,23 @@ __all__ = ["Recall"]
 class Recall:
     """The recalled values of one device."""
 
-    __slots__ = ("_older", "prefix")
+    __slots__ = ("_older", "prefixes")
 
     def __init__(self) -> None:
-        self.prefix = ""
-        """How the topics to recall begin; empty for none."""
+        self.prefixes: tuple[str, ...] = ()
+        """How the topics to recall begin."""
         self._older: dict[tuple[str, str], RetainedEntry] = {}
         """By neighbour and a topic of the map: the answer that has not been taken yet."""
 
     def covers(self, topic: str) -> bool:
         """Return whether a topic is recalled."""
-        return bool(self.prefix) and topic.startswith(self.prefix)
+        return topic.startswith(self.prefixes)
 
     def requests(self, retained: RetainedMap) -> list[EntryRequest]:
         """Return the requests for a new neighbour."""
-        if not self.prefix:
-            return []
-        keys = [text_hash(topic) for topic, _ in retained.beginning_with(self.prefix)]
+        keys = [
+            text_hash(topic) for each in self.prefixes for topic, _ in retained.beginning_with(each)
+        ]
         return [
             EntryRequest(0, [], keys[at : at + RANGES_MAX])
             for at in range(0, len(keys), RANGES_MAX)

@@ -34,7 +34,12 @@ from flockmq_broker.topics.contract import (
     status_rank,
 )
 from flockmq_broker.topics.device_records import has_records, is_record
-from flockmq_broker.topics.device_topics import RELEASE_SERVICE, is_answer_topic, robot_to_release
+from flockmq_broker.topics.device_topics import (
+    OPERATION_SERVICE,
+    RELEASE_SERVICE,
+    is_answer_topic,
+    robot_to_release,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -66,12 +71,13 @@ OWN_SERVICES: Final = frozenset(
         "flockmq-readings",
         "kept-readings",
         "live-view",
+        OPERATION_SERVICE,
         RELEASE_SERVICE,
     }
 )
 """Services that only devices may call, not their programs. Gateways use them to forward messages from remote sites
 (`elsewhere`) and to fetch readings, the page to fetch the frames of cameras, and any device to release a robot, to
-repair readings and to compare worlds."""
+repair readings, to compare worlds and to send an operation."""
 _NONE: Final[frozenset[str]] = frozenset()
 _RIGHTS: Final = {
     Writer.DEVICE: Right.OWN,

@@ -15,24 +15,19 @@ class CounterView:
     """A device's view of the counters, which another device has counted on, too."""
 
     def __init__(self):
-        self.retained = {}
         self.device, self.site, self.at = "shop", SITE, 0
         self.node = SimpleNamespace(
             device="shop",
             incarnation=7,
             recall=Recall(),
-            publish_nowait=self._retain,
             clock=lambda: clock(self.at),
+            retained_value=lambda _: None,
             has_neighbours=lambda: True,
         )
         self.world = World(SITE, "shop")
         self.counter = self.world.counter
         self.counts = FleetCounters(self, self.world)
         self.receive("back", 0, b'{"replicas": {"1": [10, 3]}}')
-
-    def _retain(self, topic, payload, *, retained):
-        assert retained
-        self.retained[topic] = payload
 
     def receive(self, device, at, payload, name="entry"):
         message = delivered(device, clock(at), f"flock/v1/{SITE}/count/{device}/{name}", payload)
@@ -41,8 +36,11 @@ class CounterView:
         self.counts.on_share(message)
 
     def publish(self, topic, message):
-        self.receive("shop", self.at + 1, encode(message), topic.rpartition("/")[2])
+        self.publish_effect(topic, encode(message))
         return True
+
+    def publish_effect(self, topic, payload):
+        self.receive("shop", self.at + 1, payload, topic.rpartition("/")[2])
 
 
 def test_start_whose_clock_is_behind_the_share_of_a_lost_disk_still_counts():
@@ -59,46 +57,24 @@ def test_crossings_of_several_doors_add_up():
     fleet.counts.add([("entry", 1), ("entry", 1), ("entry", -1), ("side", 4)])
     fleet.counts.publish()
     assert dict(fleet.counter("entry").replicas())["shop:7"] == (2, 1)
-    fleet.counts.publish_totals()
-    assert fleet.retained == {"local/flockmq/count/entry": b"8", "local/flockmq/count/side": b"4"}
-
-
-def test_total_may_have_zeros_in_front():
-    fleet = CounterView()
-    fleet.counts.correct("local/flockmq/count/entry/set", b"0012")
-    fleet.counts.publish()
-    assert fleet.counter("entry").value == 12
+    assert fleet.world.snapshot().counts == {"entry": 8, "side": 4}
 
 
 def test_total_is_corrected_and_later_crossings_count():
     fleet = CounterView()
     fleet.counts.add([("entry", 5)])
-    fleet.counts.correct("local/flockmq/count/entry/set", b" 2\n")
+    fleet.counts.correct("entry", 2)
     fleet.counts.add([("entry", 1)])
     fleet.counts.publish()
     assert fleet.counter("entry").value == 3
-    fleet.counts.correct("local/flockmq/count/entry", b"3")  # its own total
-    fleet.counts.publish()
-    assert fleet.counter("entry").value == 3
 
 
-@pytest.mark.parametrize(
-    ("name", "payload", "reason"),
-    [
-        ("entry", b"five", "publish a number such as 12"),
-        ("entry", b"-1", "publish a number such as 12"),
-        ("entry", b"ON", "publish a number such as 12"),
-        ("entry", b"1.250", "publish a number such as 12"),
-        ("entry", b"9" * 5_000, "publish a number such as 12"),
-        ("entri", b"5", "known are: entry"),
-    ],
-)
-def test_correction_that_makes_no_sense_is_explained(caplog, name, payload, reason):
+def test_correction_of_an_unknown_counter_is_explained():
     fleet = CounterView()
-    fleet.counts.correct(f"local/flockmq/count/{name}/set", payload)
-    fleet.counts.publish()
+    with pytest.raises(ValueError, match="known are: entry"):
+        fleet.counts.correct("entri", 5)
+    fleet.counts.correct("entri", 0)
     assert fleet.world.snapshot().counts == {"entry": 7}
-    assert reason in caplog.text
 
 
 def test_counters_that_wait_are_limited():

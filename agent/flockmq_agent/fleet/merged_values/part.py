@@ -1,0 +1,184 @@
+"""The part that publishes the fleet's merged values to this device's clients, and tells models and rules of changes.
+
+Totals, sets and the states of agents are retained below `local/flockmq/`. The list of obstacles is built only while a
+client subscribes to it. The part also copies the retained values that paths name from the node into the world.
+
+Some values change without a message: a device falls silent, or a lifetime ends. So all are compared once a second, too.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import orjson
+
+from flockmq_agent.contract.local_topics import (
+    AGENTS_TOPIC,
+    COUNT_TOPIC,
+    OBSTACLES_TOPIC,
+    SET_TOPIC,
+)
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ValuesChangedEvent
+from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import seconds_to_tick
+from flockmq_broker.api.topics import is_id, topic_matcher
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.api.topics import Delivered
+
+__all__ = ["MergedValuesPart"]
+
+COMPARE_S: Final = 1.0
+OBSTACLES_S: Final = 0.1
+"""Minimum time between two lists of obstacles."""
+_EMPTY: Final = {COUNT_TOPIC: b"0", SET_TOPIC: b"[]"}
+"""By prefix: the value of a name that nobody has written."""
+
+
+class MergedValuesPart(Part):
+    """The merged values of one device."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._node, self._world, self._emit = context.node, context.world, context.parts.emit
+        self._is_due = self._is_running = False
+        self._published: dict[str, Any] = {}
+        """By topic: the value that is retained there."""
+        self._values: tuple[object, ...] = ()
+        """All that paths can read, at the last comparison."""
+        self._agents: dict[str, dict[str, str]] = {}
+        """By device: the states of its agents at the last comparison."""
+        self._obstacles_changed = asyncio.Event()
+        self._obstacles = b"[]"
+        """The last list that subscribers have got."""
+
+    def listens(self) -> Listeners:
+        classes = "outdone-count", "task", "status", "setting", "device-setting"
+        return dict.fromkeys(classes, self._compare_soon) | {
+            "count": self._on_count,
+            "resources": self._on_resources,
+            "obstacle": self._on_obstacle,
+        }
+
+    async def start(self) -> None:
+        if topics := tuple(self._world.retained.topics):
+            self._node.subscribe(self._compare_soon, prefixes=topics)
+        self._is_running = True
+
+    def runs(self) -> PartTasks:
+        return {"merged values": self._keep_comparing, "obstacles": self._serve_obstacles}
+
+    async def stop(self) -> None:
+        self._is_running = False
+
+    def current(self, topic_filter: str) -> CurrentValues:
+        parent, _, name = topic_filter.rpartition("/")
+        if topic_filter not in self._published and topic_filter != COUNT_TOPIC + OBSTACLES_COUNT:
+            if topic_filter == AGENTS_TOPIC:
+                yield topic_filter, b"{}", 0
+            elif f"{parent}/" in _EMPTY and is_id(name):
+                yield topic_filter, _EMPTY[f"{parent}/"], 0
+        if topic_filter.startswith("local/") and topic_matcher(topic_filter)(OBSTACLES_TOPIC):
+            payload = _obstacle_list(self._world.snapshot())
+            if payload != self._obstacles:
+                self._obstacles = b""  # subscribers differ, so all get the next list
+            if payload != b"[]" or topic_filter == OBSTACLES_TOPIC:
+                yield OBSTACLES_TOPIC, payload, 0
+
+    def _on_count(self, message: Delivered, _: object) -> None:
+        if not message.topic.endswith(f"/{OBSTACLES_COUNT}"):
+            self._compare_soon()
+
+    def _on_resources(self, message: Delivered, _: object) -> None:
+        device = message.topic.rpartition("/")[2]
+        resources = self._world.resources(device)
+        if resources is not None and resources.agents != self._agents.get(device, {}):
+            self._compare_soon()
+
+    def _on_obstacle(self, *_: object) -> None:
+        if self._obstacles != b"[]" or self._node.has_subscribers(OBSTACLES_TOPIC):
+            self._obstacles_changed.set()
+
+    def _compare_soon(self, *_: object) -> None:
+        if not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._compare)
+
+    def _compare(self) -> None:
+        self._is_due = False
+        if not self._is_running:
+            return
+        for topic in self._world.retained.topics:
+            entry = self._node.retained_entry(topic)
+            self._world.retained.set(topic, entry.payload if entry else b"")
+        world, now_ns = self._world.snapshot(), time.monotonic_ns()
+        agents = world.agents(now_ns)
+        values = (
+            world.counts, world.tasks, agents, world.alive(now_ns), world.settings, world.retained,
+        )  # fmt: skip
+        if values != self._values:
+            self._values, self._agents = values, {}
+            for (device, name), state in agents.items():
+                self._agents.setdefault(device, {})[name] = state
+            self._emit(ValuesChangedEvent())
+            self._publish(world, agents)
+
+    def _publish(self, world: Snapshot, agents: Mapping[tuple[str, str], str]) -> None:
+        values: dict[str, Any] = {COUNT_TOPIC + name: each for name, each in world.counts.items()}
+        values.pop(COUNT_TOPIC + OBSTACLES_COUNT, None)
+        values |= {SET_TOPIC + name: each for name, each in world.tasks.items()}
+        if agents:
+            values[AGENTS_TOPIC] = {"/".join(key): state for key, state in agents.items()}
+        for topic in self._published.keys() - values.keys():
+            values[topic] = type(self._published[topic])()  # zero, or an empty collection
+        for topic, value in values.items():
+            before = self._published.get(topic)
+            if value is not before and value != before:
+                payload = orjson.dumps(value, default=sorted, option=orjson.OPT_SORT_KEYS)
+                try:
+                    self._node.publish_nowait(topic, payload, retained=True)
+                    self._published[topic] = value
+                except Refused:
+                    self._values = ()  # the next comparison tries again
+
+    async def _keep_comparing(self) -> None:
+        while True:
+            self._compare()
+            self._on_obstacle()
+            await asyncio.sleep(seconds_to_tick(COMPARE_S, time.monotonic_ns()))
+
+    async def _serve_obstacles(self) -> None:
+        while True:
+            await self._obstacles_changed.wait()
+            self._obstacles_changed.clear()
+            self._world.expire_until(time.monotonic_ns())
+            is_wanted = self._node.has_subscribers(OBSTACLES_TOPIC)
+            payload = _obstacle_list(self._world.snapshot()) if is_wanted else b"[]"
+            if payload != self._obstacles:
+                with suppress(Refused):  # the next comparison tries again
+                    self._node.publish_nowait(OBSTACLES_TOPIC, payload)
+                    self._obstacles = payload
+                await asyncio.sleep(OBSTACLES_S)
+
+
+def _obstacle_list(world: Snapshot) -> bytes:
+    return orjson.dumps(
+        [
+            {
+                "device": device, "id": obstacle, "kind": seen.event.kind,
+                "x_m": seen.event.x_m, "y_m": seen.event.y_m, "frame": seen.event.frame,
+            }
+            for (device, obstacle), seen in sorted(world.obstacles.items())
+        ]
+    )  # fmt: skip

@@ -1,0 +1,102 @@
+"""The failure detector for the agents of this device.
+
+Their heartbeats stay on the device, and only their states travel, in `Resources`. Names and states are stored, so an
+agent that does not return after a restart of its device is lost, too.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Literal
+
+import msgspec
+
+from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.limits import AGENTS_MAX
+from flockmq_agent.core.problems.finding import ProblemFinding
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from flockmq_broker.api.node import StoredValues
+
+__all__ = ["LocalAgents"]
+
+_STORED: Final = "agent "
+"""The prefix of the names of stored values."""
+
+
+class _Agent(msgspec.Struct, frozen=True):
+    """What is stored of an agent."""
+
+    timeout_s: float
+    state: Literal["up", "lost"]
+
+
+class LocalAgents:
+    """The agents that have sent heartbeats to one device, and no goodbye.
+
+    Args:
+        stored: The node's stored values.
+        on_change: Called when `states` has changed.
+    """
+
+    def __init__(self, stored: StoredValues, on_change: Callable[[], None]) -> None:
+        self._stored, self._on_change = stored, on_change
+        self._agents: dict[str, _Agent] = {}
+        self._heard_s: dict[str, float] = {}
+        """When each agent was last heard, or else first checked since the start."""
+        for name, value in stored.restored(_STORED).items():
+            with suppress(msgspec.DecodeError):
+                self._agents[name] = msgspec.json.decode(value, type=_Agent)
+
+    def states(self) -> dict[str, str]:
+        """Return the state of each agent."""
+        return {name: agent.state for name, agent in self._agents.items()}
+
+    def heartbeat(self, name: str, timeout_s: float) -> None:
+        """Note that an agent is alive.
+
+        Raises:
+            OperationRefused: The device has too many agents.
+        """
+        if name not in self._agents and len(self._agents) >= AGENTS_MAX:
+            raise OperationRefused(
+                f"this device has {AGENTS_MAX} agents, so {name} is not watched",
+                "keep an agent's name across its starts, and say goodbye for those that have ended",
+            )
+        self._heard_s[name] = time.monotonic()
+        self._set(name, _Agent(timeout_s, "up"))
+
+    def goodbye(self, name: str) -> None:
+        """Forget an agent."""
+        self._heard_s.pop(name, None)
+        if self._agents.pop(name, None):
+            self._stored.set(_STORED + name, None)
+            self._on_change()
+
+    def check(self) -> None:
+        """Mark the agents as lost that have been silent for too long."""
+        now_s = time.monotonic()
+        for name, agent in self._agents.items():
+            if now_s - self._heard_s.setdefault(name, now_s) > agent.timeout_s:
+                self._set(name, _Agent(agent.timeout_s, "lost"))
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a problem for each lost agent."""
+        for name, agent in self._agents.items():
+            if agent.state == "lost":
+                yield ProblemFinding(
+                    "agent", f"the agent {name} is lost",
+                    f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
+                    f"start it; if it will not return, publish an empty message on local/flockmq/agent/{name}/goodbye",
+                    about=name,
+                )  # fmt: skip
+
+    def _set(self, name: str, agent: _Agent) -> None:
+        before, self._agents[name] = self._agents.get(name), agent
+        if agent != before:
+            self._stored.set(_STORED + name, msgspec.json.encode(agent))
+        if before is None or agent.state != before.state:
+            self._on_change()

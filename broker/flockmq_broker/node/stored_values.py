@@ -1,0 +1,46 @@
+"""Small values that the agent stores on this device alone, atomically with what it publishes in the same turn.
+
+They are metadata of the delivery log, which earlier releases keep and ignore.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.server.clients.sessions.router import Router
+
+__all__ = ["StoredValues"]
+
+_PREFIX: Final = "device "
+"""Separates these values from the others of the delivery log."""
+
+
+class StoredValues:
+    """The stored values of one node. Whoever writes them must bound their number.
+
+    Args:
+        mesh: The node's mesh.
+        router: Has the delivery log and the journal of the sessions.
+        values: The values that were stored with the delivery log.
+    """
+
+    def __init__(self, mesh: Mesh, router: Router, values: dict[str, bytes]) -> None:
+        self._mesh, self._router, self._restored = mesh, router, values
+
+    def restored(self, prefix: str) -> dict[str, bytes]:
+        """Return the values from before this start whose names begin with a prefix, by the rest of their names."""
+        start = _PREFIX + prefix
+        return {
+            name[len(start) :]: value
+            for name, value in self._restored.items()
+            if name.startswith(start)
+        }
+
+    def set(self, name: str, value: bytes | None) -> None:
+        """Store a value, or delete it, before anything of this turn is sent to a neighbour or acknowledged."""
+        self._router.log.entries.set_value(_PREFIX + name, value)
+        self._router.journal.binding = True
+        self._mesh.store_before_sending()
+        self._router.ingress.request_flush()

@@ -1,0 +1,104 @@
+"""An agent reports, moves and removes obstacles."""
+
+import asyncio
+import time
+
+import pytest
+
+from flockmq import Observation
+from flockmq.testing import LocalFleet
+from flockmq_agent.contract.limits import REPORTED_OBSTACLES_MAX
+from flockmq_agent.contract.operations import message_for
+from flockmq_agent.core.interfaces.sensor import Sighting
+from flockmq_agent.fleet.operations.part import OperationsPart
+from tests.agent.fleet.operations.swarm import merged, send, swarm
+
+pytestmark = pytest.mark.virtual_time
+
+
+async def places(fleet, name):
+    return {each["id"]: each["x_m"] for each in await merged(fleet, name, "obstacles")}
+
+
+async def test_obstacle_is_reported_moved_and_removed():
+    async with swarm("a", "b", floor={"frame": "yard"}) as fleet:
+        await send(fleet, "a", "obstacle/r/report", {"kind": "rock", "x": 3, "y": 1})
+        assert await merged(fleet, "b", "obstacles") == [
+            {"device": "a", "id": "r", "kind": "rock", "x_m": 3, "y_m": 1, "frame": "yard"}
+        ]
+        await fleet.device("a").report_obstacle("r", "rock", 3.1, 1)
+        assert await places(fleet, "b") == {"r": 3.1}
+        with pytest.raises(ValueError, match="reported by a, not by this device"):
+            await fleet.device("b").remove_obstacle("r")
+        for _ in range(2):
+            await send(fleet, "a", "obstacle/r/remove")
+        assert await places(fleet, "b") == {}
+        await fleet.device("a").report_obstacle("r", "rock", 5, 1)
+        assert await places(fleet, "b") == {"r": 5}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_obstacle_ends_with_its_newest_lifetime(restarts):
+    async with swarm("a", "b") as fleet:
+        for obstacle, ttl_s in ("short", 2), ("long", 2), ("long", 600), ("cut", 600), ("cut", 2):
+            await fleet.device("a").report_obstacle(obstacle, "rock", 1, 1, ttl_s=ttl_s)
+        if restarts:
+            await fleet.restart("a")
+        assert len(await places(fleet, "b")) == 3
+        await asyncio.sleep(3)
+        await fleet.add_device({"device": "c"})
+        assert [await places(fleet, each) for each in "abc"] == [{"long": 1}] * 3
+
+
+class Eye:
+    ttl_ms = 10_000
+
+    async def observations(self):
+        while True:
+            yield Observation(time.monotonic_ns(), None, (Sighting("cat", "cat", "", 1),))
+            await asyncio.sleep(0.5)
+
+
+@pytest.mark.slow
+async def test_obstacles_survive_a_kill_beside_a_sensor_and_cannot_replace_its_own():
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "a"}, sensor=Eye())
+        for each in "stays", "goes", "gone":
+            await fleet.device("a").report_obstacle(each, "rock", 1, 1)
+        await fleet.device("a").remove_obstacle("gone")
+        await fleet.kill("a")
+        await fleet._boot("a", fleet._members["a"])
+        await fleet.device("a").remove_obstacle("goes")
+        await asyncio.sleep(2)
+        await fleet.add_device({"device": "b"})
+        assert [await places(fleet, each) for each in "ab"] == [{"cat": None, "stays": 1}] * 2
+        with pytest.raises(ValueError, match="in use by a sensor"):
+            await fleet.device("a").remove_obstacle("cat")
+
+
+async def test_program_on_another_device_changes_only_its_own_obstacles():
+    async with swarm("a") as fleet:
+        perform = fleet.device("a")._parts.require(OperationsPart).perform
+        await fleet.device("a").report_obstacle("r", "rock", 1, 1)
+        with pytest.raises(ValueError, match="reported by a"):
+            await perform(message_for("obstacle", "r", "remove"), "laptop")
+        await perform(
+            message_for("obstacle", "s", "report", {"kind": "k", "x": 2, "y": 0}), "laptop"
+        )
+        await perform(message_for("obstacle", "s", "remove"), "laptop")
+        assert await places(fleet, "a") == {"r": 1}
+
+
+@pytest.mark.slow
+async def test_obstacles_are_limited_until_their_lifetimes_end():
+    async with swarm("a") as fleet:
+        device = fleet.device("a")
+        for number in range(REPORTED_OBSTACLES_MAX):
+            await device.report_obstacle(f"r{number}", "rock", number, 1, ttl_s=5)
+        with pytest.raises(ValueError, match="512 obstacles"):
+            await device.report_obstacle("more", "rock", 1, 1)
+        await device.report_obstacle("r0", "rock", 7, 1)
+        await asyncio.sleep(7)
+        await device.report_obstacle("more", "rock", 1, 1)
+        assert await places(fleet, "a") == {"more": 1, "r0": 7}

@@ -1,0 +1,124 @@
+"""An agent adds and removes elements, and every device has the same set."""
+
+import json
+
+import pytest
+
+from flockmq_agent.contract.limits import TASKS_MAX
+from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
+from tests.agent.fleet.operations.swarm import merged, send, swarm
+
+pytestmark = pytest.mark.virtual_time
+
+
+async def everywhere(fleet, names="ab"):
+    first, *others = [await merged(fleet, each, "set/tasks") for each in names]
+    assert all(each == first for each in others)
+    return first
+
+
+async def test_element_that_one_device_adds_another_removes():
+    async with swarm("a", "b") as fleet:
+        assert await everywhere(fleet) == []
+        await send(fleet, "a", "set/tasks/add", "fetch pallet 7")
+        await fleet.device("a").add_to_set("tasks", "dig")
+        assert await everywhere(fleet) == ["dig", "fetch pallet 7"]
+        await send(fleet, "b", "set/tasks/remove", "dig")
+        await fleet.device("b").remove_from_set("tasks", "never added")
+        assert await everywhere(fleet) == ["fetch pallet 7"]
+
+
+@pytest.mark.slow
+async def test_addition_beats_a_removal_that_had_not_seen_it():
+    async with swarm("a", "b") as fleet:
+        for each in "dig", "fetch":
+            await fleet.device("a").add_to_set("tasks", each)
+        await fleet.agreed()
+        fleet.cut("b")
+        await fleet.device("a").add_to_set("tasks", "dig")
+        for each in "dig", "fetch":
+            await fleet.device("b").remove_from_set("tasks", each)
+        await fleet.restart("b")
+        assert await merged(fleet, "b", "set/tasks") == []
+        await fleet.heal()
+        assert await everywhere(fleet) == ["dig"]
+
+
+async def test_operations_of_one_turn_apply_in_their_order_and_survive_a_kill():
+    async with swarm("a") as fleet:
+        node = fleet.device("a").node
+        for verb, element in ("add", "x"), ("add", "y"), ("remove", "x"), ("add", "z"):
+            node.publish_nowait(f"local/flockmq/set/tasks/{verb}", element)
+        await node.committed()
+        await fleet.kill("a")
+        await fleet._boot("a", fleet._members["a"])
+        await fleet.device("a").remove_from_set("tasks", "z")
+        await fleet.restart("a")
+        assert await merged(fleet, "a", "set/tasks") == ["y"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_lost_disk_undoes_neither_additions_nor_removals(tmp_path, is_restored):
+    async with swarm("a", "b") as fleet:
+        await fleet.device("b").add_to_set("tasks", "done")
+        await fleet.device("a").add_to_set("tasks", "old")
+        await fleet.agreed()
+        await copy_disk(fleet, "a", tmp_path / "image")
+        await fleet.device("a").add_to_set("tasks", "later")
+        await fleet.device("a").remove_from_set("tasks", "done")
+        await fleet.agreed()
+        await replace_disk(fleet, "a", tmp_path / "image" if is_restored else None)
+        await fleet.device("a").add_to_set("tasks", "new")
+        await fleet.heal()
+        await quiet()
+        await fleet.add_device({"device": "c"})
+        assert await everywhere(fleet, "abc") == ["later", "new", "old"]
+
+
+@pytest.mark.slow
+async def test_raw_replica_of_a_program_merges_with_operations_and_may_be_replaced():
+    async with swarm("a", "b") as fleet:
+        topic = "flock/v1/home/task/b/tasks"
+        raw = {"elements": {"raw": [["b:3", 1]], "done": [["b:3", 2]]}, "context": {"b:3": 2}}
+        await fleet.device("b").publish(topic, raw)
+        await fleet.agreed()
+        await fleet.device("a").add_to_set("tasks", "dig")
+        assert await everywhere(fleet) == ["dig", "done", "raw"]
+        await fleet.device("b").publish(topic, {"elements": {}, "context": {}})
+        assert await everywhere(fleet) == ["dig"]
+
+
+@pytest.mark.slow
+async def test_set_that_two_sides_have_overfilled_refuses_additions_but_no_removal():
+    async with swarm("a", "b") as fleet:
+        fleet.cut("b")
+        for name in "ab":
+            for number in range(TASKS_MAX // 2 + 1):
+                await fleet.device(name).add_to_set("tasks", f"{name}{number}")
+        await fleet.heal()
+        with pytest.raises(ValueError, match="514 elements, and 512 are possible"):
+            await fleet.device("a").add_to_set("tasks", "more")
+        for name in "abb":
+            await fleet.device(name).remove_from_set(
+                "tasks", (await everywhere(fleet))[0 if name == "a" else -1]
+            )
+        await fleet.agreed()
+        await fleet.device("a").add_to_set("tasks", "more")
+        assert len(await everywhere(fleet)) == TASKS_MAX
+        replica = json.loads(fleet.device("a").node.retained_value("flock/v1/home/task/a/tasks"))
+        assert "b0" not in replica["elements"]
+
+
+@pytest.mark.slow
+async def test_sets_beyond_the_quota_are_refused_before_a_world_evicts_one():
+    async with swarm("a") as fleet:
+        device = fleet.device("a")
+        for number in range(84):
+            await device.add_to_set(f"s{number}", "x")
+        with pytest.raises(ValueError, match="84 sets fill its quota"):
+            await device.add_to_set("more", "x")
+        await device.publish("flock/v1/home/task/a/s0", b"")
+        await device.add_to_set("more", "x")
+        assert len(device.world.snapshot().tasks) == 84
+        assert not device.world.statistics().evicted
