@@ -19,7 +19,7 @@ BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle mem
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
 
 help:
 	@echo "make demo      three robots and two cameras on this machine; at a terminal, Ctrl-C ends them"
@@ -38,6 +38,7 @@ help:
 	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
 	@echo "make compiled  broker and mesh as machine code, into .compiled, for make bench; takes minutes"
 	@echo "make wheels    into dist, with machine code, for this machine's architecture and each Python from 3.11 to 3.14 here"
+	@echo "make release   set the version, date the changelog, build the wheels, commit and tag; see CONTRIBUTING.md"
 	@echo "make install   prepare $(VENV) with what runs; make demo calls it"
 	@echo "make develop   the same with what tests and checks need; the others call it"
 	@echo "make clean     remove $(VENV) and caches"
@@ -162,6 +163,9 @@ wheels: develop
 	  built=yes; \
 	done; \
 	[ "$$built" ] || { echo "no wheel was built"; exit 1; }
+
+release: develop
+	$(BIN)/python -m tools.release
 
 sweep: develop
 	$(MAKE) --jobs 4 --keep-going sweep-meshes sweep-devices sweep-lives sweep-loop

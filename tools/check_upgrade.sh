@@ -4,7 +4,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 environment=$PWD/.venv-upgrade
-releases="0.1.0=072a2fe 0.2.0=b13fdecb 0.3.0=04adbcca 0.4.0=29c0f1a6 0.5.0=7f30d77b 0.6.0=7b381282 0.7.0=b2876591 0.8.0=2eb724d3"
+releases=$(.venv/bin/python -c 'from sim.devices.releases import COMMITS; print(*map("=".join, COMMITS.items()))')
 if ! grep -qsxF "$releases" "$environment/ready"; then
     .venv/bin/python -m venv --clear --without-pip "$environment"
     grep -v '^onnxruntime==' constraints.txt >"$environment/constraints.txt"  # earlier releases need an earlier one

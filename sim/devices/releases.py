@@ -32,7 +32,7 @@ COMMITS: Final = {
 }
 EARLIER: Final = "0.2.0", "0.3.0", "0.4.0"
 """The releases whose nodes the fault `upgrade` runs. Release 0.1.0 has amqtt's broker open its sockets."""
-WITH_AGENT: Final = "0.6.0", "0.7.0", "0.8.0"
+WITH_AGENT: Final = tuple(COMMITS)[list(COMMITS).index("0.6.0") :]
 """The releases whose agent can be simulated too, since their packages have the present layout."""
 PRESENT: Final = "present"
 

@@ -1,0 +1,92 @@
+"""Releases the current version, and begins the next one: `make release`.
+
+The release gets a commit, a tag such as `v0.9.0`, and wheels in `dist/`. A second commit begins the next version, and
+records the release's commit for the changelog and the upgrade tests. Nothing is pushed. If the wheels cannot be built,
+the repository stays as it was.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from datetime import UTC, date, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = ["ReleaseError", "release"]
+
+_VERSION: Final = "flockmq/version.py"
+_CHANGELOG: Final = "CHANGELOG.md"
+_RELEASES: Final = "sim/devices/releases.py"
+_UNRELEASED: Final = "## Unreleased\n"
+_NO_CHANGES: Final = "\n### Upgrading\n\nDevices keep their configuration and state.\n\n"
+
+
+class ReleaseError(Exception):
+    """The repository is not ready for a release, or a step has failed."""
+
+
+def release(root: Path, build: Sequence[str], today: date) -> str:
+    """Release the repository in `root`, whose wheels the command `build` makes, and return the version."""
+    if _git(root, "status", "--porcelain"):
+        raise ReleaseError("there are uncommitted changes; commit or remove them first")
+    found = re.search(r'VERSION: Final = "((\d+)\.(\d+)\.\d+)\.dev"', (root / _VERSION).read_text())
+    if found is None:
+        raise ReleaseError(f'VERSION in {_VERSION} must name the next release, as in "1.2.0.dev"')
+    version, following = found[1], f"{found[2]}.{int(found[3]) + 1}.0"
+    if _git(root, "tag", "--list", f"v{version}"):
+        raise ReleaseError(f"{version} is released already; raise VERSION in {_VERSION}")
+
+    try:
+        _replace(root / _VERSION, f'"{version}.dev"', f'"{version}"')
+        _replace(root / _CHANGELOG, _UNRELEASED, f"## {version}\n\nReleased on {today}.\n")
+        if subprocess.run(build, cwd=root, check=False).returncode:
+            raise ReleaseError("the wheels could not be built; nothing was released")
+        _git(root, "commit", "--all", "--message", f"Release {version}")
+    finally:
+        _git(root, "checkout", "--", _VERSION, _CHANGELOG)  # undoes what was not committed
+    _git(root, "tag", "--annotate", f"v{version}", "--message", f"flockmq {version}")
+    _begin(root, following, after=version)
+    return version
+
+
+def _begin(root: Path, version: str, *, after: str) -> None:
+    """Commit the start of `version`; the last commit is the release `after`."""
+    commit = _git(root, "rev-parse", "--short=8", "HEAD")
+    _replace(root / _VERSION, f'Final = "{after}"', f'Final = "{version}.dev"')
+    _replace(root / _RELEASES, '",\n}\n', f'",\n    "{after}": "{commit}",\n}}\n')
+    changelog = root / _CHANGELOG
+    _replace(changelog, f"## {after}\n", f"{_UNRELEASED}{_NO_CHANGES}## {after}\n")
+    heading = "`flockmq --version` says |\n|---|---|---|\n"
+    _replace(changelog, heading, f"{heading}| {after} | `{commit}` | {after} |\n")
+    text = re.sub(r"\| go back to [\d.]+ \|", f"| go back to {after} |", changelog.read_text())
+    changelog.write_text(re.sub(r"(?<=\| `git checkout )\w+", commit, text))
+    _git(root, "commit", "--all", "--message", f"Begin {version}")
+
+
+def _replace(path: Path, old: str, new: str) -> None:
+    text = path.read_text()
+    if old not in text:
+        raise ReleaseError(f"{path.name} lacks {old!r}")
+    path.write_text(text.replace(old, new, 1))
+
+
+def _git(root: Path, *arguments: str) -> str:
+    done = subprocess.run(
+        ["git", *arguments], cwd=root, capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        raise ReleaseError(f"git {arguments[0]} has failed: {done.stderr.strip()}")
+    return done.stdout.strip()
+
+
+if __name__ == "__main__":
+    try:
+        released = release(Path(__file__).parents[1], ["make", "wheels"], datetime.now(UTC).date())
+    except ReleaseError as error:
+        sys.exit(f"make release: {error}")
+    print(f"released {released}, with wheels in dist/; publish it with `git push --follow-tags`")
