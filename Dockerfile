@@ -46,15 +46,21 @@ RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=$MACHINE_CODE /build/bin/pip wheel -q --no-de
 FROM python:3.11-slim-bookworm
 
 # mosquitto_sub and mosquitto_pub are for `docker compose exec`. The health check uses mosquitto_sub too, because it takes
-# 5 ms of CPU time, where `flockmq status` takes 200 ms, most of it to start Python.
+# 5 ms of CPU time, where `flockmq status` takes 200 ms, most of it to start Python. socat is for share-amqtt.
 RUN apt-get update -qq \
- && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mosquitto-clients \
+ && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mosquitto-clients socat \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* \
  && useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/flockmq --shell /usr/sbin/nologin flockmq \
  && install -d -o flockmq -g flockmq -m 700 /var/lib/flockmq
 
 # The image has no bytecode of the standard library. Without it each start takes 0.4 s of CPU time more (measured).
 RUN python3 -m compileall -q -x 'idlelib|lib2to3|site-packages|tkinter|turtledemo' /usr/local/lib/python3.11
+
+# Programs for Compose files, so that a project in any folder can use them.
+COPY deploy/compose/identities.sh /usr/local/bin/issue-identities
+COPY deploy/compose/relay.py /usr/local/bin/relay
+COPY deploy/compose/share-amqtt.sh /usr/local/bin/share-amqtt
+RUN cd /usr/local/bin && chmod 755 issue-identities relay share-amqtt
 
 COPY --from=builder /opt/flockmq /opt/flockmq
 ENV PATH=/opt/flockmq/bin:$PATH PYTHONUNBUFFERED=1

@@ -29,6 +29,7 @@ x-container: &container
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  logging: {driver: json-file, options: {max-size: 5m, max-file: "2"}}   # by default, logs grow until the disk is full
 
 x-device: &device
   <<: *container
@@ -50,13 +51,12 @@ services:
   j-1-1:
     <<: *device
     build: {context: ., args: [MACHINE_CODE]}
+    entrypoint: ["share-amqtt", "/run/amqtt/socket", "1884", "flockmq"]
+    command: ["run", "--config", "/etc/flockmq/device.toml"]
     volumes:
       - ./deploy/compose/j-1-1.toml:/etc/flockmq/device.toml:ro
       - j-1-1:/var/lib/flockmq
       - ./agent/flockmq_agent/apps/traffic/city.png:/etc/flockmq/city.png:ro   # the roads on the page's map
-      - ./deploy/compose/amqtt.yaml:/etc/flockmq/amqtt.yaml:ro
-      - ./deploy/compose/relay_socket.py:/etc/flockmq/relay_socket.py:ro
-      - ./deploy/compose/relay.py:/etc/flockmq/relay.py:ro
       - amqtt-socket:/run/amqtt
   j-0-1:
     <<: *device
@@ -80,10 +80,9 @@ services:
     network_mode: none
     restart: on-failure
     healthcheck: {disable: true}
-    entrypoint: ["sh", "/identities.sh"]
-    command: []
+    entrypoint: ["issue-identities"]
+    command: ["city"]
     volumes:
-      - ./deploy/compose/identities.sh:/identities.sh:ro
       - ca:/ca
       - j-1-1:/members/j-1-1
       - j-0-1:/members/j-0-1
@@ -134,10 +133,10 @@ services:
       - "127.0.0.1:${MQTT_PORT:-1883}:1883"
       - "127.0.0.1:${AMQTT_PORT:-1884}:1884"
       - "127.0.0.1:${PAGE_PORT:-8080}:8080"
-    volumes: ["./deploy/compose/relay.py:/relay.py:ro", "relay:/var/lib/flockmq", "amqtt-socket:/run/amqtt"]
+    volumes: ["relay:/var/lib/flockmq", "amqtt-socket:/run/amqtt"]
     healthcheck: {disable: true}
-    entrypoint: ["python3", "/relay.py"]
-    command: ["j-1-1"]
+    entrypoint: ["relay"]
+    command: ["1883=j-1-1:8883", "1884=/run/amqtt/socket", "8080=j-1-1:8080"]
 
   # `docker compose --profile monitoring up -d`: the devices' metrics at http://127.0.0.1:3000, without a login.
   prometheus:

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Creates the fleet's authority, and an identity in each folder of $MEMBERS that has none; the folder's name is the
-# member's. A member that lost its folder gets a new identity, and the old one is revoked. Certificates that are due are
-# renewed. If one is revoked, that fails, and the fleet still starts.
+# issue-identities FLEET: creates the fleet's authority, and an identity in each folder of $MEMBERS that has none; the
+# folder's name is the member's. A member that lost its folder gets a new identity, and the old one is revoked.
+# Certificates that are due are renewed. If one is revoked, that fails, and the fleet still starts.
 set -eu
 CA=${CA:-/ca}
 MEMBERS=${MEMBERS:-/members}
@@ -13,7 +13,7 @@ ca() {
   flockmq fleet "$command" --directory "$CA" "$@"
 }
 
-[ -e "$CA/ca.key" ] || ca init city
+[ -e "$CA/ca.key" ] || ca init "$1"
 for folder in "$MEMBERS"/*; do
   name=${folder##*/}
   role=device

@@ -1,8 +1,9 @@
-"""`relay.py DEVICE`: lets programs on the Docker host use a device of the Compose fleet without a certificate.
+#!/usr/bin/env python3
+"""`relay PORT=TARGET...`: lets programs on the Docker host use devices of a Compose fleet without a certificate.
 
 A device admits other machines only with mutual TLS, and for a container the host is another machine. This program
-accepts plain connections, and forwards each over TLS with a certificate of its own. It reaches the device's amqtt
-through a Unix socket instead (`relay_socket.py`).
+accepts plain connections at each PORT. If the TARGET is `host:port`, it forwards them over TLS with a certificate of
+its own. A path is the Unix socket of a device's amqtt (`share-amqtt.sh`).
 
 Compose publishes the ports on the host's loopback only. That is not enough: other containers can reach the ports, and
 before Docker Engine 28 so can machines in the host's network segment. The relay therefore checks each peer's address.
@@ -19,10 +20,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-PORTS: Final = {1883: 8883, 8080: 8080}
-"""Maps each port of the relay to the device's port: MQTT, and the page."""
-AMQTT_PORT: Final = 1884
-AMQTT_SOCKET: Final = "/run/amqtt/socket"
 IDENTITY: Final = Path("/var/lib/flockmq/identity")
 DOCKER_DESKTOP_HOST: Final = "192.168.65.1"
 """The address from which Docker Desktop forwards connections. Docker Engine uses the container's default gateway."""
@@ -95,20 +92,23 @@ async def forward(
         await join((reader, writer), device)
 
 
-async def serve(device: str) -> None:
-    """Forward all ports until the process is stopped."""
+def dialler(target: str, tls: ssl.SSLContext) -> Dial:
+    """Return a function that connects to a Unix socket, or with TLS to `host:port`."""
+    if target.startswith("/"):
+        return partial(asyncio.open_unix_connection, target)
+    host, port = target.split(":")
+    return partial(asyncio.open_connection, host, int(port), ssl=tls)
+
+
+async def serve(targets: dict[int, str]) -> None:
+    """Forward each port to its target until the process is stopped."""
     tls = ssl.create_default_context(cafile=IDENTITY / "ca.pem")
     tls.load_cert_chain(IDENTITY / "own.pem", IDENTITY / "own.key")
     routes = await asyncio.to_thread(Path("/proc/net/route").read_text)
     hosts = default_gateways(routes) | {DOCKER_DESKTOP_HOST}
-    targets = {
-        own_port: (f"{device}:{port}", partial(asyncio.open_connection, device, port, ssl=tls))
-        for own_port, port in PORTS.items()
-    }
-    targets[AMQTT_PORT] = AMQTT_SOCKET, partial(asyncio.open_unix_connection, AMQTT_SOCKET)
     async with asyncio.TaskGroup() as servers:
-        for own_port, (target, dial) in targets.items():
-            handler = partial(forward, target=target, dial=dial, hosts=hosts)
+        for own_port, target in targets.items():
+            handler = partial(forward, target=target, dial=dialler(target, tls), hosts=hosts)
             server = await asyncio.start_server(handler, "0.0.0.0", own_port)  # noqa: S104 - `forward` checks the peer
             servers.create_task(server.serve_forever())
             logger.info("forwards port %d to %s", own_port, target)
@@ -116,5 +116,6 @@ async def serve(device: str) -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(message)s")
+    pairs = (argument.split("=") for argument in sys.argv[1:])
     with suppress(KeyboardInterrupt):
-        asyncio.run(serve(sys.argv[1]))
+        asyncio.run(serve({int(port): target for port, target in pairs}))

@@ -6,23 +6,29 @@ import aiomqtt
 import orjson
 
 
-async def judge() -> None:
+async def judge(client: aiomqtt.Client) -> None:
     """Publish the pump's state whenever it changes."""
-    async with aiomqtt.Client("127.0.0.1", 1884) as client:
-        await client.subscribe("flock/v1/city/inference/pump/wear")
-        published = ""
-        async for message in client.messages:
-            result = orjson.loads(message.payload)
-            [[wear]] = result["outputs"]["wear"]
-            verdict = f"{'worn' if wear > 0.5 else 'sound'}, says version {result['version']}"
-            print(f"wear {wear:.2f}: {verdict}")
-            if verdict != published:
-                await client.publish("plant/pump", verdict, qos=1, retain=True)
-                published = verdict
+    await client.subscribe("flock/v1/city/inference/pump/wear")
+    published = ""
+    async for message in client.messages:
+        result = orjson.loads(message.payload)
+        [[wear]] = result["outputs"]["wear"]
+        verdict = f"{'worn' if wear > 0.5 else 'sound'}, says version {result['version']}"
+        print(f"wear {wear:.2f}: {verdict}")
+        if verdict != published:
+            await client.publish("plant/pump", verdict, qos=1, retain=True)
+            published = verdict
 
 
-try:
-    asyncio.run(judge())
-except aiomqtt.MqttError as error:
-    # Compose starts the agent again. Reconnecting would not do, since a restarted container has a new network.
-    raise SystemExit(f"waiting for the device: {error}") from None
+async def main() -> None:
+    """Stay connected to the device's amqtt. Outside of containers, that is `aiomqtt.Client("127.0.0.1", 1884)`."""
+    while True:
+        try:
+            async with aiomqtt.Client("/run/amqtt/socket", transport="unix") as client:
+                await judge(client)
+        except aiomqtt.MqttError as error:
+            print(f"waiting for the device: {error}")
+            await asyncio.sleep(1)
+
+
+asyncio.run(main())

@@ -15,21 +15,26 @@ x-container: &container
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  logging: {driver: json-file, options: {max-size: 5m, max-file: "2"}}   # by default, logs grow until the disk is full
 
 services:
   # The device: broker, sensor.py and the inference loop.
   pump:
     <<: *container
     networks: [mesh]
-    volumes: [".:/etc/flockmq:ro", "state:/var/lib/flockmq"]
+    volumes: [".:/etc/flockmq:ro", "state:/var/lib/flockmq", "amqtt-socket:/run/amqtt"]
+    entrypoint: ["share-amqtt", "/run/amqtt/socket", "1884", "flockmq"]
+    command: ["run"]
     depends_on: {identity: {condition: service_completed_successfully}}
     restart: unless-stopped
 
-  # Any image with an MQTT client will do. It shares the device's network, so it is a local program and needs no login.
+  # Any image with an MQTT client will do, if it runs as this user. Through the socket it is a local program of the
+  # device, and needs no login.
   agent:
     <<: *container
-    network_mode: service:pump
-    volumes: [".:/etc/flockmq:ro"]
+    user: "10001"
+    network_mode: none
+    volumes: [".:/etc/flockmq:ro", "amqtt-socket:/run/amqtt"]
     entrypoint: ["python3", "agent.py"]
     healthcheck: {disable: true}
     restart: unless-stopped
@@ -71,5 +76,6 @@ networks:
 
 volumes:
   state: {}
+  amqtt-socket: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=64k,uid=10001,mode=700"}}
   ca: {external: true, name: "${FLEET:-flockmq}_ca"}
   operator: {external: true, name: "${FLEET:-flockmq}_operator"}

@@ -35,6 +35,16 @@ def why_docker_is_unusable():
     return None
 
 
+def until(look, good, what, logs):
+    """Call `look` until `good` accepts its result, and return that. A failure shows what `logs` returns."""
+    end = time.monotonic() + DEADLINE_S
+    while not good(seen := look()):
+        if time.monotonic() > end:
+            pytest.fail(f"not within {DEADLINE_S:.0f} s: {what}; last: {seen}\n{logs()}")
+        time.sleep(POLL_S)
+    return seen
+
+
 class ComposeFleet:
     """A running Compose project."""
 
@@ -89,13 +99,9 @@ class ComposeFleet:
 
     def until(self, look, good, what):
         """Call `look` until `good` accepts its result, and return that."""
-        end = time.monotonic() + DEADLINE_S
-        while not good(seen := look()):
-            if time.monotonic() > end:
-                logs = self.run("docker compose logs --tail 20", check=False)
-                pytest.fail(f"not within {DEADLINE_S:.0f} s: {what}; last: {seen}\n{logs}")
-            time.sleep(POLL_S)
-        return seen
+        return until(
+            look, good, what, lambda: self.run("docker compose logs --tail 20", check=False)
+        )
 
     def until_all_up(self):
         """Wait until every device has the status `up` at every device."""

@@ -385,6 +385,15 @@ def test_own_sensor_model_and_agent_join_the_fleet(fleet, tmp_path):
         agent.write_text(agent.read_text().replace("says", "thinks"))
         run("docker compose restart pump agent")
         until_verdict("thinks version 2")
+        run("docker stop $COMPOSE_PROJECT_NAME-pump-1")
+        fleet.until(
+            lambda: run("docker compose logs --tail 1 agent"),
+            lambda printed: "waiting for the device" in printed,
+            "the agent misses its device",
+        )
+        fleet.run("mosquitto_pub -q 1 -r -t plant/pump -m unknown")
+        run("docker start $COMPOSE_PROJECT_NAME-pump-1")
+        until_verdict("thinks version 2")
         run("docker compose down --volumes")
 
 

@@ -26,6 +26,8 @@ from tests.support.paths import ROOT
 
 DEPLOY = ROOT / "deploy" / "compose"
 SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+COMPOSE_FILES = [ROOT / "docker-compose.yml", *sorted(ROOT.glob("deploy/*/docker-compose.yml"))]
+RELAYED = "j-1-1"
 PAGE = (ROOT / "docs" / "features" / "compose.md").read_text()
 
 
@@ -53,7 +55,7 @@ def test_map_is_that_of_the_demo(tmp_path):
         )
         (tmp_path / "device.toml").write_text(text)
         floor, plan = load(tmp_path / "device.toml").floor, None
-        if device.name in SERVICES["relay"]["command"]:
+        if device.name == RELAYED:
             plan = replace(floor.plan, file=str(DEPLOY / PLAN.name))
             source, target, _ = SERVICES[device.name]["volumes"][2].split(":")
             assert (ROOT / source).read_bytes() == PLAN.read_bytes()
@@ -94,7 +96,7 @@ def made(tmp_path):
     }
 
     def run():
-        command = ["sh", str(DEPLOY / "identities.sh")]
+        command = ["sh", str(DEPLOY / "identities.sh"), "city"]
         subprocess.run(command, check=True, env=environment, capture_output=True, timeout=60)
         return {
             folder.name: (folder / "identity" / "own.pem").read_bytes()
@@ -154,7 +156,15 @@ def test_ports_are_published_on_loopback_only():
 
 def test_only_the_relay_shares_the_socket_of_amqtt():
     mounted = [name for name, one in SERVICES.items() if "amqtt-socket" in str(one.get("volumes"))]
-    assert mounted == [*SERVICES["relay"]["command"], "relay"]
+    assert mounted == [RELAYED, "relay"]
+
+
+@pytest.mark.parametrize("file", COMPOSE_FILES, ids=lambda file: str(file.relative_to(ROOT)))
+def test_every_container_limits_its_log_and_shares_no_network(file):
+    """A container in the network of another stays cut off once that has restarted."""
+    for name, service in yaml.safe_load(file.read_text())["services"].items():
+        assert service["logging"]["options"].keys() == {"max-size", "max-file"}, name
+        assert service.get("network_mode") in {None, "none"}, name
 
 
 def test_images_of_others_are_pinned_and_their_files_exist():
