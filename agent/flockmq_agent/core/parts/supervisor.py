@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from flockmq_agent.core.parts.backlog import LATE_NS, ReportBacklog
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import BatchEvent
+from flockmq_agent.core.parts.events import BatchEvent, LateReadingsEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import READING_MS, TABLE, classify
@@ -194,7 +194,8 @@ class PartSupervisor:
         if age_ns > LATE_NS and origin != self._world.device:
             batch = self._backlog.admit(batch)
         if age_ns > READING_MS * 1_000_000:
-            # Readings buffered during an outage are only for subscribers: rules and models must not treat them as new.
+            # Rules must not treat the readings of an outage or a stall as new. A model accounts for them itself.
+            self.emit(LateReadingsEvent([m for m in batch if classify(m.topic).name == "sensor"]))
             batch = [message for message in batch if classify(message.topic).name != "sensor"]
         if self.ends_batch is not None and len(batch) > 1:
             start = 0

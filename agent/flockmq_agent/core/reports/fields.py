@@ -144,6 +144,10 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     stale: int = 0
     state_age_max_ms: int = 0
     failed: int = 0
+    dropped: dict[str, int] = {}
+    """Readings that were skipped before the model could try them, by cause."""
+    unanswered: int = 0
+    """How often readings have arrived since the last result."""
     last_failure: str = ""
     workers_lost: int = 0
     ended: str = ""

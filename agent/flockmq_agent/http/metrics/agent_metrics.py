@@ -71,7 +71,9 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
     )
     worker = report["worker"]
     yield count("inferences", "Inferences of the model", worker.get("inferences"))
-    skipped = {name: worker[name] for name in _SKIPPED if name in worker}
+    skipped = {name: worker[name] for name in _SKIPPED if name in worker} | worker.get(
+        "dropped", {}
+    )
     yield counts("skipped_readings", "Readings without a result", "reason", skipped)
     lost = worker.get("workers_lost")
     yield count("lost_workers", "Model processes that crashed or hung", lost)

@@ -17,6 +17,7 @@ from flockmq_agent.core.interfaces.features import FitsModel, HearsMessages
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
+from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import topic_names
@@ -112,6 +113,8 @@ class InputAdapter(ABC):
     """Whether changes of the world trigger the model, rather than this device's sensor."""
     has_step = False
     """Whether windows with a step trigger the model, each of which must give a result."""
+    has_windows = False
+    """Whether the inputs hold earlier readings, too."""
     picture: PictureSource | None = None
     """The input that takes pictures, if there is one."""
     drives_commands = False
@@ -177,7 +180,7 @@ class InputAdapter(ABC):
             return
         messages = []
         for message, outcome in zip(batch.messages, batch.outcomes, strict=True):
-            if outcome is Outcome.APPLIED and self.is_triggered_by(message.topic):
+            if is_new_reading(message, outcome) and self.is_triggered_by(message.topic):
                 messages.append(message)
             elif outcome is Outcome.INVALID and self.is_triggered_by(message.topic):
                 self._context.note_invalid(message.topic)
@@ -196,6 +199,14 @@ class InputAdapter(ABC):
         while runs:
             self._trigger(self._made_ns(messages[0]))
             runs = self.has_step and self._advance()
+
+    def note_lost(self, topic: str, *, is_invalid: bool = False) -> None:  # noqa: B027 - optional
+        """Record that a message with one of the model's values was lost, or invalid."""
+
+    @property
+    def discarded(self) -> int:
+        """The number of readings that windows have removed before the model ran on them."""
+        return 0
 
     def _advance(self) -> bool:
         """Move on to further inputs that the last message has completed. Return whether there were any."""

@@ -37,10 +37,19 @@ class Outages:
         intervals_ns.append(now_ns - before_ns)
         self._unbroken = min(self._unbroken + 1, INTERVALS)
         if max(intervals_ns) > self.pause_max_ns:
-            median_ns = sorted(intervals_ns)[(len(intervals_ns) - 1) // 2]
-            limit_ns = max(self.pause_max_ns, LONGER * median_ns)
+            limit_ns = self._limit_ns()
             for readings in range(1, self._unbroken + 1):
                 if intervals_ns[-readings] > limit_ns:
                     self._unbroken = readings - 1
                     return readings
         return 0
+
+    def is_lasting(self, now_ns: int) -> bool:
+        """Return whether the pause since the last reading is an outage already."""
+        if self._heard_ns is None or not self._intervals_ns:
+            return False
+        return now_ns - self._heard_ns > self._limit_ns()
+
+    def _limit_ns(self) -> int:
+        median_ns = sorted(self._intervals_ns)[(len(self._intervals_ns) - 1) // 2]
+        return max(self.pause_max_ns, LONGER * median_ns)

@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InputIncomplete
+from flockmq_agent.inference.local.windows import RUN_AT_SENSOR
+from flockmq_agent.inference.loop import DropCause
+from flockmq_broker.api.topics import READING_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -68,6 +71,10 @@ class ReadingQueue:
         else:
             self._pauses_in_row = 0
 
+    def note_gap(self) -> None:
+        """Record that a reading was lost before it came here, so that the state begins anew behind the waiting ones."""
+        self._has_paused = True
+
     def add(self, trigger: Trigger, size_bytes: int, length_max: int) -> None:
         """Append an entry, and drop the oldest ones that exceed the limits."""
         if self._entries and isinstance(self._entries[-1].trigger.saved, InputIncomplete):
@@ -107,6 +114,12 @@ class ReadingQueue:
     ) -> Iterator[ProblemFinding]:
         """Yield a problem if readings are lost or late, or if the state of a model that `streams` never lasts."""
         model, limits = f"model {self._name}", self._limits
+        if delayed := loop.dropped.get(DropCause.DELAYED, 0):
+            yield ProblemFinding(
+                "model", f"{model} has lost {delayed:,} readings of other devices",
+                f"they were older than {READING_MS} ms when they arrived", RUN_AT_SENSOR,
+                about="delayed", times=delayed,
+            )  # fmt: skip
         if self.dropped:
             yield ProblemFinding(
                 "model", f"{model} has lost {self.dropped:,} readings",

@@ -106,6 +106,7 @@ class ObjectPictures:
             self._model.withdraw_object()
 
     def _submit(self, image: BestImage) -> None:
+        self._model.note_readings(0)
         if (size := self._size()) is None:
             return
         at_size = partial(region_at_size, image.picture[..., ::-1], crop=self._config.crop)

@@ -1,5 +1,6 @@
 """docs/guide/published-models.md: each recipe runs as printed, with a small model of the same kind."""
 
+import json
 import shlex
 import shutil
 from contextlib import asynccontextmanager
@@ -72,7 +73,9 @@ async def test_alert_lasts_while_a_jay_is_at_the_feeder(recipe, tmp_path):
 async def test_every_frame_of_a_sound_continues_the_state(recipe):
     sound = np.random.default_rng(1).random(3000)
     async with recipe("Sound", kinds.voice_detector()) as pi:
-        pi.send(*({"pcm": each} for each in np.split(sound, [100, 1700])), sensor="mic")
+        assert "there is no value at local/mic/pcm" in pi.worker["problem"]
+        for each in np.split(sound, [100, 1700]):
+            await pi.device.node.publish("local/mic", json.dumps({"pcm": each.tolist()}))
         found = [each["outputs"]["output"][0][0] for each in await pi.results(5)]
     sums = [sound[at : at + 576].sum() for at in range(0, 5 * 512, 512)]
     assert found == pytest.approx(16000 * np.cumsum(sums), rel=1e-4)

@@ -22,8 +22,9 @@ from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
+from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.sensors.floor.poses import PoseHistory
-from flockmq_agent.world.reducer import Outcome, World
+from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, parse, topic_names
@@ -160,7 +161,7 @@ class RecordedDevice:
         applied = [
             each
             for each, outcome in zip(batch, outcomes, strict=True)
-            if outcome is Outcome.APPLIED
+            if is_new_reading(each, outcome)
         ]
         for message in applied:
             self._take_pose(message)

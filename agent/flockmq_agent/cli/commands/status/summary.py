@@ -42,6 +42,13 @@ ROUTINE: Final = frozenset({
     "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
 })  # fmt: skip
 """Counters of the mesh's normal operation. They appear only in `--json` and in the metrics."""
+DROPPED: Final = {
+    "delayed": "too old when they arrived",
+    "invalid": "invalid",
+    "no_version": "while no version ran",
+    "window_emptied": "in windows that were emptied",
+}
+"""The words for each cause for which a model's readings are dropped."""
 
 
 def render_problems(report: DeviceReport, console: Console) -> None:
@@ -413,6 +420,8 @@ def _worker_line(runtime: str, worker: WorkerStatus) -> str:
         f"skipped readings: {worker.superseded} replaced by newer ones, {worker.late} later than "
         f"{worker.deadline_ms} ms, {worker.stale} with inputs older than {worker.state_age_max_ms} ms"
     )
+    for cause, readings in worker.dropped.items():
+        text += f", {readings} {DROPPED.get(cause) or escaped(cause)}"
     if worker.unchanged:
         text += f"\nresults repeated for unchanged pictures: {worker.unchanged}"
     if worker.last_failure:

@@ -77,16 +77,17 @@ class WindowInput(ConfigTable, frozen=True):
 
 
 class SamplesInput(ConfigTable, frozen=True):
-    """A window over a signal that comes in arrays, as in `inputs.wave = { samples = 512, of = "sensor/pi/mic/pcm" }`.
+    """A window over a signal that comes in arrays, as in `inputs.wave = { samples = 512, of = "local/mic/pcm" }`.
 
     The arrays may have any length. The model runs once for each window, in order, and for no other value. An outage or
-    an unusable reading empties the window.
+    a lost or unusable reading empties the window.
     """
 
     samples: Annotated[int, Meta(ge=1)]
     """The number of samples in a window."""
     of: str
-    """The path of the arrays."""
+    """The path of the arrays. `local/mic/pcm` is the field `pcm` on the topic `local/mic`, whose messages stay on this
+    device. Readings below `sensor/` are sent to all devices."""
     step: Annotated[int, Meta(ge=1)] | None = None
     """The number of samples from one window to the next; by default `samples`, so that windows do not overlap."""
 
