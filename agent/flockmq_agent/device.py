@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -214,7 +214,9 @@ class Device(Startable):
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
                 parts.add(name, part(self._context))
         # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
-        node.subscribe(parts.deliver, waits_for_disk=False, takes_samples=True)
+        node.subscribe(
+            parts.deliver, prefixes=parts.prefixes, waits_for_disk=False, takes_samples=True
+        )
         node.add_reader(parts.reads)
         node.show_current(self._current_values, self._world.newest_clock)
 
@@ -476,7 +478,9 @@ class Device(Startable):
     def _changes(self) -> WorldChanges:
         from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - only Python programs need it
 
-        return self._close_with_device(WorldChanges(self._world, self.node.subscribe))
+        return self._close_with_device(
+            WorldChanges(self._world, partial(self.node.subscribe, prefixes=self._parts.prefixes))
+        )
 
     def _close_with_device(self, resource: ForPrograms) -> ForPrograms:
         if self._stopping is None:

@@ -77,9 +77,13 @@ SUITES: Final = {
         "qos0": Row(partial(raw_client, qos=0), 100_000, systems=_ALL),
         "qos1": Row(partial(raw_client, qos=1), 50_000, systems=_ALL),
         "fanout10": Row(partial(raw_client, qos=1, subscribers=10), 12_000, systems=_ALL),
-        # More topics than any broker caches, so that each message is matched again.
+        # The topics of a very large house.
         "many_filters": Row(
             partial(raw_client, qos=0, topics=20_000, subscriptions=10_000), 60_000
+        ),
+        # More topics than any broker caches, so that each message is matched again.
+        "uncached_topics": Row(
+            partial(raw_client, qos=0, topics=60_000, subscriptions=10_000), 60_000
         ),
     },
     "mqtt5": {

@@ -7,11 +7,10 @@ Mosquitto does.
 
 from __future__ import annotations
 
-from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from flockmq_broker.bridge.prefixes import NO_PREFIXES
-from flockmq_broker.mesh.limits import RETAINED_ENTRIES_MAX
+from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mqtt.topic_filters import covers, overlap
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
@@ -23,10 +22,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.prefixes import TopicPrefixes
 
 __all__ = ["BridgeFilterSets", "BridgeFilters", "Filter", "never_crosses", "without_covered"]
-
-TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
-"""Size of the topic cache. While the broker is disconnected, all retained topics are looked up each second, and a cache
-miss takes 20 us."""
 
 
 class Filter(NamedTuple):
@@ -83,7 +78,7 @@ class BridgeFilters:
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
         self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
-        self._crossing = lru_cache(TOPICS_MAX)(self._match)
+        self._crossings: dict[str, _Crossing] = {}
 
     def outward_qos(self, topic: str) -> int | None:
         """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
@@ -121,6 +116,9 @@ class BridgeFilters:
     def enters(self, topic: str) -> bool:
         """Return whether messages of the broker on a topic enter the mesh."""
         return self._crossing(topic).enters
+
+    def _crossing(self, topic: str) -> _Crossing:
+        return self._crossings.get(topic) or remember(self._crossings, topic, self._match(topic))
 
     def _match(self, topic: str) -> _Crossing:
         # A filter `a/#` also matches `a` and `a/`, of which nothing is left without the prefix `a/`.

@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mqtt import properties
 from flockmq_broker.mqtt.limits import (
     MESSAGE_BYTES_MAX,
@@ -281,7 +282,9 @@ def split_publish(frame: bytes) -> tuple[int, bytes, int, bytes]:
     return frame[0] & 15, topic_field, packet_id, frame[end:]
 
 
-@lru_cache(maxsize=4096)
+_decoded_topics: Final[dict[bytes, str]] = {}
+
+
 def decode_topic(data: bytes) -> str:
     """Decode the topic of a PUBLISH or a will.
 
@@ -358,7 +361,9 @@ def read_publish(
         if alias or not topic_data:
             topic_data = resolve(topic_data, alias)
     try:
-        topic = decode_topic(topic_data)
+        topic = _decoded_topics.get(topic_data) or remember(
+            _decoded_topics, topic_data, decode_topic(topic_data)
+        )
     except OversizedPublishError as oversized:
         raise OversizedPublishError(str(oversized), packet_id) from None
     if size > PROPERTIES_BYTES_MAX:

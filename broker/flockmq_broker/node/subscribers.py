@@ -7,8 +7,9 @@ such as the world, get each message as soon as it is delivered.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from itertools import groupby
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.peer.traffic_classes import is_timely
@@ -17,8 +18,6 @@ from flockmq_broker.topics.delivered import Delivered, batch_of
 from flockmq_broker.topics.topic_names import is_of_other_site
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from flockmq_broker.mesh.events import DeliveryEvent
     from flockmq_broker.mesh.write_barrier import WriteBarrier
 
@@ -26,13 +25,16 @@ __all__ = ["Subscribers"]
 
 logger = get_logger(__name__)
 
+_Subscription: TypeAlias = tuple[Callable[[list[Delivered]], None], tuple[str, ...], bool]
+"""A callback, its topic prefixes, and whether it waits for the disk."""
+
 
 class Subscribers:
     """The callbacks of one node, and the messages that wait for their commit."""
 
     def __init__(self, device: str, barrier: WriteBarrier) -> None:
         self._device = device
-        self._callbacks: list[tuple[Callable[[list[Delivered]], None], tuple[str, ...], bool]] = []
+        self._callbacks: list[_Subscription] = []
         self._held: HeldMessages[tuple[int, Delivered]] = HeldMessages(barrier)
         """Each message with the number of its batch."""
         self._batches = 0
@@ -50,8 +52,16 @@ class Subscribers:
         waits_for_disk: bool,
     ) -> None:
         """See `Node.subscribe`."""
-        self._callbacks.append((callback, prefixes, waits_for_disk))
-        self.prefixes = ("",) if "" in self.prefixes or not prefixes else self.prefixes + prefixes
+        self._set_callbacks([*self._callbacks, (callback, _shortest(prefixes), waits_for_disk)])
+
+    def remove(self, callback: Callable[[list[Delivered]], None]) -> None:
+        """See `Node.unsubscribe`."""
+        self._set_callbacks([each for each in self._callbacks if each[0] != callback])
+
+    def _set_callbacks(self, callbacks: list[_Subscription]) -> None:
+        """Replace the list instead of changing it, since a callback may subscribe or unsubscribe."""
+        self._callbacks = callbacks
+        self.prefixes = _shortest([prefix for each in callbacks for prefix in each[1] or ("",)])
 
     def deliver_early(self, event: DeliveryEvent, site: str) -> bool:
         """Pass on the messages of an event ahead of its commit. Return whether a callback got any."""
@@ -103,6 +113,15 @@ class Subscribers:
                 # A fault of the subscriber must not stop the mesh.
                 logger.exception("%s: a subscriber failed", self._device)
         return has_called
+
+
+def _shortest(prefixes: Iterable[str]) -> tuple[str, ...]:
+    """Return the prefixes without those that begin with another, since each costs every message a comparison."""
+    kept: list[str] = []
+    for prefix in sorted(prefixes):
+        if not (kept and prefix.startswith(kept[-1])):
+            kept.append(prefix)
+    return tuple(kept)
 
 
 def _batch_for(site: str, event: DeliveryEvent) -> list[Delivered]:

@@ -5,9 +5,11 @@ is refused, slowed down or disconnected (`sessions/session.py`, `clients/connect
 `statistics()`.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mqtt.limits import KIB, MIB
 
 # Maximum clients in one will query to the mesh, 80 bytes each: see `wills/registry.py`.
@@ -70,8 +72,11 @@ class Limits:
     sessions_max: int = 1024
     # Home Assistant in a large house has 5,000 subscriptions. A filter costs 600 bytes (measured with 50,000).
     subscriptions_per_session_max: int = 20_000
-    # Size of a session's cache of topics that it may write. The cache is cleared when full; a new check takes 2 us.
-    writable_topics_max: int = 1024
+    # Each client has a cache of the topics that it may write, and one of access decisions. The caches of one kind
+    # together grow to the size of any topic cache. Beyond it, each is emptied when it reaches a multiple of the block
+    # size, so that no client takes the cache of another away.
+    cached_topics_max: int = CACHED_TOPICS_MAX
+    cached_topics_block: int = 1024
     # Limits for all sessions together: enough for a few large sessions. A filter level costs 370 bytes (measured), so
     # the second limit bounds the deepest filters to 74 MB.
     subscriptions_max: int = 50_000
@@ -102,8 +107,6 @@ class Limits:
     wrong_password_pauses: float = 4.0
     # Timeout for one request to amqtt's plugins, which may query a server. The value is an estimate.
     plugin_answer_s: float = 5.0
-    # Cached decisions of topic-access plugins per client, an estimated 250 bytes each.
-    topic_decisions_max: int = 1024
     # A TLS or WebSocket handshake takes milliseconds, or perhaps two seconds on a Pi behind a mobile network.
     handshake_s: float = 10.0
     # Concurrent handshakes, for TLS and WebSocket separately, 50 KB each. Beyond this the oldest is dropped, which is
@@ -196,3 +199,11 @@ class Limits:
     # equally long for the remaining messages of its previous connection to be handled.
     refused_stall_s: float = 10.0
     refused_retry_s: float = 0.02
+
+    def is_cache_full(self, size: int, all_sizes: Iterable[int]) -> bool:
+        """Return whether a client's topic cache of this size must be emptied, given those of all clients."""
+        return (
+            size > 0
+            and size % self.cached_topics_block == 0
+            and sum(all_sizes) >= self.cached_topics_max
+        )

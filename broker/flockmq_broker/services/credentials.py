@@ -140,7 +140,12 @@ class CredentialUpdater:
         """The number of messages that could not be applied."""
         self.last_refused = ""
         trust.neighbours_ms = lambda: wall_ms_of(node.clock())
-        node.subscribe(self._on_messages, waits_for_disk=False, takes_samples=True)
+        node.subscribe(
+            self._on_messages,
+            prefixes=tuple(self._adopters),
+            waits_for_disk=False,
+            takes_samples=True,
+        )
 
     @property
     def tag_statistics(self) -> TagStatistics | None:

@@ -24,6 +24,7 @@ __all__ = [
     "chunk_topic",
     "commands_topic",
     "count_topic",
+    "filter_prefix",
     "fleet_key_topic",
     "floor_topic",
     "forbidden_character",
@@ -114,6 +115,13 @@ def forbidden_character(text: str) -> str:
     """Return the first character that makes many MQTT clients disconnect, as `U+0009`; empty if there is none."""
     found = _FORBIDDEN.search(text)
     return f"U+{ord(found[0]):04X}" if found else ""
+
+
+def filter_prefix(topic_filter: str) -> str:
+    """Return a prefix of all topics that match a well-formed filter; empty if it begins with a wildcard."""
+    return (
+        topic_filter.removesuffix("#").partition("+")[0].removesuffix("/")
+    )  # "a/#" matches "a", too
 
 
 def topic_matcher(topic_filter: str) -> Callable[[str], object]:

@@ -12,6 +12,7 @@ def test_invalid_inference_of_a_program_is_not_counted():
     node = SimpleNamespace(
         device="a",
         subscribe=lambda each, **_: subscribers.append(each),
+        watch_events=lambda callback: None,
         watch_syncs=lambda callback: None,
     )
     latencies = LatencyHistograms(node, "s")

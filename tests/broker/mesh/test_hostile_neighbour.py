@@ -142,7 +142,7 @@ def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):
 def test_memory_stays_bounded_under_bundles_with_valid_tags(
     small_limits, monkeypatch, tmp_path, strength, only
 ):
-    monkeypatch.setattr("flockmq_broker.security.acl.permissions.KNOWN_TOPICS_MAX", 20)
+    monkeypatch.setattr("flockmq_broker.security.acl.permissions.CACHED_TOPICS_MAX", 20)
     monkeypatch.setattr("flockmq_broker.mesh.trust.certificate_requests.PARKED_RECORDS_MAX", 20)
     monkeypatch.setattr(
         "flockmq_broker.mesh.trust.certificate_requests.CERTIFICATE_REQUESTS_MAX", 20

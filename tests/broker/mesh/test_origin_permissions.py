@@ -289,7 +289,7 @@ def test_forbidden_values_from_before_identities_do_not_keep_maps_different(tmp_
 
 @pytest.mark.interpreted
 def test_permission_cache_and_refusal_counters_are_bounded(fleet, monkeypatch):
-    monkeypatch.setattr("flockmq_broker.security.acl.permissions.KNOWN_TOPICS_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.security.acl.permissions.CACHED_TOPICS_MAX", 10)
     monkeypatch.setattr("flockmq_broker.mesh.trust.refused_messages.REFUSED_ORIGINS_MAX", 1)
     for name in "arb":
         for number in range(25):

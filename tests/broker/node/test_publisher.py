@@ -84,8 +84,9 @@ def test_only_messages_for_local_sessions_bypass_the_mesh():
     local.on_turn_end()
     local.links = 1
     assert not bypasses("t", b"5")
-    local.links, local.listeners = 0, 1
-    assert not bypasses("t", b"6")
+    local.links, local.subscribed = 0, ("t",)
+    assert bypasses("unread", b"6")
+    assert not bypasses("t", b"7")
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.topics import contract, topic_names
 from flockmq_broker.topics.contract import Priority, Route, classify, parse, place
 from flockmq_broker.topics.topic_names import TopicError
@@ -96,10 +97,11 @@ def test_topics_outside_the_contract_are_local_or_other(topic, name):
     assert parse(topic) == {}
 
 
+@pytest.mark.slow
 def test_size_of_the_topic_cache_is_limited():
-    for number in range(contract._CACHE_TOPICS_MAX + 10):
+    for number in range(CACHED_TOPICS_MAX + 10):
         classify(f"home/{number}")
-    assert len(contract._classes) <= contract._CACHE_TOPICS_MAX
+    assert len(contract._classes) <= CACHED_TOPICS_MAX
     long = "home/" + 300 * "x"
     classify(long)
     assert long not in contract._classes

@@ -1,5 +1,8 @@
 """Lookup of retained values by topic filter."""
 
+from itertools import product
+from types import SimpleNamespace
+
 import pytest
 
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
@@ -22,3 +25,38 @@ def test_lookup_by_filter_equals_matching_each_topic(topic_filter):
     left = {t for t in TOPICS if matches(t)} - {"a"}
     assert {topic for topic, *_ in retained_values(values, topic_filter, deleted=True)} == left
     assert {topic for topic, *_ in retained_values(values, topic_filter)} == left - {"a/b"}
+
+
+@pytest.mark.slow
+def test_every_short_filter_finds_each_matching_topic_once():
+    def joined(*levels):
+        return ["/".join(each) for count in (1, 2, 3) for each in product(levels, repeat=count)]
+
+    values, topics = (
+        RetainedMap(),
+        [each for each in joined("", "a", "a-", "a0", "$s")[::2] if each],
+    )
+    for topic in topics:
+        values.merge(topic, RetainedEntry(0, 5, "o", b"v", 1))
+    filters = joined("", "a", "a-", "$s", "+")
+    for topic_filter in [*filters[1:], *(f"{each}/#" for each in filters), "#"]:
+        found = sorted(topic for topic, *_ in retained_values(values, topic_filter))
+        assert found == sorted(filter(topic_matcher(topic_filter), topics)), topic_filter
+
+
+def test_filter_with_a_plus_does_not_visit_the_topics_below_other_names():
+    class Counted(list):
+        reads = 0
+
+        def __getitem__(self, index):
+            found = super().__getitem__(index)
+            self.reads += len(found) if isinstance(index, slice) else 1
+            return found
+
+    values = RetainedMap()
+    for room, name in product(range(5), ["x", *range(200)]):
+        values.merge(f"home/{room}/{name}", RetainedEntry(0, 5, "o", b"v", 1))
+    topics = Counted(values.sorted_topics())
+    view = SimpleNamespace(sorted_topics=lambda: topics, get=values.get)
+    assert len(retained_values(view, "home/+/x")) == 5
+    assert topics.reads < 100

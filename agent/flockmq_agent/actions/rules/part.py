@@ -107,6 +107,12 @@ class RulesPart(Part):
         others = dict.fromkeys(("status", "setting", "device-setting"), self._wake)
         return {BatchEvent: self._on_batch, **others}
 
+    def subscribes(self) -> list[str]:
+        # The marks on commands say which of them some device has already published.
+        return [
+            each.topic.partition("{")[0] for rule in self._configs.values() for each in rule.publish
+        ]
+
     def reads(self, topic: str) -> bool:
         return any(matches(topic) for matches in self._matchers)
 

@@ -36,6 +36,13 @@ class Part:
         """
         return {}
 
+    def subscribes(self) -> Iterable[str]:
+        """Return the prefixes of the users' topics that the part needs in a `BatchEvent`, or for the class `other`.
+
+        The agent gets only these and flockmq's own topics, so that other messages cost it nothing. This is asked once.
+        """
+        return ()
+
     def reads(self, topic: str) -> bool:  # noqa: ARG002 - subclasses use the argument
         """Return whether the part needs every report, pose, result or command on another device's topic.
 

@@ -126,6 +126,8 @@ class PartSupervisor:
         self._backlog = ReportBacklog(self._apply, self.reads)
         self._by_type: dict[object, Part] = {}
         self._readers: list[_Guard] = []
+        self.prefixes: tuple[str, ...] = ("flock/",)
+        """The prefixes of the topics that the world and the parts use."""
         self.ends_batch: Callable[[str], bool] | None = None
         """Returns whether parts must see the world after a message on a topic, before the next one changes it."""
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
@@ -140,7 +142,10 @@ class PartSupervisor:
         self._by_type |= dict.fromkeys(type(part).__mro__, part)
         if type(part).reads is not Part.reads:
             self._readers.append(guard)
+        self.prefixes += tuple(part.subscribes())
         for what, listener in part.listens().items():
+            if what == "local":
+                self.prefixes += ("local/",)
             if isinstance(what, str) and all(row.name != what for row in TABLE):
                 raise ValueError(
                     f"{name} listens to {what}, which is not a topic class in topics.md"

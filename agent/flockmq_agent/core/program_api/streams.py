@@ -6,13 +6,13 @@ import asyncio
 import time
 from functools import partial
 from typing import TYPE_CHECKING, cast
-from weakref import WeakSet, finalize
+from weakref import WeakKeyDictionary, finalize
 
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.messages import Message, MessageStream
 from flockmq_agent.core.program_api.work_stream import WorkStream, call_soon
 from flockmq_broker.api.node import matched_filter, read_lease
-from flockmq_broker.api.topics import asks_for_past, check_topic_filter, is_id
+from flockmq_broker.api.topics import asks_for_past, check_topic_filter, is_id, topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import QoS
@@ -31,8 +31,8 @@ class MessageStreams:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._open: WeakSet[MessageStream] | None = None
-        """The open streams; None until the first is opened, as most nodes never have any."""
+        self._open: WeakKeyDictionary[MessageStream, str] | None = None
+        """The open streams, each with the prefix of its topics; None until the first is opened."""
         self._is_closed = False
         node.border.show = self._show
 
@@ -57,14 +57,15 @@ class MessageStreams:
                 "and a name with 1 to 32 of a-z, 0-9 and -"
             )
         if self._open is None:
-            self._open = WeakSet()
-            self._node.subscribe(self._offer, takes_samples=True)
+            self._open = WeakKeyDictionary()
             self._node.add_reader(lambda topic: any(each.reads(topic) for each in self._open or ()))
         if matched != topic_filter:
             stream: MessageStream = self._join(topic_filter, session)
         else:
             stream = self._subscribe(topic_filter)
-        self._open.add(stream)
+        self._open[stream] = topic_names.filter_prefix(matched)
+        self._node.unsubscribe(self._offer)
+        self._node.subscribe(self._offer, prefixes=tuple(self._open.values()), takes_samples=True)
         self._node.review_interest()
         if self._is_closed:
             stream.close()

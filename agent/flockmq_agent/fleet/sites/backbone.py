@@ -136,7 +136,7 @@ class BackboneConnection:
         self._suspect_until_s = 0.0
         """Until this time, the broker is suspected of refusing this device's publishes."""
         self._sent = self._received = 0
-        node.subscribe(self._on_delivered)
+        node.subscribe(self._on_delivered, prefixes=("flock/",))
 
     async def run(self) -> None:
         """Keep the connection and the gateway running until cancelled."""

@@ -103,6 +103,10 @@ class RemoteSiteView:
         """Register a callback for all incoming messages."""
         self._deliver.append(deliver)
 
+    def unsubscribe(self, deliver: Callable[[list[Delivered]], None]) -> None:
+        """Remove a callback, if it is registered."""
+        self._deliver = [each for each in self._deliver if each != deliver]
+
     def retained_matching(self, topic_filter: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of retained values and obstacles; `#` means the whole site."""
         whole = f"{PREFIX}{self.name}/#"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_agent.http.metrics.families import histograms
+from flockmq_broker.api.node import DeliveryEvent, Event
 from flockmq_broker.api.runtime import Histogram
 from flockmq_broker.api.topics import topic_names
 
@@ -37,12 +38,12 @@ class LatencyHistograms:
     def __init__(self, node: Node, site: str) -> None:
         self._device = node.device
         topic = topic_names.inference_topic(site=site, device=node.device, name="x")
-        self._inferences = topic.removesuffix("x")
         self._decode = msgspec.json.Decoder(_Inference).decode
         self._decisions = Histogram()
         self._waits = Histogram()
         self._syncs = Histogram()
-        node.subscribe(self._on_messages, takes_samples=True)
+        node.subscribe(self._on_results, prefixes=(topic.removesuffix("x"),), takes_samples=True)
+        node.watch_events(self._on_event)
         node.watch_syncs(self._syncs.add)
 
     def collect(self) -> Families:
@@ -60,14 +61,19 @@ class LatencyHistograms:
             "store_sync_seconds", "How long the disk took to sync", "", {"": self._syncs}
         )
 
-    def _on_messages(self, batch: list[Delivered]) -> None:
-        """Record the latencies of a batch, whose messages share one origin and creation time."""
-        first = batch[0]
-        if first.origin == self._device:
-            for message in batch:
-                if message.topic.startswith(self._inferences) and not message.rebuild:
-                    # A local program may have published any payload on this topic.
-                    with suppress(ValueError, RecursionError):
-                        self._decisions.add(self._decode(message.payload).latency_ms / 1000)
-        elif first.made_ns and not first.rebuild:
-            self._waits.add(max(0, time.monotonic_ns() - first.made_ns) / 1e9)
+    def _on_results(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            if message.origin == self._device and not message.rebuild:
+                # A local program may have published any payload on this topic.
+                with suppress(ValueError, RecursionError):
+                    self._decisions.add(self._decode(message.payload).latency_ms / 1000)
+
+    def _on_event(self, event: Event) -> None:
+        """Record the wait of a delivery, whose messages share one origin and creation time."""
+        if (
+            isinstance(event, DeliveryEvent)
+            and event.made_ns
+            and not event.rebuild
+            and event.origin != self._device
+        ):
+            self._waits.add(max(0, time.monotonic_ns() - event.made_ns) / 1e9)

@@ -79,13 +79,14 @@ class ImageRoutes:
     ) -> None:
         self._device = node.device
         self._calls = calls
-        self._site = site
         self._fetched = LiveFrames()
         self._own = own
         self._proxy_names = {name.lower().rstrip(".") for name in proxy_names}
         self._received: dict[tuple[str, str], _ReceivedImage] = {}
         """The newest images from other devices, least recently updated first."""
-        node.subscribe(self._on_messages, takes_samples=True)
+        node.subscribe(
+            self._on_messages, prefixes=(f"flock/v1/{site}/picture/",), takes_samples=True
+        )
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the routes."""
@@ -213,16 +214,12 @@ class ImageRoutes:
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         for message in batch:
-            if "/picture/" not in message.topic or message.origin == self._device:
+            if message.origin == self._device:
                 continue
             if contract.classify(message.topic).name != "picture":
                 continue
             ids, jpeg = contract.parse(message.topic), message.payload
-            if (
-                ids["site"] != self._site
-                or not jpeg.startswith(_JPEG)
-                or len(jpeg) > SENT_BYTES_MAX
-            ):
+            if not jpeg.startswith(_JPEG) or len(jpeg) > SENT_BYTES_MAX:
                 continue
             key = ids["device"], ids["sensor"]
             self._received.pop(key, None)

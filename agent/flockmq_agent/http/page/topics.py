@@ -67,11 +67,13 @@ class TopicTree:
         self.is_watched = False
         """Whether a page is open."""
         self._clear()
-        node.subscribe(self._on_messages, takes_samples=True)
 
     def watch(self, watched: bool) -> None:  # noqa: FBT001 - the callback is called by position
         """Start collecting values, or stop and discard them."""
         self.is_watched = watched
+        self._node.unsubscribe(self._on_messages)
+        if watched:
+            self._node.subscribe(self._on_messages, takes_samples=True)
         self._clear()
 
     def below(self, prefix: str, rows_max: int) -> dict[str, Any]:
@@ -166,8 +168,6 @@ class TopicTree:
                 self._retained[topic] = _Value(payload, "", 0, retained=True)
 
     def _on_messages(self, batch: list[Delivered]) -> None:
-        if not self.is_watched:
-            return
         now_ns, transient = self._clock(), self._transient
         for message in batch:
             topic, payload = message.topic, message.payload

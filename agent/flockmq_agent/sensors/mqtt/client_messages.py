@@ -10,9 +10,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
-from flockmq_broker.api.node import Trie, wall_ms_of
+from flockmq_broker.api.node import DeliveryEvent, Event, Trie, wall_ms_of
 from flockmq_broker.api.runtime import reason_of
-from flockmq_broker.api.topics import READING_MS, TopicError, check_topic_filter
+from flockmq_broker.api.topics import READING_MS, TopicError, check_topic_filter, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -89,27 +89,35 @@ class ClientMessages:
         for sensor_index, (sensor, _) in enumerate(self._sensors):
             for number, topic_filter in enumerate(sensor.client_filters):
                 self._filters.add(topic_filter, (sensor_index, number), 0)
-        first_levels = {
-            each.partition("/")[0] for sensor, _ in self._sensors for each in sensor.client_filters
-        }
-        self._first_levels = first_levels if first_levels.isdisjoint({"+", "#"}) else None
-        """The first topic levels that can match, which spares other topics a lookup; None if any level can match."""
         self._old: set[int] = set()
         node.old_values = self._old
-        node.subscribe(self._on_delivered, waits_for_disk=False, takes_samples=True)
+        self._prefixes = tuple(
+            topic_names.filter_prefix(each)
+            for sensor, _ in self._sensors
+            for each in sensor.client_filters
+        )
+        node.watch_events(self._forget_unread)
+        node.subscribe(
+            self._on_delivered, prefixes=self._prefixes, waits_for_disk=False, takes_samples=True
+        )
 
     def read(self, topic: str) -> bool:
         """Return whether a sensor reads messages on a topic."""
         return bool(self._filters.match(topic)[0]) and not topic.startswith(OWN_PREFIXES)
 
+    def _forget_unread(self, event: Event) -> None:
+        """Forget the old values that will not be delivered to the sensors."""
+        if self._old and isinstance(event, DeliveryEvent) and event.origin == self._node.device:
+            self._old -= {
+                each.clock for each in event.messages if not each.topic.startswith(self._prefixes)
+            }
+
     def _on_delivered(self, batch: list[Delivered]) -> None:
         first = batch[0]  # a batch has one origin and one rebuild flag
         if first.origin != self._node.device:
             return
-        match, first_levels = self._filters.match, self._first_levels
+        match = self._filters.match
         for message in batch:
-            if first_levels is not None and message.topic.partition("/")[0] not in first_levels:
-                continue
             matches, _ = match(message.topic)
             if matches and not message.topic.startswith(OWN_PREFIXES):
                 for (sensor_index, number), *_ in matches:

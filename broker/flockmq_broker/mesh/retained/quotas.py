@@ -7,7 +7,6 @@ knows of topics.md.
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import (
@@ -21,6 +20,7 @@ from flockmq_broker.mesh.limits import (
     RETAINED_WRITER_OWN_BYTES_MAX,
     RETAINED_WRITER_OWN_TOPICS_MAX,
 )
+from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mesh.wire.bundle import is_device_id
 
 __all__ = ["CONTROL", "OWN", "PROGRAMS", "RetainedQuotas", "ShareUsage", "share_of"]
@@ -59,14 +59,23 @@ _OWN_CHARACTERS_MAX: Final = 200
 """Upper bound on the length of flockmq's own topics. Longer topics skip the cache, which they would fill."""
 
 
+_shares: Final[dict[str, int]] = {}
+
+
 def share_of(topic: str) -> int:
     """Return the share of a valid topic."""
     if topic.startswith("flock/v1/"):
-        return _share_of(topic) if len(topic) <= _OWN_CHARACTERS_MAX else PROGRAMS
+        known = _shares.get(topic)
+        if known is not None:
+            return known
+        return (
+            remember(_shares, topic, _share_of(topic))
+            if len(topic) <= _OWN_CHARACTERS_MAX
+            else PROGRAMS
+        )
     return OWN if topic.startswith(_LOCAL_PREFIXES) else PROGRAMS
 
 
-@lru_cache(maxsize=8_192)
 def _share_of(topic: str) -> int:
     levels = topic.split("/")
     share, count = (

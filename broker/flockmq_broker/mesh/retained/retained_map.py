@@ -17,7 +17,7 @@ value may be missing: a tombstone with the same version serves as its placeholde
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.clock import LARGE_MARK
@@ -204,7 +204,7 @@ class RetainedMap:
         self._oldest: list[tuple[int, Version, str]] | None = None
         """Heap of the next entries to evict. Only exists while the map is nearly full; rows may be out of date."""
         self._sorted: list[str] | None = None
-        """All topics in order; None after a topic was added or removed."""
+        """All topics in order; None until they are first needed."""
         self.discarded = 0
         """Values evicted since the start, not counting tombstones."""
         self.floor = 0
@@ -238,11 +238,16 @@ class RetainedMap:
         """Return the entries whose topics start with a prefix, tombstones included."""
         if not text:
             return self._entries.items()
+        topics = self.sorted_topics()
+        first = bisect_left(topics, text)
+        last = bisect_left(topics, text + _LAST, first)
+        return [(topic, self._entries[topic]) for topic in topics[first:last]]
+
+    def sorted_topics(self) -> list[str]:
+        """Return all topics in order, those of tombstones included. The caller must not change the list."""
         if self._sorted is None:
             self._sorted = sorted(self._entries)
-        first = bisect_left(self._sorted, text)
-        last = bisect_left(self._sorted, text + _LAST, first)
-        return [(topic, self._entries[topic]) for topic in self._sorted[first:last]]
+        return self._sorted
 
     def has_room(
         self, topic: str, payload: bytes, properties: bytes = b"", writer: str = ""
@@ -286,12 +291,12 @@ class RetainedMap:
         if present is None and not self._resolve_hash_collision(key, topic, entry):
             return False
         before = self.missing.get(topic, b"")
-        if present is None:
-            self._sorted = None
-        else:
+        if present is not None:
             self._count(topic, present, -1)
             if not fills:
                 self._forget_proof(topic)
+        elif self._sorted is not None:
+            insort(self._sorted, topic)
         self._entries[topic] = entry
         self._ranges.put(key, topic, _mark(topic, entry))
         self._count(topic, entry, 1)
@@ -310,7 +315,8 @@ class RetainedMap:
     def drop(self, topic: str) -> None:
         """Remove a topic without leaving a tombstone."""
         entry = self._entries.pop(topic)
-        self._sorted = None
+        if self._sorted is not None:
+            del self._sorted[bisect_left(self._sorted, topic)]
         self._forget_proof(topic)
         self._ranges.remove(text_hash(topic))
         self._count(topic, entry, -1)

@@ -43,6 +43,7 @@ from flockmq_broker.mesh.limits import (
     PACKED_BODY_BYTES_MAX,
     TAG_BYTES_MAX,
 )
+from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
 from flockmq_broker.mesh.wire.message import (
     FLAG_RETAINED,
@@ -201,10 +202,15 @@ def is_device_id(name: str) -> bool:
     return _DEVICE.fullmatch(name) is not None
 
 
-@lru_cache(maxsize=1024)
+_is_private: Final[dict[str, bool]] = {}
+
+
 def is_private(topic: str) -> bool:
     """Return whether a topic never leaves its device: `local`, `mesh`, those below them, and `$` topics."""
-    return _PRIVATE.match(f"\0{topic}\0") is not None
+    known = _is_private.get(topic)
+    if known is not None:
+        return known
+    return remember(_is_private, topic, _PRIVATE.match(f"\0{topic}\0") is not None)
 
 
 def message_of(

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import msgspec
 
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX, INCARNATION_KNOWN_MAX
+from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES, Authorisation
 from flockmq_broker.security.acl.rights import Right, may
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
@@ -60,9 +61,6 @@ __all__ = [
     "right_for",
 ]
 
-KNOWN_TOPICS_MAX: Final = 20_000
-"""Size of the cache of permitted topics, over all origins, at about 100 bytes each. The cache is cleared when full: a
-check costs 3 us."""
 OWN_SERVICES: Final = frozenset(
     {
         "elsewhere",
@@ -225,7 +223,7 @@ class OriginPermissions:
         topics = {topic for topic in topics if len(topic) <= CACHED_CHARACTERS_MAX}
         if not topics:
             return
-        if self._count + len(topics) > KNOWN_TOPICS_MAX:
+        if self._count + len(topics) > CACHED_TOPICS_MAX:
             self._known.clear()
             self._count = 0
         self._known.setdefault(origin, set()).update(topics)

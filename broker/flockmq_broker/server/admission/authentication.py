@@ -97,7 +97,7 @@ class ClientAuthenticator:
         """Return a client with the limits that the ACL sets for it, if any."""
         if self._rules(client) is None:
             return client
-        access = TopicAccess(None, self._limits.topic_decisions_max, partial(self._rules, client))
+        access = TopicAccess(None, self._limits, partial(self._rules, client))
         return client._replace(access=access)
 
     def is_current(self, client: AdmittedClient) -> bool:
@@ -178,7 +178,7 @@ class ClientAuthenticator:
             if plugins.checks_topics:
                 access = TopicAccess(
                     lambda action, topic: plugins.may(client, action, topic),
-                    self._limits.topic_decisions_max,
+                    self._limits,
                     partial(self._rules, admitted),
                 )
                 if connect.will is not None:  # cached for the later check of the will

@@ -2,7 +2,7 @@
 
 Decides: rules and plugins must both allow an access. As in Mosquitto, rules allow every subscription, and filter the
 messages instead; `may_share` is the exception. Decisions are cached until the client reconnects or rights change; a
-full cache evicts the oldest.
+full cache is emptied.
 Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: the client is disconnected, since a
 message must neither be lost nor reach a client that may not see it.
 """
@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Final
 
 from flockmq_broker.security.acl.topic_rules import Access, TopicRules
+from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.trace_messages import belongs_to_trace
 
 SUBSCRIBE: Final = "subscribe"
@@ -37,21 +38,23 @@ class TopicAccess:
 
     Args:
         ask: Asks the plugins about an action and a topic or filter; None if no plugin checks topics.
-        decisions_max: The size of the cache.
+        limits: Limit the cache.
         current_rules: Returns the client's rules in the users file, or None if there are none.
     """
 
     def __init__(
         self,
         ask: Callable[[str, str], Awaitable[bool]] | None,
-        decisions_max: int,
+        limits: Limits,
         current_rules: Callable[[], TopicRules | None] = lambda: None,
     ) -> None:
         self._ask = ask
         self._current_rules = current_rules
         self.rules = current_rules()
         self.asks_plugins = ask is not None
-        self._decisions_max = decisions_max
+        self._limits = limits
+        self.all_clients: Callable[[], list[TopicAccess]] = list
+        """Returns the decisions of all clients, whose caches share a limit."""
         self._decisions: dict[tuple[str, str], bool] = {}
         self._asking: asyncio.Task[None] | None = None
         self.on_decided: Callable[[], None] = lambda: None
@@ -121,9 +124,10 @@ class TopicAccess:
         return self.rules.allow(Access.WRITE if action == PUBLISH else Access.READ, topic)
 
     def _remember(self, action: str, topic: str, *, decision: bool) -> bool:
+        sizes = (len(each._decisions) for each in self.all_clients() or [self])  # noqa: SLF001 - the same class
+        if self._limits.is_cache_full(len(self._decisions), sizes):
+            self._decisions.clear()
         self._decisions[action, topic] = decision
-        if len(self._decisions) > self._decisions_max:
-            del self._decisions[next(iter(self._decisions))]
         return decision
 
     @property

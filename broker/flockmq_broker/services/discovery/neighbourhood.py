@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.events import DeliveryEvent, Event
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
 from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
 from flockmq_broker.server.links.link import Neighbour
@@ -40,7 +41,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.links.topology import TopologyKind
     from flockmq_broker.services.discovery.address_book import KnownDevice
     from flockmq_broker.services.discovery.mdns import Mdns
-    from flockmq_broker.topics.delivered import Delivered
 
 __all__ = ["Neighbourhood", "NeighbourhoodSettings"]
 
@@ -146,7 +146,7 @@ class Neighbourhood:
         if self._settings.kind == "static":
             return
         self._node.links.watch_uplinks(self._on_overdue)
-        self._node.subscribe(self._on_messages, takes_samples=True)
+        self._node.watch_events(self._on_event)
         for seed in self._settings.seeds:
             self._spawn(self._keep_asking(seed), f"seed {seed[0]}")
         if self._settings.kind == "nearest":
@@ -208,11 +208,10 @@ class Neighbourhood:
         # A timer may fire a moment early.
         asyncio.get_running_loop().call_later(STRANDED_S + 0.01, self._changed.set)
 
-    def _on_messages(self, batch: list[Delivered]) -> None:
+    def _on_event(self, event: Event) -> None:
         """Record when a device's last message arrived. History that a neighbour replays from its log is ignored."""
-        first = batch[0]  # all messages of a batch have the same origin
-        if not first.rebuild:
-            self._last_message_s[first.origin] = time.monotonic()
+        if isinstance(event, DeliveryEvent) and not event.rebuild:
+            self._last_message_s[event.origin] = time.monotonic()
 
     def _on_found(self, neighbour: Neighbour) -> None:
         self._add(neighbour, AddressSource.MDNS)

@@ -12,9 +12,13 @@ class Node:
 
     def __init__(self, retained=()):
         self.retained = dict(retained)
+        self.callback = lambda _: None
 
     def subscribe(self, callback, **_):
         self.callback = callback
+
+    def unsubscribe(self, callback):
+        self.callback = lambda _: None
 
     def retained_matching(self, topic_filter):
         return [(t, p, 1) for t, p in self.retained.items() if topic_filter in {"#", t}]

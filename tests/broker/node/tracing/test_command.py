@@ -14,6 +14,7 @@ from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, SensorConfig, UsersConfig
 from flockmq_agent.device import Device
 from flockmq_broker.server.admission.topic_access import PUBLISH, RECEIVE, TopicAccess
+from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics.topic_names import call_topic, reply_topic
 from flockmq_broker.topics.trace_messages import CALL, SERVICE
@@ -102,7 +103,7 @@ async def test_restricted_client_sees_no_traces():
     async def allow(*_):
         return True
 
-    access = TopicAccess(allow, 10)
+    access = TopicAccess(allow, Limits())
     question = call_topic(site="s", to="a", service=SERVICE, sender="a", call="1")
     answer = reply_topic(site="s", to="a", sender="a", call=f"{CALL}1")
     other = reply_topic(site="s", to="a", sender="a", call="1")

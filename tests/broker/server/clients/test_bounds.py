@@ -371,12 +371,24 @@ async def test_unreleased_qos2_messages_are_limited() -> None:
         assert all(kind == packets.PUBREC for kind, _, _ in found)
 
 
-async def test_cached_topics_of_a_session_are_limited() -> None:
-    async with running(limits=Limits(writable_topics_max=3)) as node, client(node, "c") as raw:
-        for number in range(1, 11):
-            raw.send(publish(f"t/{number}", b"x", 1, packet_id=number))
-            await raw.expect(packets.PUBACK)
-            assert 0 < len(node.broker._router.sessions["c"].writable_topics) <= 3
+async def test_cached_topics_of_all_sessions_share_a_limit_and_each_keeps_a_block() -> None:
+    limits = Limits(cached_topics_max=9, cached_topics_block=3)
+    async with (
+        running(limits=limits) as node,
+        client(node, "a") as first,
+        client(node, "b") as second,
+    ):
+
+        async def sizes(raw, name, count):
+            found = []
+            for number in range(1, count + 1):
+                raw.send(publish(f"t/{number}", b"x", 1, packet_id=number))
+                await raw.expect(packets.PUBACK)
+                found.append(len(node.broker._router.sessions[name].writable_topics))
+            return found
+
+        assert await sizes(first, "a", 18) == 2 * list(range(1, 10))
+        assert await sizes(second, "b", 6) == [1, 2, 3, 1, 2, 3]
 
 
 async def test_wills_of_all_connections_are_limited_and_released() -> None:

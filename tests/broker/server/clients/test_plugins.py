@@ -260,7 +260,7 @@ async def test_jobs_that_a_plugin_denies_to_one_member_wait_for_an_absent_one() 
 
 
 async def test_number_of_kept_decisions_is_limited() -> None:
-    limits = Limits(topic_decisions_max=4)
+    limits = Limits(cached_topics_max=4, cached_topics_block=4)
     async with (
         running(plugins={HERE + "Secrets": {}}, limits=limits) as node,
         client(node, "one") as one,
@@ -277,7 +277,11 @@ async def test_question_about_a_client_ends_with_its_connection() -> None:
     async def ask(*_: str) -> bool:
         return await asyncio.get_running_loop().create_future()
 
-    router, output, access = Router(Nowhere(), "self", Limits()), Nowhere(), TopicAccess(ask, 4)
+    router, output, access = (
+        Router(Nowhere(), "self", Limits()),
+        Nowhere(),
+        TopicAccess(ask, Limits()),
+    )
     session, _ = router.open_session("one", output, clean=True)
     session.restrict(access)
     assert not access.may_receive(packets.string_field("t"))

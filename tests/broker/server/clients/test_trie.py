@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mqtt.limits import TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.mqtt.topic_filters import is_valid_filter
@@ -76,13 +77,14 @@ def test_invalid_filters_are_rejected() -> None:
     assert not is_valid_filter("/" * TOPIC_LEVELS_MAX)
 
 
+@pytest.mark.slow
 def test_cache_of_topics_is_limited() -> None:
     trie: Trie[str] = Trie()
     trie.add("t/+", "s", 1)
-    for number in range(20_000):
+    for number in range(CACHED_TOPICS_MAX + 10):
         topic = f"t/{number}"
         assert trie.match(topic) == ((("s", 1, ()),), string_field(topic))
-    assert len(trie._cache) <= 8192
+    assert len(trie._cache) <= CACHED_TOPICS_MAX
 
 
 def test_message_of_another_site_reaches_only_filters_that_name_it():

@@ -26,7 +26,7 @@ from flockmq_agent.fleet.sites.messages import (
     remote_site_of,
     wanted_by_topic,
 )
-from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX
+from flockmq_broker.api.node import MS, remember
 from flockmq_broker.api.runtime import TokenBucket
 from flockmq_broker.api.topics import topic_matcher
 
@@ -198,13 +198,12 @@ class SiteImporter:
         """Cache a message from a remote site, and queue it for the devices whose filters match."""
         receivers = self._receivers.get(message.topic)
         if receivers is None:
-            if len(self._receivers) >= RETAINED_ENTRIES_MAX:
-                self._receivers.clear()
-            receivers = self._receivers[message.topic] = [
+            receivers = [
                 device
                 for device in self._devices.values()
                 if any(matches(message.topic) for matches in device.matchers)
             ]
+            remember(self._receivers, message.topic, receivers)
         if receivers and self._cache.put(message, now_ns):
             for device in receivers:
                 device.outbox.put(message, now_ns)

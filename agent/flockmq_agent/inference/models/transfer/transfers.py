@@ -148,7 +148,9 @@ class Transfers:
         self.uploaded: dict[str, int] = {}
         """Bytes sent to other devices, by file."""
         self._random = Random(node.device)  # noqa: S311 - selects devices to ask, not security
-        self._listen = cache(lambda: node.subscribe(self._on_messages, takes_samples=True))
+        self._listen = cache(
+            lambda: node.subscribe(self._on_messages, prefixes=(self._prefix,), takes_samples=True)
+        )
         """Subscribes to the node's messages on its first call. Before the first fetch, no message is relevant."""
         node.watch_links(self._on_link)
         calls.serve(SERVICE, self._serve)
@@ -299,7 +301,7 @@ class Transfers:
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         for message in batch:
-            if not message.topic.startswith(self._prefix) or message.rebuild:
+            if message.rebuild:
                 continue
             names = parse(message.topic)
             if not names or names["from"] != message.origin:

@@ -43,16 +43,25 @@ class ClientPublisher:
         device: This device's name.
         limits: The broker's limits.
         counters: Counts refusals.
+        sessions: All sessions, whose caches share a limit.
         secured: Whether the fleet has identities.
     """
 
     def __init__(
-        self, ingress: Ingress, device: str, limits: Limits, counters: Counters, *, secured: bool
+        self,
+        ingress: Ingress,
+        device: str,
+        limits: Limits,
+        counters: Counters,
+        sessions: dict[str, Session],
+        *,
+        secured: bool,
     ) -> None:
         self._ingress = ingress
         self._device = device
         self._limits = limits
         self._counters = counters
+        self._sessions = sessions
         self._secured = secured
         # The session that is publishing right now, if it may skip its own messages (No Local, or a bridge).
         self._publishing: Session | None = None
@@ -167,7 +176,8 @@ class ClientPublisher:
             return False
         if not remember:
             return True
-        if len(session.writable_topics) >= self._limits.writable_topics_max:
+        sizes = (len(each.writable_topics) for each in self._sessions.values())
+        if self._limits.is_cache_full(len(session.writable_topics), sizes):
             session.writable_topics.clear()
         session.writable_topics.add(topic)
         return True

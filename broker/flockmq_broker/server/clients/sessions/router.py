@@ -28,6 +28,7 @@ from flockmq_broker.mqtt.packets import (
 )
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq_broker.security.identity.member import Holder
+from flockmq_broker.server.admission.topic_access import TopicAccess
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
@@ -120,9 +121,11 @@ class Router:
         self.limits = limits
         self.counters = Counters()
         self.journal = SessionJournal()
-        self.publisher = ClientPublisher(ingress, device, limits, self.counters, secured=secured)
-        self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.sessions: dict[str, Session] = {}  # by name
+        self.publisher = ClientPublisher(
+            ingress, device, limits, self.counters, self.sessions, secured=secured
+        )
+        self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
         self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = Trie()
         self.sys_topics, self.shared_ids = SysTopics(self), DuplicateIdDetector(self.counters)
@@ -256,6 +259,10 @@ class Router:
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queues()
+
+    def all_access(self) -> list[TopicAccess]:
+        """Return the access decisions of all clients that have any."""
+        return [each.access for each in self.sessions.values() if each.access is not None]
 
     def _limit_queues(self) -> None:
         is_short = limit_queues(

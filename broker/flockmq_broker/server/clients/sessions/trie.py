@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from typing import Final, Generic, TypeAlias, TypeVar
 
-from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
+from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.topic_names import forbidden_character, is_of_other_site
@@ -27,10 +27,6 @@ Targets: TypeAlias = tuple[tuple[T, int, tuple[int, ...]], ...]
 
 LINKS: Final = "mesh"
 """First level of the topics of links, which clients neither receive nor write."""
-
-# Topics whose subscribers are cached; a fleet of 100 devices has about 1,500. The cache is emptied when it is full,
-# which costs one walk of the trie per topic.
-_CACHE_MAX: Final = 8192
 
 
 class _Node(Generic[T]):
@@ -147,12 +143,7 @@ class Trie(Generic[T]):
         cached = self._cache.get(topic)
         if cached is not None:
             return cached
-        answer = self._find(topic, 0)
-        if len(self._cache) >= _CACHE_MAX:
-            self._cache.clear()
-        if len(topic) <= CACHED_CHARACTERS_MAX:
-            self._cache[topic] = answer
-        return answer
+        return remember(self._cache, topic, self._find(topic, 0))
 
     def _find(self, topic: str, named: int) -> tuple[Targets[T], bytes]:
         matches: dict[T, list[int]] = {}
