@@ -1,8 +1,10 @@
-"""`sites`: compares a forecaster that is split over camera, gateway and light with a central server. Needs root.
+"""`sites`: compares a model of pictures that is split over camera, gateway and light with a central server.
+
+The server gets the JPEG frames. The benchmark needs root.
 
 One real junction is measured in both ways (`bench/city/real_junction.py`). Cities of about 100, 1,000 and 10,000
 devices are then simulated around it (`bench/city/scaling.py`), as in `backbone`: one site in full, and the gateways of
-all others. A result that differs from the whole model's by more than DIFFERENCE_PERCENT_MAX is a problem.
+all others. A result that differs from the whole model's is a problem.
 """
 
 from __future__ import annotations
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
 
 __all__ = ["run"]
 
-DIFFERENCE_PERCENT_MAX: Final = 0.2
 WARM_UP_S: Final = 8.0
 """Virtual time until the gateways are elected, and readings cross the backbone."""
 
@@ -74,12 +75,12 @@ def _report(name: str, junction: JunctionFigures, result: BenchResult) -> None:
         p50_ms=percentile(junction.latencies_ms, 50),
         p99_ms=percentile(junction.latencies_ms, 99),
         skipped=junction.skipped,
-        difference_percent=junction.difference_percent,
+        differing=junction.differing,
         **{f"{device}_mbit_s": rate for device, rate in junction.mbit_s.items()},
         devices_cpu_ms=junction.devices_cpu_ms,
         server_cpu_ms=junction.server_cpu_ms,
     )
-    if junction.difference_percent > DIFFERENCE_PERCENT_MAX:
+    if junction.differing:
         result.problems.append(
-            f"{name}: results differ from the whole model's by {junction.difference_percent} %"
+            f"{name}: {junction.differing} results differ from the whole model's"
         )

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
 from bench.city.junction import FORECASTS_PER_S
-from bench.city.split_model import CUTS, history_at, model_file, quantised, run_whole
-from bench.city.split_roles import Forecast
+from bench.city.split_model import CUTS, frame_at, model_file, run_whole
+from bench.city.split_roles import PICTURES, Forecast
 from bench.common.processes import BenchFailed, Processes, run_flockmq
 from bench.placement.meter import Meter
 from bench.placement.station import station_config
@@ -18,20 +19,24 @@ from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from sim.sites import BROKER_MS
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from bench.common.processes import RoleProcess
 
-__all__ = ["JunctionFigures", "difference_percent", "measure_central", "measure_split"]
+__all__ = ["JunctionFigures", "count_differing", "measure_central", "measure_split"]
 
 ROLES: Final = "bench.city.split_roles"
 WARM_UP_S: Final = 2.0
 PATIENT_MS: Final = 10_000
 """A deadline with which a late result is measured, not dropped."""
+ROUNDING: Final = 1e-5
+"""Published results have seven digits."""
+CLASSES: Final = {"camera": "Camera", "gateway": "StageDevice", "light": "Light"}
 TABLES: Final[dict[str, dict[str, Any]]] = {
     "camera": {
-        "sensor": {"factory": f"{ROLES}:RecordedCamera"},
         "model": {
             "name": "junction",
-            "features": f"{ROLES}:RecordedCamera",
+            "inputs": {"picture": {"pictures": PICTURES}},
             "deadline_ms": PATIENT_MS,
         },
         "ask": {"stages": ["see"], "decide_at": "light", "deadline_ms": PATIENT_MS},
@@ -52,7 +57,8 @@ class JunctionFigures(NamedTuple):
     latencies_ms: list[float]
     skipped: int
     """Captures without a forecast."""
-    difference_percent: float
+    differing: int
+    """Forecasts that differ from the whole model's."""
     mbit_s: dict[str, float]
     devices_cpu_ms: float
     server_cpu_ms: float
@@ -69,7 +75,7 @@ async def measure_split(seconds: float) -> JunctionFigures:
         devices = [
             await processes.start_role(
                 name,
-                f"{ROLES}:{'Light' if name == 'light' else 'StageDevice'}",
+                f"{ROLES}:{CLASSES[name]}",
                 namespace=namespace,
                 config=station_config(list(TABLES), name, fleet) | TABLES[name],
             )
@@ -93,17 +99,16 @@ async def measure_central(seconds: float) -> JunctionFigures:
         return await _measure(access_point, [camera], [server], seconds)
 
 
-def difference_percent(forecasts: list[Forecast]) -> float:
-    """Return the absolute differences from the whole model on a bare interpreter, relative to its results."""
+def count_differing(forecasts: Mapping[int, Forecast]) -> int:
+    """Count the forecasts, by the number of their capture, that the whole model on a bare interpreter does not give."""
     backend = find_runtime().load(model_file(), 1)
-    difference = total = 0.0
-    for each in forecasts:
-        history = quantised(history_at(each.number))
-        possible = np.array([run_whole(backend, history, queues) for queues in each.queues])
-        differences = np.abs(possible - each.values).sum(axis=1)
-        difference += float(differences.min())
-        total += float(possible[differences.argmin()].sum())
-    return round(100 * difference / total, 3)  # published results have only seven digits
+    return sum(
+        not any(
+            np.allclose(run_whole(backend, frame_at(number), queues), each.values, atol=ROUNDING)
+            for queues in each.queues
+        )
+        for number, each in forecasts.items()
+    )
 
 
 async def _prepare(processes: Processes, stations: int) -> tuple[RoleProcess, str]:
@@ -125,21 +130,23 @@ async def _measure(
     servers: list[RoleProcess],
     seconds: float,
 ) -> JunctionFigures:
-    """Measure a window. The last device gets the forecasts."""
+    """Measure a window. The first device captures the frames, and the last one gets the forecasts."""
     await devices[-1].ask("forecasts")
     await asyncio.sleep(WARM_UP_S)
     meter = Meter(access_point, devices + servers)
     async with meter.window():
         await asyncio.sleep(seconds)
     recorded = [Forecast(*each) for each in await devices[-1].ask("forecasts")]
-    forecasts = [each for each in recorded if meter.covers(each.captured_s)]
+    times_s, numbers = zip(*await devices[0].ask("captures"), strict=True)
+    due = {number for number in numbers if meter.covers(number / FORECASTS_PER_S)}
+    by_capture = {numbers[bisect(times_s, each.taken_s) - 1]: each for each in recorded}
+    forecasts = {number: each for number, each in by_capture.items() if number in due}
     if not forecasts:
         raise BenchFailed("the junction got no forecast; is the machine busy?")
-    captures = range(recorded[0].number, recorded[-1].number)
     return JunctionFigures(
-        [1e3 * (each.at_s - each.captured_s) for each in forecasts],
-        sum(meter.covers(number / FORECASTS_PER_S) for number in captures) - len(forecasts),
-        difference_percent(forecasts),
+        [1e3 * (each.at_s - number / FORECASTS_PER_S) for number, each in forecasts.items()],
+        len(due) - len(forecasts),
+        count_differing(forecasts),
         {each.name: rate for each, rate in zip(devices, meter.mbit_s(), strict=True)},
         1e3 * meter.cores(*devices) / FORECASTS_PER_S,
         1e3 * meter.cores(*servers) / FORECASTS_PER_S,

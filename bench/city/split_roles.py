@@ -11,84 +11,63 @@ import time
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import numpy as np
-
 from bench.city.junction import FORECASTS_PER_S
-from bench.city.split_model import history_at, quantised, queues_at, run_whole
+from bench.city.split_model import frame_at, frames, queues_at, run_whole
 from bench.common.processes import BenchFailed, run_flockmq
 from bench.common.role import BenchRole
 from bench.common.waiting import until
 from bench.models.model_device import SITE
 from bench.placement.central import CentralServer, ServerConnection
 from bench.radio.namespaces import enter
-from flockmq_agent.apps.traffic.features import APPROACHES, INPUT_SHAPE
-from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.apps.traffic.features import APPROACHES
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator
 
-    from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Forecast", "ForecastServer", "Light", "RecordedCamera", "ServerClient", "StageDevice"]
+__all__ = [
+    "PICTURES",
+    "Camera",
+    "Forecast",
+    "ForecastServer",
+    "Light",
+    "ServerClient",
+    "StageDevice",
+]
 
 FORECAST_S: Final = 60.0
+PICTURES: Final = "local/camera/picture"
 
 
 class Forecast(NamedTuple):
     """A result, as it has reached the junction."""
 
-    number: int
+    taken_s: float
+    """When the camera has handed the frame over, which is just after it was due."""
     at_s: float
     values: list[float]
     queues: list[list[int]]
     """The values that the light's input had between the capture and the result."""
 
-    @property
-    def captured_s(self) -> float:
-        """When the capture was due."""
-        return self.number / FORECASTS_PER_S
 
+class _Source(BenchRole):
+    """Captures frames."""
 
-async def _captures() -> AsyncIterator[int]:
-    """Yield the number of each capture when it is due."""
-    await asyncio.to_thread(history_at, 0)  # reads the recordings
-    for number in count(int(time.monotonic() * FORECASTS_PER_S) + 1):
-        await asyncio.sleep(number / FORECASTS_PER_S - time.monotonic())
-        yield number
+    async def captures(self) -> list[tuple[float, int]]:
+        """Return the time and the number of each capture so far."""
+        return self._taken
 
-
-class RecordedCamera:
-    """The camera's sensor, and its features. A reading's `tick_s` is the number of its capture."""
-
-    ttl_ms = 60_000
-    horizon_s = 0.0
-
-    def __init__(self, _device: str, _options: Mapping[str, Any]) -> None:
-        self._number = 0
-
-    async def observations(self) -> AsyncIterator[Observation]:
-        """Yield a reading for each capture."""
-        async for number in _captures():
-            reading = JunctionReading(float(number), 0, (0,) * 4, (0,) * 4, (0.0,) * 4, 1)
-            yield Observation(time.monotonic_ns(), reading, ())
-
-    def note(self, observation: Observation, _world: Snapshot) -> None:
-        """Record the capture's number."""
-        assert isinstance(observation.reading, JunctionReading)
-        self._number = int(observation.reading.tick_s)
-
-    def fill(self, into: FloatArray) -> None:
-        """Write the capture's history."""
-        into[...] = history_at(self._number)
-
-    def state_age_ns(self) -> int:
-        """Return 0, since no state of other devices is used."""
-        return 0
+    async def _captures(self) -> AsyncIterator[int]:
+        """Yield the number of each capture when it is due."""
+        self._taken: list[tuple[float, int]] = []
+        await asyncio.to_thread(frames)
+        for number in count(int(time.monotonic() * FORECASTS_PER_S) + 1):
+            await asyncio.sleep(number / FORECASTS_PER_S - time.monotonic())
+            self._taken.append((time.monotonic(), number))
+            yield number
 
 
 class _Receiver(BenchRole):
@@ -100,9 +79,7 @@ class _Receiver(BenchRole):
     async def forecasts(self) -> list[Forecast]:
         """Wait for the forecast of a capture that is not yet due, and return all so far."""
         now_s, found = time.monotonic(), self._forecasts
-        if not await until(
-            lambda: bool(found) and found[-1].captured_s > now_s, within_s=FORECAST_S
-        ):
+        if not await until(lambda: bool(found) and found[-1].taken_s > now_s, within_s=FORECAST_S):
             raise BenchFailed(f"no forecast within {FORECAST_S:g} s")
         return found
 
@@ -123,6 +100,19 @@ class StageDevice(BenchRole):
     async def close(self) -> None:
         """Stop."""
         await self._device.stop()
+
+
+class Camera(StageDevice, _Source):
+    """The device with the first stage. It publishes its frames on a topic of its own device."""
+
+    async def open(self, *, namespace: str, config: dict[str, Any]) -> None:
+        """Start."""
+        await super().open(namespace=namespace, config=config)
+        self._capturing = asyncio.create_task(self._capture())
+
+    async def _capture(self) -> None:
+        async for number in self._captures():
+            self._device.node.publish_nowait(PICTURES, frame_at(number))
 
 
 class Light(StageDevice, _Receiver):
@@ -148,21 +138,20 @@ class Light(StageDevice, _Receiver):
                 self._queues.append((now_s, json.loads(message.payload)["queues"]))
             elif "/inference/light/" in message.topic:
                 result = json.loads(message.payload)
-                number, (values,) = int(result["tick_s"]), result["outputs"]["expected"]
-                changes = sum(at_s > number / FORECASTS_PER_S for at_s, _ in self._queues)
+                taken_s, (values,) = result["tick_s"], result["outputs"]["expected"]
+                changes = sum(at_s > taken_s for at_s, _ in self._queues)
                 queues = [each for _, each in self._queues[-changes - 1 :]]
-                self._forecasts.append(Forecast(number, now_s, values, queues))
+                self._forecasts.append(Forecast(taken_s, now_s, values, queues))
 
 
 class ForecastServer(CentralServer):
-    """Runs the whole model. A request has a byte for each queue, and then the quantised history."""
+    """Runs the whole model. A request has a byte for each queue, and then the JPEG frame."""
 
     def _answer(self, request: bytes) -> list[float]:
-        history = np.frombuffer(request[APPROACHES:], np.int8).reshape(INPUT_SHAPE)
-        return run_whole(self._backend, history, list(request[:APPROACHES]))
+        return run_whole(self._backend, request[APPROACHES:], list(request[:APPROACHES]))
 
 
-class ServerClient(_Receiver):
+class ServerClient(_Source, _Receiver):
     """Stands for both camera and light: it sends their inputs to the server, and gets the forecast."""
 
     async def open(self, *, namespace: str) -> None:
@@ -174,10 +163,10 @@ class ServerClient(_Receiver):
 
     async def _capture(self) -> None:
         async with asyncio.TaskGroup() as requests:
-            async for number in _captures():
-                requests.create_task(self._ask(number))
+            async for number in self._captures():
+                requests.create_task(self._ask(number, time.monotonic()))
 
-    async def _ask(self, number: int) -> None:
+    async def _ask(self, number: int, taken_s: float) -> None:
         queues = queues_at(number // FORECASTS_PER_S)
-        values = await self._server.ask(bytes(queues) + quantised(history_at(number)).tobytes())
-        self._forecasts.append(Forecast(number, time.monotonic(), values, [queues]))
+        values = await self._server.ask(bytes(queues) + frame_at(number))
+        self._forecasts.append(Forecast(taken_s, time.monotonic(), values, [queues]))

@@ -12,7 +12,7 @@ from ai_edge_litert import schema_py_generated as schema
 
 from tools.tflite_builder import Builder
 
-__all__ = ["CLASSES", "SIDE", "mobilenet_v2"]
+__all__ = ["CLASSES", "SCALE", "SIDE", "ZERO", "MobileNetGraph", "mobilenet_v2"]
 
 SIDE: Final = 224
 CLASSES: Final = 1_001
@@ -37,28 +37,33 @@ _OPTIONS: Final = schema.BuiltinOptions
 
 def mobilenet_v2(seed: int) -> bytes:
     """Return the model's file. Each seed gives other weights."""
-    graph = _Graph(seed)
-    picture = graph.tensor("picture", (1, SIDE, SIDE, 3), np.uint8, quantised=(SCALE, ZERO))
-    last = graph.convolve(picture, 32, kernel=3, stride=2)
-    for expansion, channels, repetitions, stride in BLOCKS:
-        last = graph.block(last, expansion, channels, stride)
-        for _ in range(repetitions - 1):
-            last = graph.add(last, graph.block(last, expansion, channels, 1))
-    last = graph.convolve(graph.average(graph.convolve(last, 1_280)), CLASSES, is_linear=True)
+    graph = MobileNetGraph(seed)
+    picture, embedding = graph.features()
+    last = graph.convolve(embedding, CLASSES, is_linear=True)
     shape = graph.tensor("shape", (2,), np.int32, data=np.array([1, CLASSES]))
     scores = graph.tensor("scores", (1, CLASSES), np.uint8, quantised=(SCALE, ZERO))
     graph.operator(_OPERATOR.RESHAPE, [last, shape], [scores])
     return graph.finish([picture], [scores])
 
 
-class _Graph(Builder):
+class MobileNetGraph(Builder):
     """Each method adds a layer, and returns its output."""
 
     def __init__(self, seed: int) -> None:
         super().__init__()
         self._random = np.random.default_rng(seed)
 
-    def block(self, source: int, expansion: int, channels: int, stride: int) -> int:
+    def features(self) -> tuple[int, int]:
+        """Add the input and all layers up to the embedding, and return these two tensors."""
+        picture = self.tensor("picture", (1, SIDE, SIDE, 3), np.uint8, quantised=(SCALE, ZERO))
+        last = self.convolve(picture, 32, kernel=3, stride=2)
+        for expansion, channels, repetitions, stride in BLOCKS:
+            last = self._block(last, expansion, channels, stride)
+            for _ in range(repetitions - 1):
+                last = self._add(last, self._block(last, expansion, channels, 1))
+        return picture, self._average(self.convolve(last, 1_280))
+
+    def _block(self, source: int, expansion: int, channels: int, stride: int) -> int:
         wide = expansion * self.tensors[source].shape[3]
         if expansion > 1:
             source = self.convolve(source, wide)
@@ -81,6 +86,7 @@ class _Graph(Builder):
         stride: int = 1,
         is_linear: bool = False,
     ) -> int:
+        """Add a convolution."""
         options = schema.Conv2DOptionsT()
         options.strideW = options.strideH = stride
         if not is_linear:
@@ -93,13 +99,13 @@ class _Graph(Builder):
         )
         return output
 
-    def add(self, one: int, other: int) -> int:
+    def _add(self, one: int, other: int) -> int:
         output = self._output(one, self.tensors[one].shape[3], 1)
         options = _OPTIONS.AddOptions, schema.AddOptionsT()
         self.operator(_OPERATOR.ADD, [one, other], [output], options=options)
         return output
 
-    def average(self, source: int) -> int:
+    def _average(self, source: int) -> int:
         _, side, _, channels = self.tensors[source].shape
         options = schema.Pool2DOptionsT()
         options.filterWidth = options.filterHeight = options.strideW = options.strideH = side

@@ -5,10 +5,10 @@ import pytest
 from bench.benchmarks import backbone, sites
 from bench.city.city import CityPlan
 from bench.city.export_traffic import sent_bytes
-from bench.city.real_junction import difference_percent
+from bench.city.real_junction import count_differing
 from bench.city.scaling import queue_waits_ms
 from bench.city.simulated import simulate
-from bench.city.split_model import history_at, model_file, quantised, run_whole
+from bench.city.split_model import frame_at, model_file, run_whole
 from bench.city.split_roles import Forecast
 from bench.common.targets import TARGETS
 from bench.radio import namespaces
@@ -41,10 +41,10 @@ def test_simulated_server_agrees_with_queueing_theory():
 @pytest.mark.slow
 def test_difference_shows_another_input_of_the_light_or_the_camera():
     queues = [1, 2, 3, 4]
-    values = run_whole(find_runtime().load(model_file(), 1), quantised(history_at(5)), queues)
-    assert difference_percent([Forecast(5, 0, values, [queues])]) == 0
-    assert difference_percent([Forecast(5, 0, values, [[9, 2, 3, 4]])]) > 1
-    assert difference_percent([Forecast(50, 0, values, [queues])]) > 1
+    values = run_whole(find_runtime().load(model_file(), 1), frame_at(5), queues)
+    assert count_differing({5: Forecast(0, 0, values, [[9, 2, 3, 4], queues])}) == 0
+    assert count_differing({5: Forecast(0, 0, values, [[9, 2, 3, 4]])}) == 1
+    assert count_differing(dict.fromkeys(range(6, 16), Forecast(0, 0, values, [queues]))) >= 9
 
 
 @pytest.mark.long
@@ -52,8 +52,9 @@ async def test_split_forecaster_gives_the_results_of_the_whole_one():
     if reason := namespaces.missing():
         pytest.skip(reason)
     split, central, city = (await sites.run(quick=True)).systems.values()
-    assert split["difference_percent"] == central["difference_percent"] == 0
+    assert split["differing"] == central["differing"] == 0
     assert split["light_mbit_s"] < split["gateway_mbit_s"] < city["split_max_mbit_s"]
+    assert split["camera_mbit_s"] < central["camera_mbit_s"] / 4
 
 
 @needs_mosquitto
