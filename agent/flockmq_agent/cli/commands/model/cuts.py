@@ -86,15 +86,21 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     if not cuts:
         print_line(f"{path} cannot be cut: {files[0].explain_no_cuts()}")
         return
-    table = Table("tensor", "bytes that cross", "shape", "computation before", box=None)
+    table = Table("tensor", "bytes that cross", "shape", "computation before", "", box=None)
     for cut in cuts:
         shape = f"{' x '.join(map(str, cut.shape))} {cut.dtype}"
         name, share = escaped(cut.tensor), f"{cut.work_before:.0%}"
-        table.add_row(name, f"{cut.size_bytes:,}", shape, share)
+        table.add_row(name, f"{cut.size_bytes:,}", shape, share, "early" * cut.shows_picture)
     console_for_tables().print(table)
+    if any(cut.shows_picture for cut in cuts):
+        print_line(
+            "early: the picture, and so a face, can be restored from this tensor; cut later if pictures must stay with "
+            "the camera"
+        )
     if best is not None:
         print_line(
             f"suggested: --cut {best.tensor}, where the fewest bytes cross with a tenth of the computation on each side"
+            + "; but it is early" * best.shows_picture
         )
 
 

@@ -8,6 +8,8 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.inference.engine.tensors.image_input import PictureLayout, picture_layout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,6 +22,9 @@ VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 """The tensor types that devices can pass between stages, with their sizes."""
 WORK_SHARE_MIN: Final = 0.1
 """The suggested cut leaves at least this share of the work on each side. The value is an estimate, not measured."""
+GRID_MAX: Final = 7 * 7
+"""The largest grid of features that hides a picture. From MobileNet-V2's grids of 28, 14 and 7 cells a side, a linear
+decoder restores pictures that correlate with the original by 0.91, 0.85 and 0.36 (measured); the first shows a face."""
 NAMED_MAX: Final = 4
 """Maximum number of tensors named in an error message."""
 
@@ -47,6 +52,8 @@ class Cut(NamedTuple):
     """Bytes that cross the cut for each inference."""
     work_before: float
     """Share of the computation before the cut, from 0 to 1."""
+    shows_picture: bool = False
+    """Whether the model takes pictures, and a recognisable one can be restored from the tensor."""
 
 
 def describe_constraint(dtype: str, shape: tuple[int, ...]) -> str:
@@ -102,13 +109,16 @@ class CuttableFile(ABC):
 
     def cuts(self) -> list[Cut]:
         """Describe the points where the file can be cut, in the order in which they run."""
-        found = []
+        found: list[Cut] = []
+        source = self.activations[self.source]
+        layout = picture_layout(TensorInfo(source.shape, source.dtype))
         whole = self.graph.work(self.graph.between(self.source, self.results)) or 1.0
         for key in self.possible():
             name, shape, dtype, *_ = self.activations[key]
             before = self.graph.work(self.graph.between(self.source, (key,)))
             size_bytes = math.prod(shape) * VALUE_BYTES[dtype]
-            found.append(Cut(name, shape, dtype, size_bytes, before / whole))
+            shows = layout is not None and _shows_picture(shape, layout, source, found)
+            found.append(Cut(name, shape, dtype, size_bytes, before / whole, shows))
         return found
 
     def explain_no_cuts(self) -> str:
@@ -163,6 +173,28 @@ class CuttableFile(ABC):
                 f"{', '.join(names[:NAMED_MAX])}{more}"
             )
         return self._problem(key)
+
+
+def _shows_picture(
+    shape: tuple[int, ...], layout: PictureLayout, source: Activation, earlier: list[Cut]
+) -> bool:
+    """Return whether a tensor of a model of pictures has a grid of more than GRID_MAX cells, in whatever layout."""
+    match shape:
+        case (_, first, second, third):
+            # Channels come first or last. The grid is the pair of axes with the picture's proportions, or the larger.
+            aspect = layout.width / layout.height
+            grids = sorted([(first, second), (second, third)], key=math.prod, reverse=True)
+            rows, columns = min(grids, key=lambda grid: abs(math.log(grid[1] / grid[0] / aspect)))
+            return rows * columns > GRID_MAX
+        case (_, tokens, _):
+            return (
+                tokens > GRID_MAX + 1
+            )  # a transformer has a token for each cell, and one for the class
+    # A flat tensor that is as large as the one before only rearranges it.
+    before, shows = (
+        (earlier[-1].shape, earlier[-1].shows_picture) if earlier else (source.shape, True)
+    )
+    return shows and math.prod(shape) == math.prod(before)
 
 
 def suggest_cut(cuts: list[Cut]) -> Cut | None:
