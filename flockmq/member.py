@@ -102,6 +102,7 @@ class FleetClient:
     def _models(self) -> SharedModels:
         """The models that devices share."""
         from flockmq_agent.inference.offload.fleet_models import SharedModels  # noqa: PLC0415 - numpy takes 12 MB
+        from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.published_models import PublishedModels  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.runner import JobRunner  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.scheduling.worker_selection import (  # noqa: PLC0415 - numpy takes 12 MB
@@ -112,7 +113,8 @@ class FleetClient:
         runner = JobRunner(
             self._here, self.calls, self.world, RemoteWorkerSelector(SelectionPenalties()), []
         )
-        return SharedModels(PublishedModels(self._here), runner)
+        published = PublishedModels(self._here)
+        return SharedModels(published, runner, HelperInterfaces(published, self.calls))
 
     def learn(self, report: dict[str, Any]) -> None:
         """Seed the world from a device's report on WORLD_TOPIC, which has values that the mesh does not resend."""

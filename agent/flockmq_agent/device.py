@@ -84,6 +84,7 @@ PARTS: Final = (
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
     _PartSpec("operations", "fleet.operations:OperationsPart"),
+    _PartSpec("power", "fleet.power:PowerPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
     _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
     _PartSpec(

@@ -25,6 +25,8 @@ READING_LEVELS_MAX: Final = 32
 """Maximum nesting depth of a sensor's reading. The JSON writer of the world report fails beyond 250."""
 SERVED_MAX: Final = 16
 """Maximum models and stages that one device runs for other devices. Each needs a worker process of 13 MB."""
+POWER_W_MAX: Final = 100_000
+"""Maximum power of a device, in watts. A reading above it is a fault of the sensor."""
 RULES_MAX: Final = 64
 """Maximum rules on one device; each rule is evaluated for every new value that it watches. An estimate."""
 RELEASE_CHARACTERS_MAX: Final = 32

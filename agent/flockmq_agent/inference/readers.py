@@ -15,7 +15,7 @@ from flockmq_agent.inference.engine.tensors.outputs import OUTPUTS_MAX, publishe
 from flockmq_agent.world.values.paths import parse_path
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.backend import TensorInfo
@@ -43,6 +43,14 @@ class _Reader(NamedTuple):
     is_command: bool = False
     is_for_any_model: bool = False
 
+    @property
+    def class_name(self) -> str:
+        """The class that it reads by name; empty if none."""
+        head, _, rest = self.field.partition(".")
+        if self.is_command or head not in {"best", "classes"}:
+            return ""
+        return rest or ("" if self.equals is None else str(self.equals))
+
     def __str__(self) -> str:
         value = "" if self.equals is None else f" = {self.equals}"
         return f"{self.who} reads {self.field}{value}"
@@ -56,6 +64,8 @@ class Readers:
         self._readers: list[_Reader] = []
         self.classes: set[str] = set()
         """The classes whose scores are read."""
+        self.further_classes: Callable[[], Collection[str]] = tuple
+        """Returns the classes that a teacher or the experts may add to a result."""
         for rule in config.rule:
             self.add(f"rule {rule.name}", parse_path(rule.when), rule.equals)
         is_own = config.model is not None and config.model.name == name
@@ -74,6 +84,10 @@ class Readers:
             )
             if path.field.startswith("classes."):
                 self.classes.add(path.field.removeprefix("classes."))
+
+    def by_class(self) -> Iterator[tuple[str, str]]:
+        """Yield each reader that names a class, with that class."""
+        return ((each.who, each.class_name) for each in self._readers if each.class_name)
 
     def describe_silenced(self, before: Sequence[TensorInfo], after: Sequence[TensorInfo]) -> str:
         """Describe the first reader that a change of the model's outputs would silence; empty if there is none."""
@@ -99,6 +113,7 @@ class Readers:
             if (
                 not (reader.is_command or reader.is_for_any_model)
                 and _find(reader, outputs) is None
+                and reader.class_name not in self.further_classes()
             ):
                 yield ProblemFinding(
                     "model", f"{reader}, which model {self._name} does not give", _offer(reader, outputs),
@@ -131,7 +146,7 @@ def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Place | None:
         return _at_position(position, named) or _Place()
     head, _, rest = reader.field.partition(".")
     if head in {"best", "classes"}:
-        wanted = rest or ("" if reader.equals is None else str(reader.equals))
+        wanted = reader.class_name
         is_there = any(wanted in each.classes if wanted else each.classes for each in outputs)
         return _Place() if is_there else None
     if head == "forecast":

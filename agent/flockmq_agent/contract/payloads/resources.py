@@ -7,6 +7,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import (
     AGENTS_MAX,
+    POWER_W_MAX,
     RELEASE_CHARACTERS_MAX,
     RULES_MAX,
     RUNTIME_CHARACTERS_MAX,
@@ -73,6 +74,8 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """Battery charge; null without a battery."""
     serves: Annotated[tuple[Offer, ...], Meta(max_length=SERVED_MAX)] = ()
     """The models that the device serves to other devices."""
+    power_w: Annotated[float, Meta(ge=0, le=POWER_W_MAX)] | None = None
+    """The board's measured power in watts, as the mean of the last half minute; null without a sensor."""
     release: Annotated[str, Meta(max_length=RELEASE_CHARACTERS_MAX)] = ""
     """The device's flockmq release."""
     runtime: Annotated[str, Meta(max_length=RUNTIME_CHARACTERS_MAX)] = ""

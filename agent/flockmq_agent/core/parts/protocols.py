@@ -7,7 +7,7 @@ so that mypy checks it and `PartSupervisor.find` finds it.
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -17,7 +17,13 @@ if TYPE_CHECKING:
     from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.floor.ground import Need
 
-__all__ = ["AnswersFloorQueries", "OverridesConfig", "ReadsClientTopics", "RunsModel"]
+__all__ = [
+    "AnswersFloorQueries",
+    "CountsResults",
+    "OverridesConfig",
+    "ReadsClientTopics",
+    "RunsModel",
+]
 
 
 class RunsModel(Protocol):
@@ -33,6 +39,15 @@ class RunsModel(Protocol):
     @abstractmethod
     def check_meanwhile(self, check: Callable[[FloorBasis], None], /) -> None:
         """Call back with the floor behind the model's inputs while a worker of this device computes the result."""
+
+
+@runtime_checkable
+class CountsResults(Protocol):
+    """The part that runs models, or a camera with a detector."""
+
+    @abstractmethod
+    def count_results(self) -> int:
+        """Return the number of results so far, including answers to other devices."""
 
 
 class ReadsClientTopics(Protocol):

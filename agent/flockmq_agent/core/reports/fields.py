@@ -30,6 +30,7 @@ __all__ = [
     "NodeReport",
     "OffloadedModelStatus",
     "OffloadingStatus",
+    "PowerStatus",
     "RemoteWorkerStatus",
     "RetainedShare",
     "RetainedUse",
@@ -234,6 +235,15 @@ class ServedModelStatus(msgspec.Struct, frozen=True):
     waiting: int = 0
     served: int = 0
     refused: dict[str, int] = {}
+
+
+class PowerStatus(msgspec.Struct, frozen=True):
+    """The whole board's measured power, as the mean of the last half minute."""
+
+    sensor: str
+    watts: float
+    result_mj: float | None = None
+    """The energy of that time, divided by its results; None if there were none."""
 
 
 class OffloadedModelStatus(msgspec.Struct, frozen=True):
@@ -446,6 +456,8 @@ class DeviceReport(NodeReport, frozen=True):
     learning: LearningState | None = None
     together: OffloadingStatus | None = None
     """None if the device takes no part in inference offloading."""
+    power: PowerStatus | None = None
+    """None if the board has no power sensor."""
     invalid: dict[str, int] = {}
     last_invalid: str = ""
     disk_free: float | None = None

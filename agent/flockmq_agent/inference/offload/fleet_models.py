@@ -11,8 +11,10 @@ import numpy as np
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
+from flockmq_agent.inference.offload.other_models.prepared_input import PreparedInput
 from flockmq_agent.inference.offload.runner import InferenceJob
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
 if TYPE_CHECKING:
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
     from flockmq_agent.inference.offload.published_models import PublishedModels
     from flockmq_agent.inference.offload.runner import JobRunner
 
@@ -45,9 +48,13 @@ class SharedModels:
     Args:
         published: Provides the models' current versions.
         runner: Runs the jobs.
+        interfaces: Tells what the versions of helpers take and give.
     """
 
-    def __init__(self, published: PublishedModels, runner: JobRunner) -> None:
+    def __init__(
+        self, published: PublishedModels, runner: JobRunner, interfaces: HelperInterfaces
+    ) -> None:
+        self._interfaces = interfaces
         self._published = published
         self._runner = runner
         self._started_s = time.monotonic()
@@ -77,8 +84,31 @@ class SharedModels:
             raise NoAnswer(f"no version of {name} is published; use `flockmq model publish`")
         if manifest.why_not_shared:
             raise NoAnswer(f"{name} cannot be asked: {manifest.why_not_shared}")
-        self.asked[name] = None
+        return await self._run(name, manifest, values, due_s, None)
+
+    async def detect(
+        self, manifest: Manifest, frame: npt.ArrayLike, *, deadline_ms: float
+    ) -> tuple[Answered, ModelInterface]:
+        """Run a detector on a frame that was prepared for its published version. Raises NoAnswer.
+
+        Returns:
+            The answer, and the interface of the version that has given it.
+        """
+        due_s = time.monotonic() + deadline_ms / 1000
+        await self._wait_for(manifest.name, due_s)
+        prepared = PreparedInput(ModelInterface.of(manifest), self._interfaces)
+        return await self._run(manifest.name, manifest, frame, due_s, prepared), prepared.asked
+
+    async def _run(
+        self,
+        name: str,
+        manifest: Manifest,
+        values: npt.ArrayLike,
+        due_s: float,
+        adapter: PreparedInput | None,
+    ) -> Answered:
         tensor = manifest.inputs[0]
+        self.asked[name] = None
         try:
             given = np.asarray(values)
             if given.dtype.kind not in "biuf":  # such as a row from a CSV file or a database
@@ -91,10 +121,10 @@ class SharedModels:
             raise NoAnswer(refused.reason) from None
         # The caller may reuse its array while the job waits.
         packed = PackedTensor(WireTensorInfo.of(tensor), values=array.copy())
-        job = InferenceJob(packed, due_s, time.monotonic(), model=name)
+        job = InferenceJob(packed, due_s, time.monotonic(), model=name, adapter=adapter)
         try:
             result = await self._runner.run(job)
-            output = result.values(manifest.outputs[0].shape)
+            output = result.values((adapter.asked.output if adapter else manifest.outputs[0]).shape)
         except JobRefusedError as refusal:
             raise NoAnswer(f"no answer from {name}: {refusal.reason}") from None
         return Answered(output, result.steps[-1].device)

@@ -313,7 +313,7 @@ class JobRunner:
         except PrivacyRefusedError:
             raise
         except JobRefusedError as refusal:
-            # A busy worker sheds load to the others. Only another model has no stand-in on this device.
+            # A busy worker only sheds load, unless it runs another model, which this device cannot replace.
             if refusal.failure != "busy" or job.adapter is not None:
                 self._note_miss(device, offer.name, offer.version, refusal)
             raise

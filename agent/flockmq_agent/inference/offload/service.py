@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.core.interfaces.features import KnowsDoubt
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.fields import (
     OffloadedModelStatus,
     OffloadingStatus,
@@ -30,6 +31,7 @@ from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.fleet_models import SharedModels
+from flockmq_agent.inference.offload.other_models.class_mapping import comparable_name
 from flockmq_agent.inference.offload.other_models.consultant import Consultant
 from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
 from flockmq_agent.inference.offload.privacy import FILE, Privacy, PrivacyBudget
@@ -49,7 +51,7 @@ from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
 from flockmq_agent.inference.offload.serving.served_model import ServedModel
 from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
 from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLatencyPlan
-from flockmq_agent.inference.offload.strategies.staged import StagedPlan
+from flockmq_agent.inference.offload.strategies.staged import StagedPlan, stage_problems
 from flockmq_agent.inference.offload.strategies.student_first import StudentFirstPlan, margin_doubt
 from flockmq_agent.inference.offload.strategies.voting import VotingPlan
 from flockmq_agent.inference.readers import Readers
@@ -63,7 +65,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
     from flockmq_agent.core.interfaces.features import Features, InputOrigin
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.models.manager import DeviceModels
@@ -141,7 +142,7 @@ class OffloadManager:
         self.runner = JobRunner(here, calls, world, self.helpers, self._served, privacy)
         published = PublishedModels(here)
         self._interfaces = HelperInterfaces(published, calls)
-        self.models = SharedModels(published, self.runner)
+        self.models = SharedModels(published, self.runner, self._interfaces)
         """The interface through which this device's sensors and programs run models by name."""
         self._consultant: Consultant | None = None
         self.on_teacher_answer: Callable[[TeacherAnswer], None] = lambda _: None
@@ -154,17 +155,30 @@ class OffloadManager:
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield what is wrong with helpers, and with the inputs and the results of last stages."""
         yield from (miss.problem for miss in self.runner.lasting_misses())
+        yield from stage_problems(self._config)
         if self._consultant is not None:
             yield from self._consultant.problems()
+        yield from self._teacher_problems()
         if self._stage_inputs is not None:
             yield from self._stage_inputs.problems()
         for served in self._served:
             yield from served.problems()
 
+    def further_classes(self) -> set[str]:
+        """Return the classes of the published teacher or experts."""
+        ask = self._ask
+        names = () if ask is None else (ask.teacher,) if ask.teacher else ask.experts
+        return {each for name in names for each in _classes_of(self.models.manifest(name))}
+
     def offered(self) -> frozenset[tuple[str, str, bool]]:
         """Return the parts of this device's offers whose change other devices must learn at once."""
         offers = (served.offer() for served in self._served)
         return frozenset((each.id, each.version, each.jpeg) for each in offers if each is not None)
+
+    @property
+    def served_others(self) -> int:
+        """The number of answers that this device has computed for others."""
+        return sum(served.served for served in self._served)
 
     @property
     def shares(self) -> list[str]:
@@ -252,6 +266,22 @@ class OffloadManager:
         )
 
     # Internal.
+
+    def _teacher_problems(self) -> Iterator[ProblemFinding]:
+        """Yield a problem for each reader of a class that the student has, and the teacher lacks."""
+        teacher = self._ask.teacher if self._ask is not None else None
+        read = list(Readers(self._config, self._main_name).by_class()) if teacher else []
+        if teacher is None or not read:
+            return
+        known = set(map(comparable_name, _classes_of(self.models.manifest(teacher))))
+        own = _classes_of(self._manifest())
+        for who, name in read:
+            if known and name in own and comparable_name(name) not in known:
+                yield ProblemFinding(
+                    "model", f"{who} reads the class {name}, which the teacher {teacher} lacks",
+                    "its score is 0 whenever the teacher answers",
+                    "pack both models with the same name for it", about=f"{who}/teacher",
+                )  # fmt: skip
 
     def _pass_on(self, answer: TeacherAnswer) -> None:
         self.on_teacher_answer(answer)
@@ -365,3 +395,8 @@ class OffloadManager:
         except Exception:
             await client.stop()  # the supervisor restarts this task, which starts the client again
             raise
+
+
+def _classes_of(manifest: Manifest | None) -> tuple[str, ...]:
+    classes = manifest.usage.classes if manifest is not None else None
+    return classes.names() if classes is not None else ()

@@ -220,6 +220,10 @@ class CameraSensor:
         if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
             yield blind
 
+    def count_results(self) -> int:
+        """See `CountsResults.count_results`."""
+        return self._loop.statistics().decided
+
     def report(self) -> SensorReport:
         """Return the state of camera and model."""
         loop = self._loop.statistics()

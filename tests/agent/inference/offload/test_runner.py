@@ -306,7 +306,7 @@ async def test_input_that_does_not_fit_is_refused_here(device, values):
         manifest=lambda _: SimpleNamespace(why_not_shared="", inputs=[tensor])
     )
     with pytest.raises(NoAnswer):
-        await SharedModels(published, made.runner).infer("m", values, deadline_ms=1_000)
+        await SharedModels(published, made.runner, None).infer("m", values, deadline_ms=1_000)
     assert made.calls.asked == []
 
 
@@ -315,7 +315,7 @@ async def test_program_may_give_numbers_as_text_or_objects(device, values):
     tensors = [Tensor(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)]
     manifest = SimpleNamespace(why_not_shared="", inputs=tensors, outputs=tensors)
     models = SharedModels(
-        SimpleNamespace(manifest=lambda _: manifest), device(Model("m"), others=()).runner
+        SimpleNamespace(manifest=lambda _: manifest), device(Model("m"), others=()).runner, None
     )
     assert (await models.infer("m", values, deadline_ms=1_000)).output.tolist() == [[1, 2.5]]
 

@@ -95,7 +95,9 @@ def test_answer_of_another_shape_than_described_is_an_error():
     assert refused.value.reason is InferenceErrorCode.FAILED
     published = SimpleNamespace(manifest=lambda _: MANIFEST)
     with pytest.raises(NoAnswer, match="shape"):
-        asyncio.run(SharedModels(published, Nonsense()).infer("m", [[1, 2]], deadline_ms=1_000))
+        asyncio.run(
+            SharedModels(published, Nonsense(), None).infer("m", [[1, 2]], deadline_ms=1_000)
+        )
 
 
 def test_any_version_answers_unless_the_program_names_one():
@@ -187,9 +189,9 @@ class Starting(Runner):
 
 async def test_device_that_has_just_started_waits_until_it_knows_who_runs_a_model():
     published = SimpleNamespace(manifest=lambda _: MANIFEST)
-    models = SharedModels(published, Starting())
+    models = SharedModels(published, Starting(), None)
     assert (await models.infer("m", [[1, 2]], deadline_ms=60_000)).device == "b"
     for joining, why in (True, "has just started, and knows none yet"), (False, "no version of m"):
         nothing = SimpleNamespace(manifest=lambda _: None, joining=joining)
         with pytest.raises(NoAnswer, match=why):
-            await SharedModels(nothing, Starting()).infer("m", [[1, 2]], deadline_ms=1)
+            await SharedModels(nothing, Starting(), None).infer("m", [[1, 2]], deadline_ms=1)

@@ -18,6 +18,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
+from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.sensors.camera.detection import shared_worker
 from flockmq_agent.sensors.camera.sensor import CameraSensor, Options
 from tests.agent.inference.offload.fleet import devices, offered
@@ -96,10 +97,10 @@ def test_shared_detector_needs_no_settings(tmp_path, format_):
     backend = load(read_package(package).read(Kind.ONNX), "it", Kind.ONNX)
     sensor = camera(frames_min=1, kinds=["Person", "dog"])
 
-    async def infer(name, values, *, deadline_ms):
-        return backend.invoke(values), "gateway"
+    async def detect(manifest, values, *, deadline_ms):
+        return (backend.invoke(values), "gateway"), ModelInterface.of(manifest)
 
-    sensor.use(SimpleNamespace(manifest=lambda _: manifest, infer=infer))
+    sensor.use(SimpleNamespace(manifest=lambda _: manifest, detect=detect))
 
     async def story():
         async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
@@ -107,6 +108,64 @@ def test_shared_detector_needs_no_settings(tmp_path, format_):
             assert [each.kind for each in observation.sightings] == ["person", "dog"]
 
     asyncio.run(story())
+
+
+def yolo_version(folder, version, labels, *options):
+    """Pack a YOLO that is surest of its first and its third class. Return its draft, and its `invoke`."""
+    (folder / "model.onnx").write_bytes(GRAPHS["yolo"]())
+    (folder / "packed.txt").write_text("\n".join(labels.split()))
+    package = folder / f"objects-{version}"
+    described = ("--name", "objects", "--version", version, "--task", "objects", "-o", package)
+    labelled = ("--format", "yolo", "--labels", folder / "packed.txt")
+    output_of("model", "pack", folder / "model.onnx", *described, *labelled, *options)
+    loaded = read_package(package)
+    return loaded.draft, load(loaded.read(Kind.ONNX), "it", Kind.ONNX).invoke
+
+
+def first_sightings(sensor):
+    async def story():
+        async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
+            return [each.kind for each in (await anext(observations)).sightings]
+
+    return asyncio.run(story())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("of_camera", "running", "kinds"),
+    [
+        ("dog car person", "person car dog", ["person", "dog"]),
+        ("person car", "person car dog", ["person", "dog"]),
+        ("mensch car hund", "person car dog", ["mensch", "hund"]),
+        ("", "dog person car", ["dog", "car"]),
+    ],
+    ids=["another order", "fewer classes", "renamed", "helper runs another version"],
+)
+def test_package_of_the_answering_version_names_the_classes(tmp_path, of_camera, running, kinds):
+    published, run = yolo_version(tmp_path, "2", "person car dog")
+    answering, _ = yolo_version(tmp_path, "1", running)
+    (tmp_path / "own.txt").write_text("\n".join(of_camera.split()))
+    sensor = camera(frames_min=1, labels=str(tmp_path / "own.txt") if of_camera else "")
+
+    async def detect(_, values, *, deadline_ms):
+        return (run(values), "gateway"), ModelInterface.of(answering)
+
+    sensor.use(SimpleNamespace(manifest=lambda _: published, detect=detect))
+    assert first_sightings(sensor)[:2] == kinds
+
+
+@pytest.mark.slow
+def test_frames_are_scaled_as_the_package_says(tmp_path):
+    published, run = yolo_version(tmp_path, "1", "a b c", "--mean", "10,20,30", "--deviation", "2")
+    sensor, darkest = camera(frames_min=1), []
+
+    async def detect(_, values, *, deadline_ms):
+        darkest.append(values.min(axis=(0, 2, 3)).tolist())
+        return (run(np.float32(values)), "gateway"), ModelInterface.of(published)
+
+    sensor.use(SimpleNamespace(manifest=lambda _: published, detect=detect))
+    first_sightings(sensor)
+    assert darkest[0] == [-5, -10, -15]
 
 
 async def test_own_model_answers_if_nobody_else_does():

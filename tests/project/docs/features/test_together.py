@@ -12,10 +12,19 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_agent.http.part import HttpPart
 from tests.agent.inference.models.follow import good, payload
+from tests.agent.inference.offload.classifiers import (
+    COLOURS,
+    SIGNED,
+    camera_and_gateway,
+    classifier,
+    classify,
+    teacher,
+)
 from tests.agent.inference.offload.fleet import helpers, offered
+from tests.agent.inference.workbench import Workbench
 from tests.project.docs.pages import blocks
 
-HELPER, CALLER = (each.text for each in blocks("docs/features/together.md"))
+HELPER, CALLER, STUDENT = (each.text for each in blocks("docs/features/together.md"))
 SERVER, PROGRAM = (each.text for each in blocks("docs/features/inference-server.md"))
 
 
@@ -59,3 +68,14 @@ async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path
     output, parameters = printed
     assert output == expected.ravel().tolist()
     assert (parameters["device"], parameters["kind"]) == ("gateway", "full")
+
+
+@pytest.mark.slow
+async def test_camera_asks_its_teacher(tmp_path, call):
+    workbench = Workbench(tmp_path, call)
+    small = workbench.version(classifier(16, [0, 1, 2]), f"--name small {SIGNED}", list(COLOURS))
+    tables = STUDENT.replace("deadline_ms = 500", "deadline_ms = 60000")
+    tables = tables.replace("[model]", "[model]\ndeadline_ms = 60000")
+    async with camera_and_gateway(workbench, tables, [teacher(workbench)], small) as (camera, _):
+        result = await classify(camera, "red")
+        assert (result["by"], result["best"]) == ("gateway", "red")

@@ -316,6 +316,20 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
             console.print(f"no Edge TPU in use: {escaped(report.edge_tpu)}")
     if report.together is not None:
         _render_offloading(report.together, console)
+    if (power := report.power) is not None:
+        energy = (
+            ""
+            if power.result_mj is None
+            else f", {_significant(power.result_mj)} mJ a result with idle power"
+        )
+        console.print(
+            f"power: {_significant(power.watts)} W{energy}, measured by {escaped(power.sensor)}"
+        )
+
+
+def _significant(value: float) -> str:
+    """Return a number with three significant digits, or all digits before the point."""
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def _render_overrides(report: DeviceReport, console: Console) -> None:

@@ -122,7 +122,7 @@ class CameraInput(SceneInput, frozen=True):
 
 
 class PicturesInput(SceneInput, frozen=True):
-    """JPEG or PNG files on a topic, as in `inputs.image = { pictures = "door/snapshot" }`. They are used as frames."""
+    """JPEG or PNG files on a topic, as in `inputs.image = { pictures = "local/door/snapshot" }`, used as frames."""
 
     pictures: Annotated[str, Meta(min_length=1)]
     """The topic filter. A topic below `local/` keeps the pictures on this device."""

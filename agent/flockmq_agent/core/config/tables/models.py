@@ -62,9 +62,15 @@ class ModelConfig(ConfigTable, frozen=True):
     @property
     def takes_pictures(self) -> bool:
         """Whether one of the `inputs` is a camera, a camera's objects, or a topic with pictures."""
+        return bool(self.picture_inputs)
+
+    @property
+    def picture_inputs(self) -> dict[str, dict[str, Any]]:
+        """The tables of those inputs, by name."""
         is_built_in = self.features == SHORT_FORMS["model"]["inputs"]
         inputs = self.options.get("inputs") if is_built_in else None
-        return isinstance(inputs, dict) and any(map(is_picture_table, inputs.values()))
+        named = inputs.items() if isinstance(inputs, dict) else ()
+        return {name: table for name, table in named if is_picture_table(table)}
 
 
 class LearnConfig(ConfigTable, frozen=True):

@@ -8,18 +8,33 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.strategies.base import OffloadPlan, answer_with_fallback
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterator
 
+    from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.inference.engine.results import InferenceResult
     from flockmq_agent.inference.offload.runner import JobRunner
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["StagedPlan"]
+__all__ = ["StagedPlan", "stage_problems"]
+
+
+def stage_problems(config: Config) -> Iterator[ProblemFinding]:
+    """Yield a problem if a device runs stages on pictures that the mesh carries to other devices anyway."""
+    if config.model is None or config.ask is None or not config.ask.stages:
+        return
+    for name, table in config.model.picture_inputs.items():
+        if (topic := table.get("pictures")) and not topic.startswith("local/"):
+            yield ProblemFinding(
+                "model", f"the pictures on {topic} leave this device, although it runs the first stage",
+                "the mesh carries every topic that is not below local/",
+                f"publish them on local/{topic}, and write that in inputs.{name} of [model]", about=f"inputs.{name}",
+            )  # fmt: skip
 
 
 class StagedPlan(OffloadPlan):

@@ -1,13 +1,14 @@
 """Offloads a camera's detection model to other devices.
 
-The shared model is requested by name, and receives frames already converted to its own input type. If no device answers
-in time, this device's local model is the fallback. Without a local model the frame counts as failed, so that a street
-never wrongly looks empty.
+The shared model is requested by name, and receives frames that are already scaled as its package says. The package of
+the version that answers names the classes. If no device answers in time, this device's local model is the fallback.
+Without a local model the frame counts as failed, so that a street never wrongly looks empty.
 """
 
 from __future__ import annotations
 
 import asyncio
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -17,6 +18,8 @@ from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, NoModel
 from flockmq_agent.inference.engine.tensors.image_input import PixelConverter, Pixels
+from flockmq_agent.inference.engine.tensors.picture_tensor import picture_as_input
+from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
 from flockmq_agent.sensors.camera.detection.label_notations import Labels
@@ -25,7 +28,7 @@ from flockmq_agent.sensors.camera.detection.model import ClassSelection, Detecti
 from flockmq_broker.api.runtime import log_failure
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.inference.models.manifest import Manifest
@@ -39,6 +42,8 @@ M = TypeVar("M")
 
 POLL_S: Final = 1.0
 """Interval for checking whether the shared model has been published."""
+VERSIONS_MAX: Final = 4
+"""Number of versions whose descriptions are cached. During a rollout, helpers run two."""
 
 
 class SharedDetector(Detector):
@@ -71,7 +76,8 @@ class SharedDetector(Detector):
             Format(options.format), self._labels, is_published=False
         )
         """`_shared` describes the published version; `model` describes the model that is in use."""
-        self._converter: PixelConverter | None = None
+        self._convert: Callable[[InputArray], InputArray] | None = None
+        self._fit = lru_cache(maxsize=VERSIONS_MAX)(self._describe_version)
         self._ran_on = ""
         self._problem = ""
 
@@ -144,21 +150,19 @@ class SharedDetector(Detector):
         """Run one inference on the shared model. Raises InvokeFailed, NoModel, and whatever `fill` raises."""
         assert self.models is not None, "start() checked it"
         manifest = self._current()
-        assert self._converter is not None, "it belongs to the manifest"
+        assert self._convert is not None, "it belongs to the manifest"
         self.model = self._shared
         picture = np.empty(manifest.inputs[0].shape, np.uint8)
         filled = fill(picture)
-        values = self._converter.convert(picture)
         try:
-            output, device = await self.models.infer(
-                self._name, values, deadline_ms=self._deadline_ms
+            (output, device), answered = await self.models.detect(
+                manifest, self._convert(picture), deadline_ms=self._deadline_ms
             )
         except NoAnswer as error:
             raise InvokeFailed(str(error)) from None
-        if output.shape != manifest.outputs[0].shape:
-            raise InvokeFailed(f"{device} answered with a tensor of shape {output.shape}")
+        self.model, _ = self._fit(answered)
         self._ran_on = device
-        return filled, InferenceResult(output, 0, _info(manifest))
+        return filled, InferenceResult(output, 0, _info(manifest, answered))
 
     def _current(self) -> Manifest:
         """Return the manifest of the model's current version.
@@ -175,20 +179,18 @@ class SharedDetector(Detector):
                 f"{self._name} has several inputs or outputs; pack it again with --format, such as --format detr"
             )
         if manifest is not self._manifest:
-            self._shared, self._size = self._fit(manifest)
+            interface = ModelInterface.of(manifest)
+            self._shared, self._size = self._fit(interface)
             self._manifest = manifest
-            self._converter = PixelConverter(_info(manifest).input, self._shared.pixels)
+            self._convert = _converter(interface, self._shared.pixels)
         return manifest
 
-    def _fit(self, manifest: Manifest) -> tuple[DetectionModel, tuple[int, int]]:
+    def _describe_version(self, version: ModelInterface) -> tuple[DetectionModel, tuple[int, int]]:
         """Return the description of a version, and the height and width of its input. Raises NoModel."""
-        published = manifest.detection
-        labels = self._labels
-        if labels is None and published.labels:
-            labels = Labels({number: name for number, name in enumerate(published.labels) if name})
+        labels = _labels_for(version.detection.labels, self._labels)
         try:
-            model = self._describe(Format(published.format or self._options.format), labels)
-            return model, model.fit(manifest.inputs[0].shape, {JOINED: manifest.outputs[0].shape})
+            model = self._describe(Format(version.detection.format or self._options.format), labels)
+            return model, model.fit(version.input.shape, {JOINED: version.output.shape})
         except ValueError as error:
             raise NoModel(f"{self._name} {error}") from None
         except SensorError as error:
@@ -203,11 +205,33 @@ class SharedDetector(Detector):
         return DetectionModel(format_, labels, wanted, Pixels(options.mean, options.deviation))
 
 
-def _info(manifest: Manifest) -> ModelInfo:
-    """Return a `ModelInfo` for the published version, as if it were loaded."""
+def _labels_for(packed: Sequence[str], of_camera: Labels | None) -> Labels | None:
+    """Return the class names of a package. The camera's `labels` may rename its classes, but not renumber them."""
+    if not packed:
+        return of_camera
+    if of_camera is not None:
+        numbers = {name.casefold(): number for number, name in enumerate(packed)}
+        given = of_camera.fit(None)
+        renames = any(name not in packed for name in given.values())
+        if renames and all(numbers.get(name.casefold(), at) == at for at, name in given.items()):
+            return of_camera
+    return Labels({number: name for number, name in enumerate(packed) if name})
+
+
+def _converter(version: ModelInterface, default: Pixels) -> Callable[[InputArray], InputArray]:
+    """Return the function that scales a frame as a package says, or else by the format's or the camera's default."""
+    tensor, layout = version.input_info, version.layout
+    if version.pixels is None or layout is None:
+        return PixelConverter(tensor, default).convert
+    axes = (1, 2, 0) if layout.channels_first else (0, 1, 2)
+    return lambda frame: picture_as_input(frame[0].transpose(axes), tensor)
+
+
+def _info(manifest: Manifest, answered: ModelInterface) -> ModelInfo:
+    """Return a `ModelInfo` for the version that has answered, as if it were loaded."""
     tensor, output = (
         TensorInfo(each.shape, each.dtype, each.scale, each.zero_point, JOINED)
-        for each in (manifest.inputs[0], manifest.outputs[0])
+        for each in (answered.input, answered.output)
     )
     content = manifest.variants[0].content
     return ModelInfo(content.sha256, content.size_bytes, tensor, output)

@@ -1,0 +1,1 @@
+"""The power that a board measures itself, and the energy for a result."""

@@ -1,0 +1,100 @@
+"""A camera asks a teacher on a gateway, while one of the two runs release 0.8.0."""
+
+import asyncio
+import json
+import sys
+import tomllib
+from contextlib import asynccontextmanager
+
+import aiomqtt
+import pytest
+
+from tests.agent.inference.offload.classifiers import (
+    CAMERA,
+    COLOURS,
+    SIGNED,
+    TOPIC,
+    asking,
+    classifier,
+    classify,
+    photo,
+    student,
+    teacher,
+)
+from tests.agent.inference.offload.fleet import offered
+from tests.agent.inference.workbench import Workbench
+from tests.support.program import started
+from tests.support.releases import environment
+from tests.support.waiting import DEADLINE_S, until
+
+pytestmark = pytest.mark.slow
+OLD_DEVICE = """
+import asyncio, json, sys, flockmq, flockmq_agent
+
+async def main():
+    async with flockmq.Device(json.loads(sys.argv[1])) as device:
+        print(device.port, flockmq_agent.__file__, flush=True)
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+ASKS = CAMERA + asking('teacher = "large"\nteacher_share = 1')
+SHARES = '[share]\nmodels = ["large"]\n'
+
+
+@asynccontextmanager
+async def old_device(folder, tables, beside):
+    """Run a device `old` of the release, and yield its port."""
+    settings = tomllib.loads(tables)
+    settings["model" if "model" in settings else "share"]["unsigned"] = True
+    node = beside.device.node
+    settings |= {"device": "old", "state": str(folder / "old"), "broker": {"port": 0}}
+    settings["neighbour"] = [{"name": node.device, "host": "127.0.0.1", "port": node.port}]
+    env = environment("0.8.0", folder / "release")
+    command = [sys.executable, "-P", "-c", OLD_DEVICE, json.dumps(settings)]
+    with started(command, env=env, cwd=folder) as process:
+        port, source = (await asyncio.to_thread(process.stdout.readline)).split()
+        assert source.startswith(str(folder))
+        yield int(port)
+
+
+async def test_old_helper_gets_a_tensor_that_is_prepared_by_the_teachers_package(tmp_path, call):
+    workbench = Workbench(tmp_path, call)
+    versions = teacher(workbench), student(workbench)
+    async with workbench.device(ASKS) as camera, old_device(tmp_path, SHARES, camera):
+        for draft in versions:
+            await workbench.upload(draft, camera)
+        await offered(camera.device, "large", "old")
+        await until(lambda: camera.device._inference.own_model.in_use, "the camera's model")
+        for colour in COLOURS:
+            result = await classify(camera, colour)
+            assert (result["by"], result["best"]) == ("old", colour)
+        assert not camera.problems
+
+
+async def test_old_caller_is_answered_by_a_helper_that_offers_jpeg(tmp_path, call):
+    workbench = Workbench(tmp_path, call)
+    alike = workbench.version(classifier(16, [0, 1, 2]), f"--name large {SIGNED}", list(COLOURS))
+    versions = alike, student(workbench)
+    async with (
+        workbench.device(SHARES, "gateway") as gateway,
+        old_device(tmp_path, ASKS, gateway) as port,
+        aiomqtt.Client("127.0.0.1", port) as client,
+    ):
+        for draft in versions:
+            await workbench.upload(draft, gateway)
+        shared, results = gateway.device._inference.shared_inference, []
+
+        async def note_results():
+            await client.subscribe("flock/v1/home/inference/old/m")
+            async for message in client.messages:
+                results[:] = [json.loads(message.payload)]
+
+        noting = asyncio.create_task(note_results())
+        async with asyncio.timeout(DEADLINE_S):
+            while not (results and results[-1].get("by")):
+                await client.publish(TOPIC, photo("green"))
+                await asyncio.sleep(0.2)
+        noting.cancel()
+        assert (results[-1]["by"], results[-1]["best"]) == ("gateway", "green")
+        assert shared.runner.served("large").offer().jpeg
