@@ -72,7 +72,7 @@ class ResultTopic:
             latency_ms=min(latency_ms, DURATION_MAX_MS),
             state_age_ms=min(state_age_ms, DURATION_MAX_MS),
             at_ms=self._here.now_ms(),
-            best=next(iter(fields.classes), ""),
+            best=_best_of(fields.classes),
             classes=fields.classes,
             **more,
         )
@@ -119,3 +119,9 @@ class ResultTopic:
                 "model", f"model {self.name}: the output {', '.join(self._too_large)} is too large to be published",
                 TOO_LARGE, TOO_LARGE_REMEDY, NOTE, about=f"{self.name}/outputs", times=self._incomplete,
             )  # fmt: skip
+
+
+def _best_of(classes: Mapping[str, float]) -> str:
+    """Return the first class. A model's only class competes with its absence, so it needs a probability of a half."""
+    name, score = next(iter(classes.items()), ("", 0.0))
+    return "" if len(classes) == 1 and score < 0.5 else name

@@ -136,6 +136,22 @@ def tflite_quadrupling(dtype, quantised=None, *, is_open=False):
     return graph.finish([x], [y])
 
 
+def tflite_sigmoid_16():
+    """Return a model of TFLite's 16x8 scheme, whose input and output have different scales."""
+    graph = Builder()
+    x = graph.tensor("x", (1, 4), np.int16, quantised=(1 / 4096, 0))
+    y = graph.tensor("y", (1, 4), np.int16, quantised=(1 / 32768, 0))
+    graph.operator(OPERATOR.LOGISTIC, [x], [y])
+    return graph.finish([x], [y])
+
+
+def tflite_flex():
+    graph = Builder()
+    x, y = (graph.tensor(name, (1, 4), np.float32) for name in "xy")
+    graph.operator(OPERATOR.CUSTOM, [x], [y], custom="FlexErf")
+    return graph.finish([x], [y])
+
+
 def tflite_joining():
     graph = Builder()
     x, queues, h, y, z = (

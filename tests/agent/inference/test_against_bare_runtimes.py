@@ -19,6 +19,14 @@ from tests.support.waiting import until
 ROW = {"x": ((1, 4), "float32")}
 ASK = "[ask]\ndeadline_ms = 60000\n"
 NOT_SHARED = "helpers and fleet.infer do not run"
+CLASSES = ("Speech", "Bell, chime", 'A "B" C', "Dog")
+TABLE = (
+    "index,mid,display_name",
+    "0,/m/0,Speech",
+    '1,/m/1,"Bell, chime"',
+    '2,/m/2,"A ""B"" C"',
+    "3,/m/3,Dog",
+)
 
 
 class Kind(NamedTuple):
@@ -30,6 +38,10 @@ class Kind(NamedTuple):
     can_be_cut: bool = False
     bound: tuple = ()
     """The first values of the inputs that the package fills."""
+    spread: int = 25
+    """How far integer inputs lie from the middle."""
+    labels: tuple = ()
+    """The lines of a label file for the classes CLASSES."""
 
     @property
     def given(self):
@@ -38,7 +50,7 @@ class Kind(NamedTuple):
         return [
             {
                 name: np.array(
-                    middle + random.uniform(-1, 1, shape) * (25 if "int" in dtype else 1)
+                    middle + random.uniform(-1, 1, shape) * (self.spread if "int" in dtype else 1)
                 ).astype(dtype)
                 for name, (shape, dtype) in self.inputs.items()
             }
@@ -60,6 +72,9 @@ class Kind(NamedTuple):
             outputs = (run if self.streams else kinds.bare(self.model))(inputs | more)
             if "state" in more:
                 more["state"] = outputs.pop("stateN")
+            if "--softmax" in self.options:
+                powers = np.exp(np.float64(outputs["y"]))
+                outputs["y"] = powers / powers.sum()
             yield outputs
 
     def check(self, results):
@@ -98,6 +113,18 @@ KINDS = {
     "tflite stateful lstm": Kind(kinds.lstm(), floats(x=(1, 4, 2)), "--state keep", streams=True),
     "tflite int8": quantised("int8", (0.25, -3)),
     "tflite int32": Kind(kinds.tflite_quadrupling("int32"), {"x": ((1, 4), "int32")}),
+    "tflite int16": Kind(
+        kinds.tflite_sigmoid_16(), {"x": ((1, 4), "int16")}, quantised=(1 / 4096, 0), spread=20_000
+    ),
+    "tflite int8 logits": quantised("int8", (0.02, -3))._replace(options="--softmax", labels=TABLE),
+    "onnx logits": Kind(kinds.two_layers(), options="--softmax", can_be_cut=True),
+    "onnx joining logits": Kind(
+        kinds.joining(),
+        floats(queues=(1, 3), x=(1, 4)),
+        "--softmax",
+        labels=TABLE[:4],
+        can_be_cut=True,
+    ),
     "tflite open length": Kind(
         kinds.tflite_quadrupling("float32", is_open=True), options="--length 4"
     ),
@@ -154,7 +181,7 @@ async def test_features(workbench, name, features):
         '[sensor]\nreadings = [{ topic = "go", name = "go" }]'
     )
     async with workbench.device(tables) as pi:
-        assert not await pi.publish(workbench.version(kind.model, kind.options))
+        assert not await pi.publish(workbench.version(kind.model, kind.options, kind.labels))
         for at in range(3):
             await pi.device.node.publish("go", f'{{"at": {at}}}')
         kind.check([each["outputs"] for each in await pi.results(3)])
@@ -181,11 +208,15 @@ async def over_http(device, inputs):
 
 async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
     kind = KINDS[name]
-    draft, printed = workbench.pack(kind.model, kind.options)
+    draft, printed = workbench.pack(kind.model, kind.options, kind.labels)
     async with AsyncExitStack() as stack:
         pi = await stack.enter_async_context(workbench.device(MODEL + paths(kind.inputs) + ASK))
         assert not await pi.publish(draft)
-        kind.check([(await pi.ask(each))["outputs"] for each in kind.readings])
+        results = [await pi.ask(each) for each in kind.readings]
+        kind.check([each["outputs"] for each in results])
+        for result, expected in zip(results, kind.expected(), strict=True) if kind.labels else ():
+            scores = dict(zip(CLASSES, expected["y"][0], strict=False))
+            assert result["classes"] == pytest.approx(scores, rel=1e-5)
 
         shares = '[share]\nmodels = ["m"]\n[http]\nport = 0'
         helper = (await stack.enter_async_context(workbench.device(shares, "helper", pi))).device
@@ -224,7 +255,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
 async def test_stages(workbench, name):
     kind = KINDS[name]
     draft, printed = workbench.pack(
-        kind.model, f"{kind.options} --cut h --stage see --stage decide"
+        kind.model, f"{kind.options} --cut h --stage see --stage decide", kind.labels
     )
     if not kind.can_be_cut:
         assert draft is None

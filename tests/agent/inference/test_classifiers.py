@@ -6,7 +6,11 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import Draft
+from flockmq_agent.inference.models.packing.builder import check_sample
+from flockmq_agent.inference.models.rollout.trial import sample_features
 from flockmq_agent.world.values.paths import value_at
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
@@ -99,6 +103,15 @@ async def test_bytes_in_a_reading_for_a_quantised_model_are_a_problem(workbench)
         ("two_layers", "--state keep", "", "has no state inside"),
         ("filtering", "", "", "add --length"),
         ("lstm", "--length 9", "", "leaves no length open"),
+        ("tflite_colour_softmax", "--softmax", "", "are probabilities already; remove --softmax"),
+        ("joining", "--softmax", "", "add --labels, which selects it"),
+        ("accumulator", "", "ab", "keep only that name"),
+        (
+            "tflite_flex",
+            "",
+            "",
+            "needs the Flex operator Erf of TensorFlow; convert the model without",
+        ),
         ("two_layers", "--mean 1", "", "are for pictures"),
         ("tflite_colour_means", "--mean 127,5", "", "has 2 numbers"),
         ("tflite_colour_means", "--deviation 0.229", "", "by 255"),
@@ -108,6 +121,55 @@ def test_pack_names_the_cause(workbench, model, options, labels, cause):
     draft, printed = workbench.pack(getattr(kinds, model)(), options, labels)
     assert draft is None
     assert cause in printed
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "warns"),
+    [
+        (kinds.doubling(kinds.FLOAT, (1, 3)), "--high 0.1", True),
+        (kinds.doubling(kinds.FLOAT, (1, 3)), "--softmax", False),
+        (kinds.tflite_colour_softmax(), "", False),
+    ],
+    ids=["logits", "with a softmax", "probabilities"],
+)
+def test_pack_warns_of_logits_even_if_the_sample_hides_them(workbench, model, options, warns):
+    draft, printed = workbench.pack(model, options, "abc")
+    assert draft
+    assert ("add --softmax" in printed) == warns
+
+
+@pytest.mark.slow
+async def test_single_logit_gets_a_sigmoid_and_is_the_best_only_from_a_half(workbench):
+    async with workbench.device(TABLE) as pi:
+        await pi.publish(workbench.version(kinds.linear([[1]]), "--softmax", ["leak"]))
+        low, high = [await pi.ask({"x": each}) for each in (-2, 2)]
+        assert (low.get("best"), low["classes"]) == (None, {"leak": pytest.approx(0.1192029)})
+        assert (high["best"], high["classes"]) == ("leak", {"leak": pytest.approx(0.8807971)})
+
+
+@pytest.mark.slow
+async def test_sixteen_bits_in_a_package_of_an_earlier_release_pass_the_trial_and_are_scaled(
+    workbench,
+):
+    """Those releases declared the integers, and had them in the sample."""
+    model, replace = kinds.tflite_sigmoid_16(), msgspec.structs.replace
+    draft = workbench.version(model)
+    sample = replace(draft.sample, low=-20_000, high=20_000)
+    y = kinds.bare(model)({"x": np.int16(np.rint(sample_features(sample, (1, 4))))})["y"]
+    forms = [
+        (replace(each[0], dtype="int16"),) for each in (draft.tensors.inputs, draft.tensors.outputs)
+    ]
+    earlier = replace(
+        draft,
+        declared=msgspec.UNSET,
+        tensors=replace(draft.tensors, inputs=forms[0], outputs=forms[1]),
+        sample=replace(sample, expected=tuple((y[0] * 32768).tolist()), tolerance=1),
+    )
+    assert "off by 0;" in check_sample(earlier, Kind.TFLITE, model, "it")
+    async with workbench.device(TABLE) as pi:
+        assert not await pi.publish(earlier)
+        result = await pi.ask({"x": [-4, 0, 1, 4]})
+        assert result["outputs"]["y"] == [pytest.approx([0.018, 0.5, 0.731, 0.982], abs=1e-3)]
 
 
 def test_only_a_package_with_a_usage_is_unreadable_without_knowing_the_guard(workbench):
@@ -120,3 +182,9 @@ def test_only_a_package_with_a_usage_is_unreadable_without_knowing_the_guard(wor
     msgspec.convert(plain, Draft)
     with pytest.raises(msgspec.ValidationError, match=r"needs flockmq 0\.8\.0"):
         msgspec.convert(lstm, Draft)
+
+
+async def test_second_model_is_refused_with_the_limit(workbench):
+    with pytest.raises(ConfigError, match=r"only one, so write \[model\] once"):
+        async with workbench.device('[["model"]]\nname = "m"'):
+            pass

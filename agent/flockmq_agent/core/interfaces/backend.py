@@ -145,6 +145,8 @@ class TensorInfo(NamedTuple):
     """For an output with scores: the class names from the model's package."""
     pixels: tuple[tuple[float, ...], ...] = ()
     """For an input that takes a picture: the means and the deviations from the model's package."""
+    softmax: bool = False
+    """For an output: whether the package turns the file's logits into probabilities."""
 
     @property
     def float_bytes(self) -> int:
@@ -155,6 +157,11 @@ class TensorInfo(NamedTuple):
     def is_float(self) -> bool:
         """Whether callers see the tensor as float32, which includes quantised tensors."""
         return self.dtype == "float32" or self.scale > 0
+
+    @property
+    def is_wide_quantised(self) -> bool:
+        """Whether the tensor is quantised with more than 8 bits."""
+        return self.scale > 0 and self.dtype not in {"int8", "uint8"}
 
     @property
     def is_text(self) -> bool:
@@ -251,7 +258,10 @@ def quantise(
 @cache
 def _bounds(dtype: np.dtype[Any]) -> tuple[np.float32, np.float32]:
     bounds = np.iinfo(dtype)
-    return np.float32(bounds.min), np.float32(bounds.max)
+    high = np.float32(bounds.max)  # for 32 bits, this is rounded up beyond the type
+    return np.float32(bounds.min), high if int(high) == bounds.max else np.nextafter(
+        high, np.float32(0)
+    )
 
 
 def dequantise(integers: Array, tensor: TensorInfo) -> FloatArray:

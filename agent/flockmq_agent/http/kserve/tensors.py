@@ -117,8 +117,10 @@ class RequestTensor(NamedTuple):
         data: Any = self.data
         from_data = self._from_bytes if isinstance(data, bytes) else self._from_numbers
         values = from_data(data, kind)
-        if kind.itemsize == 1:  # the type tells a quantised input's integers from real numbers
-            values = values.astype(np.int16 if self.datatype == "BOOL" else kind, copy=False)
+        if self.datatype == "BOOL":
+            values = values.astype(np.int64)  # no quantised input has this type
+        elif kind.kind in "iu":  # the type tells a quantised input's integers from real numbers
+            values = values.astype(kind, copy=False)
         return values.reshape(self.shape)
 
     def _texts(self) -> list[str]:

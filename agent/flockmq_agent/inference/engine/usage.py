@@ -1,4 +1,4 @@
-"""What a package says about the use of a model, beyond what its file declares: state, classes and pixel scaling."""
+"""What a package says about the use of a model, beyond what its file declares: state, classes, softmax, pixels."""
 
 import zlib
 from collections.abc import Sequence
@@ -71,11 +71,20 @@ class Usage(
     """A picture's input is (pixel - mean) / deviation. Each has one value, or those of red, green and blue."""
     joined: Annotated[tuple[_Name, ...], Meta(max_length=TENSORS_MAX)] = ()
     """For a model in stages: the inputs that the device with the last stage fills."""
+    softmax: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)] | None = None
+    """The position of the output whose logits become probabilities."""
+    has_wide_integers: bool = False
+    """Whether a tensor is quantised with more than 8 bits. This keeps out release 0.8.0, which ignores such scales."""
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
-        """The arguments of `bind`."""
+        """The arguments of `bind` that concern the inputs."""
         return self.feedback, self.constants, self.shapes
+
+    @property
+    def softmax_output(self) -> tuple[int, str] | None:
+        """The last argument of `bind`."""
+        return None if self.softmax is None else (self.softmax, "")
 
     def state_of(self, found: StateKind) -> StateKind:
         """Return the state of a model, given what its runtime has found."""
@@ -86,10 +95,13 @@ class Usage(
         return tuple(each._replace(pixels=self.pixels or ()) for each in inputs)
 
     def describe_outputs(self, outputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
-        """Return a file's outputs with the class names."""
+        """Return a file's outputs with the class names, and with a mark on the one that has the softmax."""
         classes = self.classes
         return tuple(
-            each._replace(classes=classes.names()) if classes and at == classes.output else each
+            each._replace(
+                classes=classes.names() if classes and at == classes.output else (),
+                softmax=at == self.softmax,
+            )
             for at, each in enumerate(outputs)
         )
 

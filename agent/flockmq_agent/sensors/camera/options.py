@@ -80,9 +80,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     edge_tpu_model: str = ""
     """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used."""
     labels: str = ""
-    """A file with the class names: one on each line, lines such as `0 person`, JSON such as Hugging Face's config.json,
-    YAML with `names`, or TensorFlow's label map. Number them from 1 for a model trained with rfdetr up to 1.4.3.
-    Default: the names in `model`, or else `class-0` and so on."""
+    """A file with the class names: one on each line, lines such as `0 person`, CSV with a column `name`, JSON such as
+    Hugging Face's config.json, YAML with `names`, or TensorFlow's label map. Number them from 1 for a model trained
+    with rfdetr up to 1.4.3. Default: the names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()
     """The classes to report, in upper or lower case; default: all."""
     score_min: Part = 0.5

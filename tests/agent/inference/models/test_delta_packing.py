@@ -70,6 +70,14 @@ def test_base_of_another_model_is_refused(tmp_path):
         make_deltas(Draft(**fields | {"name": "other"}), kinds, [base])
 
 
+def test_unchanged_file_for_the_edge_tpu_is_refused_beside_a_changed_one(tmp_path):
+    bases = [package(tmp_path, "1", tflite=changed(500), edgetpu=b"old")]
+    with pytest.raises(ModelUnusable, match=r"still that of version 1.*edgetpu_compiler"):
+        make_deltas(*draft("2", tflite=NEW, edgetpu=b"old"), bases)
+    assert make_deltas(*draft("2", tflite=NEW, edgetpu=b"new"), bases)
+    assert make_deltas(*draft("2", tflite=changed(500), edgetpu=b"old"), bases)
+
+
 def test_deltas_are_stored_beside_the_variants(tmp_path):
     base = package(tmp_path, "1", tflite=changed(500))
     made, kinds = draft("2", tflite=NEW)

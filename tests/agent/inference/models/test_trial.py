@@ -84,6 +84,7 @@ def loaded(random, threads, compute_ms):
         plain=True,
         state=trial.StateKind.NONE,
         inputs=(),
+        outputs=(),
     )
     return SimpleNamespace(client=Client(), info=info)
 

@@ -197,6 +197,12 @@ def test_labels_are_read_in_usual_formats(tmp_path, text, labels):
         ("# none yet", "it has no names"),
         ("id,name\n0,\n1,\n2,", "'0,' has no name"),
         ("0;person;red\n1;car;blue", "'0;person;red' has 3 columns"),
+        ('0,c0,Dog\n1,c1,"Bell, chime"', "has 3 columns"),
+        ("0,c0,Dog\n1,c1,Bell, chime", "has 3 columns"),
+        ("no,code,word\n0,c0,Dog", "one is called name"),
+        ("index,mid,name\n0,c0,Bell, chime", "put double quotes"),
+        ("index,mid,name\n0,c0,", "has no name"),
+        ("index,mid,name\n0,c0,Dog\n0,c1,Cat", "class 0 has several names"),
         ("0E+00,person\n1E+00,car", "'0E.00' is no class number"),
         ("id\n0\n1\n2", "class numbers, but no names"),
         ("0: person\n1: car\n1: truck", "class 1 has several names"),
@@ -207,6 +213,23 @@ def test_labels_in_another_format_are_refused(tmp_path, text, reason):
     path.write_text(text)
     with pytest.raises(SensorError, match=reason):
         read_label_file(path)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'index,mid,display_name\n0,/m/09x0r,Dog\n1,/m/0ytgt,"Bell, chime"\n',
+        '\ufeff"Name","Id","Colour"\r\n"Bell, chime","1","red"\r\n"Dog","0",\r\n',
+        "index;id;name\n0;17;Dog\n1;4;Bell, chime",
+        'index, id, name\n0, c00, Dog\n1, c01, "Bell, chime"',
+        'LabelName,DisplayName\n/m/09x0r,Dog\n/m/0ytgt,"Bell, chime"',
+        ',label,count\n0,Dog,12\n1,"Bell, chime",7',
+        'index,name\n0,Dog\n1,"Bell, chime"',
+    ],
+)
+def test_heading_of_a_table_selects_its_names(tmp_path, text):
+    (path := tmp_path / "labels.csv").write_text(text)
+    assert read_labels(path) == {0: "Dog", 1: "Bell, chime"}
 
 
 def test_names_match_labels_in_any_case():

@@ -128,6 +128,13 @@ def pack(
     ] = None,
     format: DetectorFormat = "",  # noqa: A002 - typer names the option after the parameter
     labels: Labels = None,
+    softmax: Annotated[
+        bool,
+        typer.Option(
+            "--softmax",
+            help="Turn a classifier's logits into probabilities, as exports of PyTorch need. One score gets a sigmoid.",
+        ),
+    ] = False,
     size: ImageSizeOption = None,
     mean: Mean = "",
     deviation: Deviation = "",
@@ -176,7 +183,14 @@ def pack(
     example_options = ExampleOptions(examples, features)
     print_result(
         lambda: model.pack(
-            files, description, folder, *lists, detector_options, example_options, length
+            files,
+            description,
+            folder,
+            *lists,
+            detector_options,
+            example_options,
+            length,
+            softmax=softmax,
         ),
         as_json=json,
     )

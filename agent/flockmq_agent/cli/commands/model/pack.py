@@ -10,6 +10,8 @@ import math
 import shlex
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.cuts import parse_stage, print_stages
 from flockmq_agent.cli.commands.model.detectors import (
@@ -25,7 +27,12 @@ from flockmq_agent.cli.commands.model.labels import (
     print_labels,
 )
 from flockmq_agent.cli.commands.model.package_names import find_package
-from flockmq_agent.cli.commands.model.usage import check_pixels, describe_usage, read_classes
+from flockmq_agent.cli.commands.model.usage import (
+    check_pixels,
+    describe_usage,
+    read_classes,
+    softmax_position,
+)
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
@@ -56,10 +63,11 @@ from flockmq_broker.api.security import ManifestSignatureError, ModelKey
 from flockmq_broker.api.topics import is_id, model_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
     from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.manifest import Variant
     from flockmq_agent.inference.models.packing.builder import VersionDescription
 
@@ -76,6 +84,8 @@ def pack(
     detector: DetectorOptions | None = None,
     examples: ExampleOptions | None = None,
     length: int | None = None,
+    *,
+    softmax: bool = False,
 ) -> dict[str, Any]:
     """Create a package, and return a description of its contents.
 
@@ -94,6 +104,8 @@ def pack(
     if plans and not cuts:
         raise ModelUnusable("--stage needs --cut; `flockmq model cuts FILE` lists where to cut")
     detector = detector or DetectorOptions()
+    if softmax and detector.format:
+        raise ModelUnusable("--softmax is for classifiers, and --format for detectors; remove one")
     models, parts, labels = prepare_detector(read_models(files), detector), None, None
     if length is not None:
         for at, (name, data) in enumerate(models):
@@ -101,13 +113,15 @@ def pack(
             models[at], described = (name, fixed), described._replace(usage=usage)
     with without_info_lines() as errors, waiting("testing the model", errors):
         models, compiled = split_compiled(models) if cuts else (models, [])
+        if softmax:  # the sample and the cases must see the probabilities
+            logits, contents = pack_files(described._replace(cases=()), models)
+            logits, backend = _with_classes(logits, contents, detector)
+            position = softmax_position(logits.usage, backend)
+            described = described._replace(usage=replace(described.usage, softmax=position))
         draft, contents = pack_files(described, models)
         draft = describe_detector(draft, detector, models)
-        reference = next(kind for kind in REFERENCES if kind in contents)
-        backend = load(contents[reference], f"the {reference} file", reference, draft.usage)
+        draft, backend = _with_classes(draft, contents, detector)
         check_pixels(draft.usage, backend.inputs)
-        if detector.labels and not detector.format:
-            draft = draft.with_usage(classes=read_classes(detector.labels, backend.outputs))
         trials = {
             kind: check_sample(draft, kind, data, f"the {kind} file")
             for kind, data in contents.items()
@@ -142,6 +156,17 @@ def pack(
             "keep each version in a folder of its own"
         )
     return _described(draft, out, labels)
+
+
+def _with_classes(
+    draft: Draft, contents: Mapping[Kind, bytes], options: DetectorOptions
+) -> tuple[Draft, Backend]:
+    """Load a version. Return it with a classifier's labels, if there are any, and the loaded model."""
+    reference = next(kind for kind in REFERENCES if kind in contents)
+    backend = load(contents[reference], f"the {reference} file", reference, draft.usage)
+    if options.labels and not options.format:
+        draft = draft.with_usage(classes=read_classes(options.labels, backend.outputs))
+    return draft, backend
 
 
 def _described(draft: Draft, out: Path, labels: PackedLabels | None) -> dict[str, Any]:

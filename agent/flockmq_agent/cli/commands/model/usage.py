@@ -15,8 +15,10 @@ from flockmq_agent.inference.engine.tensors.outputs import (
     TOO_LARGE_REMEDY,
     published_tensors,
 )
+from flockmq_agent.inference.engine.tensors.softmax import row_length
 from flockmq_agent.inference.engine.usage import NAMES_BYTES_MAX, Classes, Usage
 from flockmq_agent.inference.models.cases import describe_tensors
+from flockmq_agent.inference.models.packing.scores import probe_scores
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 
 if TYPE_CHECKING:
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
     from flockmq_agent.inference.models.manifest import Draft
 
-__all__ = ["check_pixels", "describe_usage", "parse_usage", "read_classes"]
+__all__ = ["check_pixels", "describe_usage", "parse_usage", "read_classes", "softmax_position"]
 
 KEEP: Final = "keep"
 
@@ -105,6 +107,11 @@ def read_classes(path: Path, outputs: Sequence[TensorInfo]) -> Classes:
     remedy = "give the file that belongs to the model, or --format for a detector"
     if count + 1 in counts:
         remedy = "if its first class is the background, add a first line for that"
+    elif count == 2 and 1 in counts:
+        remedy = (
+            "its one score is the probability of one class, usually the second, so keep only that name; results "
+            "then have it as best from a score of 0.5"
+        )
     elif count > 1 and count - 1 in counts:
         remedy = "remove a heading or the line for the background, and number the classes from 0"
     raise ModelUnusable(
@@ -115,15 +122,36 @@ def read_classes(path: Path, outputs: Sequence[TensorInfo]) -> Classes:
 
 def _scores_in(tensor: TensorInfo) -> int:
     """Return the length of an output that is one row of numbers, or one for each frame; otherwise 0."""
-    lengths = [length for length in tensor.shape if length > 1] or [1]
-    is_rows = len(lengths) == 1 or len(tensor.shape) == 2
-    return lengths[-1] if is_rows and not tensor.is_text else 0
+    is_rows = sum(length > 1 for length in tensor.shape) <= 1 or len(tensor.shape) == 2
+    return row_length(tensor.shape) if is_rows and not tensor.is_text else 0
+
+
+def softmax_position(usage: Usage, backend: Backend) -> int:
+    """Return the output that --softmax refers to: the one with the classes, or the only one. Raises ModelUnusable."""
+    at = usage.classes.output if usage.classes else 0
+    if not usage.classes and (len(backend.outputs) > 1 or not _scores_in(backend.output)):
+        raise ModelUnusable(
+            f"--softmax needs one output with a row of scores, and the model gives "
+            f"{describe_tensors(backend.outputs)}; add --labels, which selects it"
+        )
+    scores = probe_scores(backend, at)
+    is_single = row_length(backend.outputs[at].shape) == 1
+    if scores is not None and scores.are_probabilities and (scores.sums_to_one or is_single):
+        raise ModelUnusable(
+            f"the scores in {backend.outputs[at].name} are probabilities already; remove --softmax"
+        )
+    return at
 
 
 def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
     if draft.detection.format:
-        return  # cameras fill a detector, and read it
+        for each in published_tensors(backend.outputs)[1]:
+            yield (
+                f"it is for cameras, as detector in [sensor]; [model] could not publish its output {each.name}, which "
+                f"has {math.prod(each.shape):,} values"
+            )
+        return
     usage = draft.usage
     for each in backend.inputs:
         if each.scale:
@@ -143,9 +171,17 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
     if draft.why_not_shared:
         yield f"helpers and fleet.infer do not run the whole model: {draft.why_not_shared}"
     outputs = usage.describe_outputs(backend.outputs)
-    for each in outputs:
-        if each.classes:
-            yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
+    for at, each in enumerate(outputs):
+        if each.softmax:
+            yield f"a softmax turns the logits in {each.name} into probabilities"
+        if not each.classes:
+            continue
+        yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
+        if (scores := probe_scores(backend, at)) is not None and not scores.are_probabilities:
+            yield (
+                f"warning: the scores in {each.name} are no probabilities, since they reach from {scores.low:.3g} to "
+                f"{scores.high:.3g}; if they are logits, add --softmax, so that a limit such as above = 0.5 works"
+            )
     for each in published_tensors(outputs)[1]:
         yield (
             f"the output {each.name} is too large to be published: it has {math.prod(each.shape):,} values, and "

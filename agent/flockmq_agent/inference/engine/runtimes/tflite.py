@@ -2,8 +2,8 @@
 
 LiteRT is preferred, because it supports current versions of Python and numpy 2, and rejects corrupt files that crash
 tflite-runtime 2.14. It is also 22 times as fast with int8 on x86 (measured). tflite-runtime is for 32-bit Raspberry Pi
-OS. Both have the same `Interpreter`, and only this module knows their names. Inputs and outputs must be numeric; 8-bit
-tensors may be quantised per tensor. The four outputs of a detection model are combined into one
+OS. Both have the same `Interpreter`, and only this module knows their names. Inputs and outputs must be numeric;
+integers may be quantised per tensor. The four outputs of a detection model are combined into one
 (`tensors/detection_outputs.py`).
 
 Each runtime is probed with a model of 192 bytes, because with numpy 2, tflite-runtime imports without an error but
@@ -16,6 +16,7 @@ import base64
 import contextlib
 import importlib
 import math
+import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
 
-__all__ = ["PROBE_MODEL", "TfliteBackend", "find_module", "find_runtime", "preload"]
+__all__ = ["FLEX_REMEDY", "PROBE_MODEL", "TfliteBackend", "find_module", "find_runtime", "preload"]
 
 RUNTIMES: Final = ("ai_edge_litert.interpreter", "tflite_runtime.interpreter")
 
@@ -56,6 +57,10 @@ SEQUENCE_OPERATORS: Final = frozenset(
     f"{way}DIRECTIONAL_SEQUENCE_{cell}" for way in ("UNI", "BI") for cell in ("LSTM", "RNN")
 )
 """Operators that compute a whole sequence, and leave it to the caller to clear their state (tensorflow#47813)."""
+
+FLEX_OPERATOR: Final = re.compile(r"\bFlex([A-Z]\w*)")
+"""How the runtimes name an operator that only the whole of TensorFlow has."""
+FLEX_REMEDY: Final = "convert the model without SELECT_TF_OPS, or to ONNX with tf2onnx"
 
 PROBE_MODEL: Final = base64.b64decode(
     "CAAAAFRGTDPC////FAAAACAAAAAoAAAApAAAAAMAAAABAAAACAAAAAQABAAEAAAABAAAAHRpbnkAAAAAAQAA"
@@ -113,6 +118,10 @@ class TfliteBackend(Backend):
             self._interpreter = self._new_interpreter()
             self._interpreter.allocate_tensors()
         except (ValueError, RuntimeError, MemoryError) as problem:
+            if flex := FLEX_OPERATOR.search(str(problem)):
+                raise ModelRejected(
+                    f"needs the Flex operator {flex[1]} of TensorFlow; {FLEX_REMEDY}"
+                ) from problem
             raise ModelRejected(f"does not load: {first_line(problem)}") from problem
         input_details, output_details = (
             self._interpreter.get_input_details(),
@@ -266,7 +275,8 @@ def _is_plain(inputs: Sequence[TensorInfo], outputs: Sequence[TensorInfo]) -> bo
     """Return whether a model is plain; see Backend."""
     tensors = (*inputs, *outputs)
     return len(inputs) == len(outputs) == 1 and all(
-        tensor.is_float and tensor.open in {(), (0,)} for tensor in tensors
+        tensor.is_float and not tensor.is_wide_quantised and tensor.open in {(), (0,)}
+        for tensor in tensors
     )
 
 
@@ -306,7 +316,7 @@ def _describe_tensor(kind: str, detail: dict[str, Any], name: str) -> TensorInfo
     graph_name = "" if detail["name"] == name else detail["name"][:NAME_CHARACTERS_MAX]
     tensor = TensorInfo(shape, dtype.name, name=name, open=free, graph_name=graph_name)
     scale, zero_point = detail["quantization"]
-    if dtype.name not in {"int8", "uint8"} or scale == 0:
+    if dtype.kind not in "iu" or scale == 0:
         # Reject per-channel quantisation, which no runtime uses for inputs and outputs.
         if len(detail["quantization_parameters"]["scales"]) > 1:
             raise ModelRejected(f"{kind} {name} is {dtype.name} without a scale for the tensor")

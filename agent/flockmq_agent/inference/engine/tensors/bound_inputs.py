@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from flockmq_agent.core.interfaces.backend import Backend, InvokeFailed, ModelRejected, StateKind
+from flockmq_agent.inference.engine.tensors.softmax import SoftmaxBackend
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -28,23 +29,23 @@ def bind(
     feedback: Mapping[str, str],
     constants: Mapping[str, float],
     shapes: Mapping[str, Sequence[int]],
+    softmax: tuple[int, str] | None = None,
 ) -> Backend:
-    """Return a backend without the bound inputs.
+    """Return a backend as a package describes it: without the bound inputs, and with its softmax.
 
     Args:
         backend: The model as its file declares it.
         feedback: By input: the output that is fed back into it.
         constants: By input: the value of all its elements.
         shapes: By input: a fixed shape in place of an open one.
+        softmax: The output that needs one; see `SoftmaxBackend`.
 
     Raises:
         ModelRejected: The model has no tensor of one of these names, or no other one.
     """
-    return (
-        _BoundBackend(backend, feedback, constants, shapes)
-        if feedback or constants or shapes
-        else backend
-    )
+    if feedback or constants or shapes:
+        backend = _BoundBackend(backend, feedback, constants, shapes)
+    return backend if softmax is None else SoftmaxBackend(backend, *softmax)
 
 
 class _BoundBackend(Backend):

@@ -29,6 +29,7 @@ from flockmq_agent.core.interfaces.backend import (
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
 from flockmq_agent.inference.models.cutting.tensor_matching import cut_at_same_values
@@ -165,6 +166,8 @@ def cut(
         raise ModelUnusable(
             f"{what} has state, a --constant or an open length, so it cannot be cut"
         )
+    if draft.usage.has_wide_integers:
+        raise ModelUnusable(f"{what} is quantised with more than 8 bits, so it cannot be cut")
     if others and not draft.plain:
         raise ModelUnusable(
             "a model with several inputs or outputs is cut in one format; pack one file"
@@ -173,7 +176,9 @@ def cut(
     keys = file.find(tensors)
     ends = [(file.source,), *((key,) for key in keys), file.results]
     pieces = [file.extract(taken[0], given) for taken, given in pairwise(ends)]
-    whole, loaded = load(data, what, kind), [load(each, "a stage", kind) for each in pieces]
+    whole = load(data, what, kind, draft.usage)
+    loaded = [load(each, "a stage", kind) for each in pieces[:-1]]
+    loaded.append(load(pieces[-1], "a stage", kind, draft.usage))  # it has the softmax
     inputs = [_features(described, whole, number) for number in range(INPUTS)]
     run = _run(whole, loaded, inputs, (described.low, described.high))
     if not run.difference <= draft.sample.tolerance:
@@ -207,10 +212,13 @@ def cut(
         more = cut_at_same_values(data, name, inputs[0], run.inputs[1:])
         pieces += more
         stages = [
-            _add_file(draft, stage, other, piece) for stage, piece in zip(stages, more, strict=True)
+            _add_file(
+                draft, stage, other, piece, draft.usage if stage is stages[-1] else AS_DECLARED
+            )
+            for stage, piece in zip(stages, more, strict=True)
         ]
     for name, data in compiled:
-        _add_compiled(stages, name, data)
+        _add_compiled(stages, name, data, has_softmax=draft.usage.softmax is not None)
         pieces.append(data)
     contents = {content_of(piece).sha256: piece for piece in pieces}
     try:
@@ -250,11 +258,13 @@ def _ends(name: str, data: bytes) -> tuple[Tensor, Tensor]:
     return taken, given
 
 
-def _add_compiled(stages: list[Stage], name: str, data: bytes) -> None:
+def _add_compiled(stages: list[Stage], name: str, data: bytes, *, has_softmax: bool) -> None:
     """Add a file for an Edge TPU to the stage with the same input and output."""
     taken, given = _ends(name, data)
     for number, stage in enumerate(stages):
-        if stage.input.fits(taken) and stage.output.fits(given) and not stage.variant(Kind.EDGETPU):
+        is_converted = has_softmax and stage is stages[-1]
+        gives = stage.output.shape == given.shape if is_converted else stage.output.fits(given)
+        if stage.input.fits(taken) and gives and not stage.variant(Kind.EDGETPU):
             variant = Variant(kind=Kind.EDGETPU, content=content_of(data))
             stages[number] = msgspec.structs.replace(stage, variants=(*stage.variants, variant))
             return
@@ -350,9 +360,9 @@ def _sample(
     return make_sample(own, backend, EXPECTED_MAX, levels.tobytes())
 
 
-def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes) -> Stage:
+def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes, usage: Usage) -> Stage:
     """Add a file of another kind to a stage, and widen the sample's tolerance to cover its difference."""
-    backend = load(piece, f"the {kind} file of stage {stage.name}", kind)
+    backend = load(piece, f"the {kind} file of stage {stage.name}", kind, usage)
     max_difference = difference(manifest_of_stage(draft, stage), backend)
     tolerance = max(stage.sample.tolerance, SLACK * max_difference)
     return msgspec.structs.replace(

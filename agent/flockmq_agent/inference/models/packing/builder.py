@@ -32,6 +32,7 @@ from flockmq_agent.inference.engine.runtimes.onnx import find_runtime as find_on
 from flockmq_agent.inference.engine.runtimes.tflite import (
     FILE_IDENTIFIER,
     FILE_IDENTIFIER_AT,
+    FLEX_REMEDY,
     find_runtime,
 )
 from flockmq_agent.inference.engine.tensors.bound_inputs import FeedbackMismatchError, bind
@@ -53,6 +54,7 @@ from flockmq_agent.inference.models.packing.case_file import check_case_names, r
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.inference.models.packing.open_lengths import has_open_length
 from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
+from flockmq_agent.inference.models.rollout.unscaled_samples import as_integers, as_real_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -148,6 +150,8 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DEC
     try:
         backend = (find_onnx if is_onnx else find_runtime)().load(data, 1)
     except InferenceError as error:
+        if error.reason.endswith(FLEX_REMEDY):
+            raise ModelUnusable(f"{what} {error.reason}") from None
         as_onnx = " is not a TFLite file; as an ONNX file" if is_onnx else ""
         remedy = "`flockmq doctor` shows which runtime is installed"
         if "protobuf parsing failed" in error.reason:  # such as a pickle
@@ -158,7 +162,7 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DEC
             remedy = f"it leaves a length open, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
     try:
-        backend = bind(backend, *usage.bindings)
+        backend = bind(backend, *usage.bindings, usage.softmax_output)
     except ModelRejected as error:
         raise ModelUnusable(f"{what} {error.reason}; correct --state or --constant") from None
     _show_sizes(backend, what)
@@ -254,7 +258,12 @@ def pack(
             tensors=None if backend.plain else tensors_of(backend),
             cases=described.cases,
             declared=usage,
-        ).with_usage(state=usage.state_of(backend.state))
+        ).with_usage(
+            state=usage.state_of(backend.state),
+            has_wide_integers=any(
+                each.is_wide_quantised for each in (*backend.inputs, *backend.outputs)
+            ),
+        )
     except ValueError as error:
         raise ModelUnusable(f"{name}: {error}") from None
     return draft, {kind: data for kind, (_, data) in files.items()}
@@ -305,7 +314,7 @@ def difference(draft: Draft, backend: Backend) -> float:
     wrong = shape_mismatch(draft, backend)
     if wrong:
         raise ModelUnusable(wrong)
-    outputs = _run(backend, draft.sample)[:: draft.sample.stride]
+    outputs = _run(backend, draft.sample, draft.tensors)[:: draft.sample.stride]
     deviation = np.abs(outputs - np.array(draft.sample.expected, np.float32))
     return float(np.max(deviation, initial=0.0))
 
@@ -384,14 +393,19 @@ def make_sample(
     return msgspec.structs.replace(sample, expected=short, tolerance=tolerance)
 
 
-def _run(backend: Backend, sample: Sample) -> FloatArray:
-    """Return the concatenated output for a sample."""
-    features = with_categories(sample_features(sample, backend.input.shape), backend.inputs)
+def _run(backend: Backend, sample: Sample, declared: Tensors | None = None) -> FloatArray:
+    """Return the concatenated output for a sample of a version that has `declared` its tensors."""
+    features = as_real_numbers(
+        sample_features(sample, backend.input.shape), declared, backend.inputs
+    )
+    features = with_categories(features, backend.inputs)
     try:
         if backend.state is StateKind.NONE:
-            return np.asarray(backend.invoke(features), np.float32).ravel()
-        backend.invoke(with_categories(np.zeros_like(features), backend.inputs))
-        outputs = backend.step(split_flattened(features, backend.inputs))
-        return flatten_outputs(outputs, backend.outputs).ravel()
+            output = np.asarray(backend.invoke(features), np.float32)
+        else:
+            backend.invoke(with_categories(np.zeros_like(features), backend.inputs))
+            outputs = backend.step(split_flattened(features, backend.inputs))
+            output = flatten_outputs(outputs, backend.outputs)
+        return as_integers(output.ravel(), declared, backend.outputs)
     except InferenceError as error:
         raise ModelUnusable(f"the sample does not run: {error.reason}") from None

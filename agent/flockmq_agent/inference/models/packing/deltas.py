@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX, DELTAS_MAX
 from flockmq_agent.inference.models.manifest import Delta, Draft
@@ -19,7 +20,7 @@ from flockmq_agent.inference.models.transfer.delta import make_delta
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.models.manifest import Stage
     from flockmq_agent.inference.models.packages.package import Package
 
 __all__ = ["DeltaAttempt", "add_deltas", "make_deltas"]
@@ -54,7 +55,7 @@ def make_deltas(
 
     Raises:
         ModelMissing: A file of a base is missing.
-        ModelUnusable: A base belongs to another model.
+        ModelUnusable: A base belongs to another model, or its file for the Edge TPU was packed again.
     """
     tried: dict[tuple[str, str], DeltaAttempt] = {}
     for base in bases:
@@ -63,6 +64,7 @@ def make_deltas(
                 f"--base names a version of {base.draft.name}, but this is {draft.name}; use an earlier version of "
                 "the same model"
             )
+        _check_compiled(draft, base.draft)
         for kind, data in contents.items():
             variant = base.draft.variant(kind)
             if variant is not None and (kind, variant.content.sha256) not in tried:
@@ -78,6 +80,26 @@ def add_deltas(draft: Draft, tried: Iterable[DeltaAttempt]) -> tuple[Draft, dict
         msgspec.structs.replace(draft, deltas=deltas),
         {delta.content.sha256: data for delta, data in found},
     )
+
+
+def _check_compiled(draft: Draft, base: Draft) -> None:
+    """Raise ModelUnusable if a file for the Edge TPU is that of a base, although its TFLite file has changed.
+
+    A device's trial would not notice that: after fine-tuning, the sample's output hardly differs.
+    """
+    pairs: list[tuple[Draft | Stage, Draft | Stage]] = [(draft, base)]
+    pairs += [(new, old) for new in draft.stages for old in base.stages]
+    for new, old in pairs:
+        compiled, source = new.variant(Kind.EDGETPU), new.variant(Kind.TFLITE)
+        if (
+            compiled
+            and compiled == old.variant(Kind.EDGETPU)
+            and source != old.variant(Kind.TFLITE)
+        ):
+            raise ModelUnusable(
+                f"the file for the Edge TPU is still that of version {base.version}, but the TFLite file has changed; "
+                "compile the new one with edgetpu_compiler, and pack both"
+            )
 
 
 def _try(kind: Kind, base: Package, data: bytes) -> DeltaAttempt:

@@ -2,7 +2,8 @@
 
 A file has one name per line, numbered by line; or a number and a name on each line, in either order, as in a table. A
 table's heading is skipped, as are the empty columns that spreadsheets add and the dashes that people add.
-`label_structures.py` parses JSON, YAML and label maps. This module does no I/O.
+`label_tables.py` parses tables with more columns, and `label_structures.py` JSON, YAML and label maps. This module does
+no I/O.
 
 `30 km/h` and `2-wheeler` are names: a number before a space or a hyphen is a class number only if no number occurs
 twice, and if the rest of the line distinguishes the classes. In a list with dashes, one of the numbers must also be 0.
@@ -23,6 +24,7 @@ from flockmq_agent.sensors.camera.detection.label_structures import (
     in_label_map,
     yaml_names,
 )
+from flockmq_agent.sensors.camera.detection.label_tables import in_table
 
 __all__ = ["Labels", "clean_name", "labels_of", "names_by_number"]
 
@@ -155,26 +157,15 @@ def names_by_number(text: str) -> dict[int, str]:
         lines = filled = [_BULLET.sub("", line, count=1) for line in filled]
     if len(filled) > 2 and _HEADING.fullmatch(filled[0]) and all(map(str.isdecimal, filled[1:])):
         raise ValueError("it has class numbers, but no names; write one on each line")
-    _check_columns(filled)
     names = (
-        _numbered(filled, _NUMBER_FIRST, is_list=is_list)
+        in_table(filled)
+        or _numbered(filled, _NUMBER_FIRST, is_list=is_list)
         or _numbered(filled, _NUMBER_LAST)
         or _in_order(lines)
     )
     if not names:
         raise ValueError("it has no names; write one on each line")
     return names
-
-
-def _check_columns(lines: list[str]) -> None:
-    """Raise ValueError for a table with more than two columns. A comma followed by a space is part of a name."""
-    for separator in ",;|\t":
-        columns = {line.count(separator) + 1 for line in lines}
-        spaced = any(f"{separator} " in line for line in lines)
-        if len(lines) > 1 and len(columns) == 1 and min(columns) > 2 and not spaced:
-            raise ValueError(
-                f"{lines[0][:80]!r} has {min(columns)} columns; keep the number and the name"
-            )
 
 
 def _numbered(
