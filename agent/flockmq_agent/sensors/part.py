@@ -30,7 +30,7 @@ from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import SilentReadingsEvent
+from flockmq_agent.core.parts.events import ProgramReadingEvent, SilentReadingsEvent
 from flockmq_agent.core.parts.protocols import OverridesConfig, ReadsClientTopics
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.capabilities import (
@@ -48,6 +48,7 @@ from flockmq_agent.sensors.mqtt.client_messages import (
     waited_ms,
 )
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
+from flockmq_agent.sensors.program_readings import ProgramReadings
 from flockmq_agent.sensors.publisher import PublishingSensor
 from flockmq_broker.api.node import ReadingsLog
 from flockmq_broker.api.topics import contract, observer_of
@@ -75,6 +76,8 @@ class SensorsPart(Part, ReadsClientTopics):
         self._device = context.config.device
         self._parts = context.parts
         self._context = context
+        self._program_readings = ProgramReadings(context.here, context.parts.emit)
+        self._has_features = context.parts.has_listeners(ProgramReadingEvent)
         self._sensors = {
             name: self._publishing(name, each) for name, each in context.sensors.items()
         }
@@ -120,7 +123,8 @@ class SensorsPart(Part, ReadsClientTopics):
 
     def listens(self) -> Listeners:
         alerts = {"alert": self._keep_field} if self._forgetting else {}
-        return {"obstacle": self._resume, "local": self._on_local, **alerts}
+        readings = {"sensor": self._program_readings.hear} if self._has_features else {}
+        return {"obstacle": self._resume, "local": self._on_local, **alerts, **readings}
 
     def runs(self) -> PartTasks:
         runs = {
@@ -165,7 +169,10 @@ class SensorsPart(Part, ReadsClientTopics):
 
     def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
         others = partial(self._in_sight_of_others, name)
-        return PublishingSensor(self._context, name, sensor, others, self._owner_of)
+        publishing = PublishingSensor(self._context, name, sensor, others, self._owner_of)
+        if self._has_features:
+            publishing.observations.on_reading = self._program_readings.sensor_clocks.append
+        return publishing
 
     def _on_local(self, message: Delivered, _: object) -> None:
         """Pass a program's scan to the sensor of its topic, which the first scan creates."""

@@ -50,7 +50,7 @@ def _may_match(topic_filter: str, prefix: str) -> bool:
 
 
 def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
-    """Return the world as plain values: devices, obstacles, models, counts and tasks."""
+    """Return the world as plain values: devices, agents, obstacles, models, counts, sets and settings."""
     devices: dict[str, dict[str, Any]] = {
         name: {"alive": state == "up", "state": state}
         for name, state in sorted(world.states(now_ns).items())
@@ -93,6 +93,9 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             for (device, name), counted in sorted(world.hourly.items())
         ],
         "tasks": {name: sorted(tasks) for name, tasks in world.tasks.items()},
+        "agents": {"/".join(key): state for key, state in sorted(world.agents(now_ns).items())},
+        "settings": dict(sorted(world.settings.items())),
+        "retained": dict(sorted(world.retained.items())),
         "alerts": [_with_age(alert, now_ns) for _, alert in sorted(world.alerts.items())],
     }
 

@@ -66,7 +66,7 @@ class Running:
 
     def __init__(self, device):
         self.device, self._results, self._counters = device, asyncio.Queue(), count(1)
-        self._here = device._inference._here
+        self._here = device._context.here
         self._here.node.subscribe(self._note, waits_for_disk=False)
 
     def _note(self, batch):

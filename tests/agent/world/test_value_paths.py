@@ -75,7 +75,7 @@ def world():
         ("sensor/pump/motor/list.-1", []),
         ("sensor/pump/other/rms", []),
         ("status/+/matches", []),
-        ("count/exit", []),
+        ("count/exit", [PathMatch("fleet", "exit", 0, None)]),
         ("resources/+/cpu_percent", []),
     ],
 )
@@ -131,3 +131,42 @@ def test_two_values_are_not_listed_under_one_path():
 
 def test_listed_fields_are_bounded():
     assert len(list(leaves({str(number): number for number in range(10_000)}))) == LEAVES_MAX
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "set/tasks/size",
+        "set/tasks/has.a/b.c d",
+        "alive/devices/has.r2",
+        "alive/agents/has.r2/driver",
+        "setting/speed",
+        "setting/limits/max.0",
+        "retained/Swarm/a/b",
+        "retained/swarm/goal#l/min",
+    ],
+)
+def test_path_of_a_fleet_value_is_written_as_it_was_read(text):
+    assert str(parse_path(text)) == text
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "set/tasks",
+        "set/+/size",
+        "set/tasks/count",
+        "set/tasks/has.",
+        "alive/r2",
+        "alive/rovers/size",
+        "alive/agents/has.driver",
+        "setting/Speed",
+        "setting/speed/",
+        "retained/",
+        "retained/swarm/+",
+        "retained/swarm/#",
+    ],
+)
+def test_wrong_path_of_a_fleet_value_shows_the_forms(text):
+    with pytest.raises(ValuePathError, match=f"write {text.partition('/')[0]}/"):
+        parse_path(text)

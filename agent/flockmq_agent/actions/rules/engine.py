@@ -48,6 +48,7 @@ from flockmq_agent.contract.text.written_values import is_placeholder
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_broker.api.node import wall_ms_of
+from flockmq_broker.api.topics import as_id, is_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -148,7 +149,7 @@ class RuleEngine:
         self._rules = {rule.name: rule for rule in rules}
         self._by_kind: dict[str, list[Rule]] = {}
         for rule in rules:
-            if rule.floor_field is None:
+            if rule.floor_field is None and not rule.path.is_fleet_value:
                 self._by_kind.setdefault(rule.path.kind, []).append(rule)
         self.next_deadline_ns: int | None = None
         """When, as of the last evaluation, the passing of time alone can next change what this device does."""
@@ -243,7 +244,8 @@ class RuleEngine:
         self._update_alerts(world.alerts, now_ns, clock)
         self._update_values(world, now_ns)
         self._end_deleted_readings(now_ns)
-        self._update_floor_values(world.floors, now_ns)
+        self._update_derived_values(self._floor_values(world.floors, now_ns), now_ns)
+        self._update_derived_values(self._fleet_values(world, now_ns), now_ns)
         if self._has_come(self._listening_ns + WAIT_NS):
             self._forget_removed()
         self._check_silence(now_ns)
@@ -527,9 +529,21 @@ class RuleEngine:
                 moment = FloorMoment(floors, rule.path.name, self._device, now_ns)
                 yield rule, (rule.name, *about), moment.value(field)
 
-    def _update_floor_values(self, floors: Mapping[str, Floor], now_ns: int) -> None:
-        """Compare the values of floors with their rules. Without a value, an alert neither begins nor ends."""
-        for rule, key, value in self._floor_values(floors, now_ns):
+    def _fleet_values(self, world: Snapshot, now_ns: int) -> Iterator[tuple[Rule, AlertKey, Any]]:
+        """Yield the same for each rule whose value no message carries: a fleet value, or a count that is still 0."""
+        for rule in self._rules.values():
+            path = rule.path
+            is_zero = path.kind == "count" and path.name != "+" and path.name not in world.counts
+            if path.is_fleet_value or is_zero:
+                found = next(path.find(world, now_ns), None)
+                name = path.name if is_id(path.name) else as_id(path.name) or path.kind
+                yield rule, (rule.name, FLEET, name), None if found is None else found.value
+
+    def _update_derived_values(
+        self, values: Iterable[tuple[Rule, AlertKey, Any]], now_ns: int
+    ) -> None:
+        """Compare derived values with their rules. Without a value, an alert neither begins nor ends."""
+        for rule, key, value in values:
             if value is not None:
                 self._record_value(rule, key, value, now_ns)
             elif key in self._watched:

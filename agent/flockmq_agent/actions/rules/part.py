@@ -23,7 +23,7 @@ from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import BatchEvent
+from flockmq_agent.core.parts.events import BatchEvent, ValuesChangedEvent
 from flockmq_agent.core.reports.fields import RuleStatus
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_values import FloorMoment
@@ -86,14 +86,19 @@ class RulesPart(Part):
         self._woken = asyncio.Event()
         self._budget = TokenBucket(CHECKS_PER_S, CHECKS_PER_S)
         self._is_flooded = False
-        self._kinds = {rule.path.kind for rule in self._rules.values()} - {"floor"}
+        paths = [rule.path for rule in self._rules.values()]
+        self._kinds = {path.kind for path in paths if not path.is_fleet_value} - {"floor"}
         """The topic classes whose messages carry the values of rules."""
         self._prefixes = tuple(f"flock/v1/{here.site}/{kind}/" for kind in self._kinds)
         self._matchers = [
             topic_names.topic_matcher(rule.path.topic_filter(here.site))
             for rule in self._rules.values()
-            if rule.need is None
+            if rule.need is None and not rule.path.is_fleet_value
         ]
+        self._has_fleet_values = any(path.is_fleet_value for path in paths)
+        for path in paths:
+            if path.kind == "retained":
+                self._world.retained.watch(path.name)
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
         self._news = FloorNews(self._world, None) if self._watches_floor else None
         self._webhooks: dict[str, Webhook] = {}
@@ -105,7 +110,8 @@ class RulesPart(Part):
     def listens(self) -> Listeners:
         # A status can hand a rule over to this device, and a setting can change its limits.
         others = dict.fromkeys(("status", "setting", "device-setting"), self._wake)
-        return {BatchEvent: self._on_batch, **others}
+        values = {ValuesChangedEvent: self._wake} if self._has_fleet_values else {}
+        return {BatchEvent: self._on_batch, **others, **values}
 
     def subscribes(self) -> list[str]:
         # The marks on commands say which of them some device has already published.
@@ -218,7 +224,7 @@ class RulesPart(Part):
             moment = FloorMoment(self._world.floors(), rule.path.name, self._here.device, now_ns)
             if moment.value(rule.floor_field) is None:
                 problem = problem or moment.explain(rule.floor_field)
-        elif not values:
+        elif not values or (rule.path.is_fleet_value and not self._has_value(rule)):
             problem = problem or self._explain_missing(rule)
         elif rule.path.kind == "inference":
             problem = problem or self._explain_lost_output(rule)
@@ -232,10 +238,14 @@ class RulesPart(Part):
             problem=problem,
         )
 
+    def _has_value(self, rule: Rule) -> bool:
+        return any(rule.path.find(self._world.snapshot(), time.monotonic_ns()))
+
     def _explain_missing(self, rule: Rule) -> str:
         """Explain why a rule has no value: the field may be misspelt, or no message has arrived."""
         path = rule.path
-        if path.name != "+":  # a wildcard also matches many messages with other fields
+        # A wildcard also matches many messages with other fields.
+        if path.name != "+" and not path.is_fleet_value:
             for device, name, message, *_ in entries(self._world.snapshot(), path.kind):
                 if path.matches(device, name):
                     return f"{device}/{name} {missing_field_text(path.field, message)}"

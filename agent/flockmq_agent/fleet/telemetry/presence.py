@@ -2,8 +2,8 @@
 
 A last-will message on a device's own broker would die with the device, so its neighbours publish `lost` on its behalf.
 They do so when the device has been silent for too long, and retry if the status does not change. If its neighbours
-failed too, as in a power cut, the live devices step in a minute later, staggered by name. A device that finds itself
-declared lost refutes this by publishing `up` with a higher refutation number.
+have vanished with it, as in a split or a power cut, the live devices step in, staggered by name so that one message is
+enough. A device that finds itself declared lost refutes this by publishing `up` with a higher refutation number.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ REFUTATION_MAX: Final = 2**REFUTATION_BITS - 1
 LOST_AGAIN_NS: Final = 10_000_000_000
 """Retry interval for declaring a device lost that is still listed as up; the mesh may have been full. The value is an
 estimate, not measured."""
-UNDECLARED_NS: Final = 60_000_000_000
-"""How long a silent device may stay listed as up if no neighbour declares it lost. This gives other devices time to
-boot. The value is an estimate, not measured."""
-TURN_NS: Final = 10_000_000_000
-"""Additional wait for each live device with a lower name, which may run an earlier release and do nothing. The value is
-an estimate, not measured."""
+UNHEARD_NS: Final = 60_000_000_000
+"""How long a device that was not heard since this one started may stay listed as up. It may still be booting. The
+value is an estimate, not measured."""
+TURN_NS: Final = 2_000_000_000
+"""The time that a silent device's neighbours get to declare it lost, and then each live device with a lower name. It
+covers their check, which comes once a second, and the way of their message."""
 
 
 class Presence:
@@ -129,9 +129,10 @@ class Presence:
             if name not in alive and name != self._device:
                 key = name, status.incarnation
                 self._silent[key] = before.get(key, (status.refutation, now_ns))
-        wait_ns = UNDECLARED_NS + TURN_NS * sum(other < self._device for other in alive)
+        turn_ns = TURN_NS * sum(other < self._device for other in alive)
         return [
             name
             for (name, _), (refutation, at_ns) in self._silent.items()
-            if now_ns - at_ns >= wait_ns and refutation == world.status[name].refutation
+            if now_ns - at_ns >= turn_ns + (TURN_NS if name in world.peers else UNHEARD_NS)
+            and refutation == world.status[name].refutation
         ]

@@ -163,6 +163,9 @@ class InputAdapter(ABC):
     async def run(self) -> None:  # noqa: B027 - optional
         """Trigger the model as time passes, if the inputs need that."""
 
+    def on_values_changed(self) -> None:  # noqa: B027 - optional
+        """Trigger the model if a `ValuesChangedEvent` concerns one of its values."""
+
     def observe(self, observation: Observation) -> None:  # noqa: B027 - optional
         """Trigger the model if it uses this observation of the device's sensor."""
 

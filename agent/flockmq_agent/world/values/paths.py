@@ -8,8 +8,9 @@ A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested
     inference/+/vibration/forecast.0      a number after a dot is an array index, from 0
     inference/+/birds/classes.owl         the score of a class; 0 while it is not among the best
     hourly/shop/visitors/count            a device's count for its last hour, with noise
-    count/entry                           the total of the fleet, without device and field
+    count/entry                           the total of the fleet, without device and field; 0 if nothing was counted
     floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
+    set/tasks/size                        sets, settings, retained values and who is alive (`fleet_values.py`)
 
 Missing and null values do not match. An invalid path raises `ValuePathError`, whose message is one sentence with the
 remedy. This module does no I/O and keeps no state.
@@ -24,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from flockmq_agent.contract.messages import CLASSES, Inference
+from flockmq_agent.world.values.fleet_values import FLEET_FORMS, fleet_value, join_path, split_path
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
 from flockmq_broker.api.topics import is_id
 
@@ -55,7 +57,7 @@ __all__ = [
 ]
 
 FLEET: Final = "fleet"
-"""Placeholder for the device of a value that belongs to no device: the total of a count, or that of a floor."""
+"""Placeholder for the device of a value that belongs to no device, such as a total."""
 PATH_CHARACTERS_MAX: Final = 256
 """Maximum length of a path, of which ids take at most 80 characters. An estimate."""
 LEAVES_MAX: Final = 256
@@ -117,12 +119,14 @@ class ValuePath(NamedTuple):
     device: str
     """A device id, or `+` for any device."""
     name: str
-    """A name, or `+` for any name. For a floor, its frame."""
+    """A name, or `+` for any name. For a floor, its frame, and for a retained value, its topic."""
     field: str
     """The field, with dots for nested fields; empty for a count."""
 
     def __str__(self) -> str:
         """Return the text that `parse_path` reads."""
+        if self.is_fleet_value:
+            return join_path(self.kind, self.name, self.field)
         if self.kind == "count":
             return f"count/{self.name}"
         if self.kind == "floor":
@@ -133,7 +137,12 @@ class ValuePath(NamedTuple):
     @property
     def is_regular(self) -> bool:
         """Whether the path's values are published periodically, not only when they change."""
-        return CLASSES[self.kind].is_regular
+        return not self.is_fleet_value and CLASSES[self.kind].is_regular
+
+    @property
+    def is_fleet_value(self) -> bool:
+        """Whether the path is one of `fleet_values.py`, whose changes a `ValuesChangedEvent` announces."""
+        return self.kind in FLEET_FORMS
 
     @property
     def floor_field(self) -> FloorField | None:
@@ -141,7 +150,7 @@ class ValuePath(NamedTuple):
         return read_field(self.field) if self.kind == "floor" else None
 
     def topic_filter(self, site: str) -> str:
-        """Return the MQTT topic filter for the messages that carry the path's values."""
+        """Return the MQTT topic filter for the messages that carry the path's values. A fleet value has none."""
         if self.kind == "floor":
             return f"flock/v1/{site}/tracks/+/+"
         device = "+" if self.kind == "count" else self.device
@@ -159,6 +168,11 @@ class ValuePath(NamedTuple):
             if derived is not None:
                 yield PathMatch(self.device, self.name, derived, None)
             return
+        if self.is_fleet_value:
+            value = value_at(*fleet_value(world, self.kind, self.name, self.field, now_ns))
+            if value is not None:
+                yield PathMatch(self.device, self.name, value, None)
+            return
         for device, name, message, _, made_ns in self._entries(world):
             value = value_at(message, self.field)
             if value is not None:
@@ -166,6 +180,8 @@ class ValuePath(NamedTuple):
 
     def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
         """Return the matching messages. A path without `+` needs only one lookup."""
+        if self.kind == "count" and self.name != "+":
+            return (entry(self.kind, self.name, world.counts.get(self.name, 0)),)
         if self.kind in _NAMED and "+" not in {self.device, self.name}:
             held = mapping_of_kind(world, self.kind).get((self.device, self.name))
             return () if held is None else (entry(self.kind, (self.device, self.name), held),)
@@ -182,12 +198,16 @@ def parse_path(text: str) -> ValuePath:
     shown = text if len(text) <= 64 else f"{text[:64]}..."
     if len(text) > PATH_CHARACTERS_MAX:
         raise ValuePathError(f"{shown} is longer than {PATH_CHARACTERS_MAX} characters; shorten it")
-    kind = text.partition("/")[0]
+    kind, _, rest = text.partition("/")
+    if kind in FLEET_FORMS:
+        if (parts := split_path(kind, rest)) is None:
+            raise ValuePathError(f"{shown} is no such path; write {FLEET_FORMS[kind]}")
+        return ValuePath(kind, FLEET, *parts)
     if kind == "flock":
         raise ValuePathError(f"{shown} is a whole topic; write only what follows flock/v1/SITE/")
     if kind not in _KINDS:
         raise ValuePathError(
-            f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join(_KINDS)}'
+            f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join([*_KINDS, *FLEET_FORMS])}'
         )
     form = f"{kind}/{CLASSES[kind].path}"
     slashes = (
@@ -283,6 +303,10 @@ def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
 
     The suggestions come from the same message if it exists, else from the same device, else from any device.
     """
+    if path.is_fleet_value:
+        whole, _ = fleet_value(world, path.kind, path.name, "", 0)
+        yield from (str(path._replace(field=field)) for field, _ in leaves(whole))
+        return
     found = [] if path.kind == "floor" else list(entries(world, path.kind))
     same_device = [each for each in found if each.device == path.device]
     same_message = [each for each in same_device if each.name == path.name]

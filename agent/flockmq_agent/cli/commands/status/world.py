@@ -1,4 +1,4 @@
-"""`flockmq status --world`: shows what a device knows of other devices, obstacles, models, counts and tasks.
+"""`flockmq status --world`: shows what a device knows of devices, agents, obstacles, models, counts and sets.
 
 Reads the topic `local/flockmq/world`.
 """
@@ -79,6 +79,9 @@ def render(view: WorldView, console: Console) -> None:
         sensors = device.resources.sensors if device.alive else {}
         for sensor in silent_sensors(sensors):
             console.print(f"[red]{escaped(sensor)} of {escaped(name)} is silent[/red]")
+    for agent, state in view.agents.items():
+        colour = "green" if state == "up" else "red"
+        console.print(f"agent {escaped(agent)}: [{colour}]{escaped(state)}[/{colour}]")
     _render_values(view, console)
     render_objects(view, console)
     for alert in view.alerts:
@@ -91,7 +94,10 @@ def render(view: WorldView, console: Console) -> None:
         about = f"{hourly.name} of {hourly.device}: {hourly.count} ± {hourly.noise:.0f}"
         console.print(f"hourly {escaped(about)} from {hour_text(hourly.from_ms)}")
     for name, tasks in view.tasks.items():
-        console.print(f"tasks {escaped(name)}: {escaped(', '.join(tasks)) or 'none'}")
+        console.print(f"set {escaped(name)}: {escaped(', '.join(tasks)) or 'none'}")
+    for kind, values in ("setting", view.settings), ("retained", view.retained):
+        for name, value in values.items():
+            console.print(f"{kind} {escaped(name)}: {escaped(_as_text(value))}")
 
 
 def _render_values(view: WorldView, console: Console) -> None:
@@ -100,7 +106,7 @@ def _render_values(view: WorldView, console: Console) -> None:
     results = Table("result", "of", "age", "values", box=None, pad_edge=False)
 
     def add(table: Table, about: str, device: str, age_ms: float, values: object) -> None:
-        text = msgspec.json.encode(values).decode()[:VALUES_CHARACTERS_MAX]
+        text = _as_text(values)
         table.add_row(escaped(about), escaped(device), _number(age_ms / 1000, " s"), escaped(text))
 
     for name, device in view.devices.items():
@@ -114,6 +120,10 @@ def _render_values(view: WorldView, console: Console) -> None:
     for table in (readings, results):
         if table.row_count:
             console.print(table)
+
+
+def _as_text(value: object) -> str:
+    return msgspec.json.encode(value).decode()[:VALUES_CHARACTERS_MAX]
 
 
 def _age_ms(reading: dict[str, Any]) -> float:

@@ -149,3 +149,7 @@ class WorldView(msgspec.Struct, frozen=True):
     hourly: tuple[HourlyView, ...] = ()
     tasks: dict[str, tuple[str, ...]] = {}
     alerts: tuple[AlertView, ...] = ()
+    agents: dict[str, str] = {}
+    settings: dict[str, Any] = {}
+    retained: dict[str, Any] = {}
+    """The retained values that the device's models and rules read."""
