@@ -182,6 +182,8 @@ class CameraSensor:
 
     def install(self, state: Path, *, moves: bool) -> None:
         """See `Commissioned.install`."""
+        if self._detector.local is not None:
+            self._detector.local.install(state)
         self._view_file = None if moves else ViewFile(state / f"view-{self._scene.name or UNNAMED}")
         self._sight = SightCheck(self._options, self._view_file.views if self._view_file else None)
 
@@ -214,6 +216,8 @@ class CameraSensor:
 
     def find_problems(self) -> Iterator[ProblemFinding]:
         """See `FindsProblems.find_problems`."""
+        if self._detector.local is not None:
+            yield from self._detector.local.problems()
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"

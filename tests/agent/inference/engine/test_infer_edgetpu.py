@@ -19,6 +19,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import (
     EdgeTpu,
     library_problem,
 )
+from flockmq_agent.inference.engine.usage import Usage
 from flockmq_agent.inference.engine.versions import ModelFile
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
@@ -335,3 +336,61 @@ def test_edge_tpus_are_found_by_usb_id_or_device_file(tpu):
         "usb:1": [],
     }
     assert {name: list(map(str, find_accelerators(name))) for name in selected} == selected
+
+
+def problems(client):
+    return [f"{each.what}: {each.why}" for each in client.problems()]
+
+
+async def test_lost_edge_tpu_is_a_problem_also_after_a_restart(tpu, tmp_path):
+    def client_in(state):
+        client = FailoverClient(edge_tpu=tpu.wish())
+        client.remember_edge_tpu(state)
+        return client
+
+    async with client_in(tmp_path) as client:
+        await take(client, same_width())
+        await until_on_tpu(client)
+        assert not problems(client)
+        tpu.unplug()
+        await run(client)
+        assert "runs on the CPU instead of the Edge TPU" in problems(client)[0]
+    for state, is_problem in ((tmp_path, True), (tmp_path / "never had one", False)):
+        async with client_in(state) as client:
+            assert client.wants_compiled == is_problem
+            await take(client, same_width())
+            await until(lambda: client.reason == "no Edge TPU is plugged in")
+            assert bool(problems(client)) == is_problem
+
+
+async def test_refused_compiled_file_is_a_problem(tpu):
+    async def wrong(*_):
+        return "it has other weights"
+
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        await take(client, same_width(), wrong)
+        await until(lambda: problems(client))
+        assert problems(client)[0].endswith("it has other weights")
+        await take(client, {Kind.TFLITE: file(DENSE)})
+        assert not problems(client)
+
+
+async def test_yielding_the_edge_tpu_to_another_model_is_no_problem(tpu):
+    async with (
+        FailoverClient(edge_tpu=tpu.wish(Priority.CAMERA)) as first,
+        FailoverClient(edge_tpu=tpu.wish()) as second,
+    ):
+        await take(first, same_width())
+        await until_on_tpu(first)
+        await take(second, same_width())
+        await until(lambda: "has priority" in second.reason)
+        assert not problems(second)
+
+
+async def test_edge_tpu_applies_the_softmax_of_the_package(tpu):
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        client.use(await client.prepare(same_width(), usage=Usage(softmax=0)))
+        await until(lambda: not client.reason)
+        np.testing.assert_allclose(
+            await run(client), np.exp(DOUBLED) / np.exp(DOUBLED).sum(), rtol=1e-5
+        )

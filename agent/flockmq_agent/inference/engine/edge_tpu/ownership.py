@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator
 
-__all__ = ["Owner", "Owners", "Priority"]
+__all__ = ["AcceleratorsTakenError", "Owner", "Owners", "Priority"]
 
 
 class Priority(enum.IntEnum):
@@ -46,6 +46,10 @@ class Owner(Protocol):
 
     async def give_up(self, reason: str) -> None:
         """Close the accelerator, and wait until it is free."""
+
+
+class AcceleratorsTakenError(RuntimeUnavailable):
+    """All accelerators that suit run other models of this device, which have priority."""
 
 
 class Owners:
@@ -85,7 +89,7 @@ class Owners:
                 await owner.give_up(_taken(claimant, accelerator))
                 return accelerator
             reasons.append(_taken(owner, accelerator))
-        raise RuntimeUnavailable("; ".join(reasons))
+        raise (RuntimeUnavailable if obstacles else AcceleratorsTakenError)("; ".join(reasons))
 
 
 def _taken(owner: Owner, accelerator: Accelerator) -> str:

@@ -3,6 +3,9 @@
 The accelerator is open only while the version has a file for it, and `ownership.py` decides who gets it. A file is used
 after it has loaded and passed its check. After a failure the accelerator is closed, and opened again with exponential
 back-off. A wrong file, or a library that crashes, is not tried again until the version changes.
+
+On a machine that has had an accelerator, it is a problem if the CPU runs a version with a file for one, unless other
+models of the device have priority. A file in the state folder remembers that beyond a restart.
 """
 
 from __future__ import annotations
@@ -15,8 +18,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import InferenceError, RuntimeUnavailable
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator, find_accelerators
-from flockmq_agent.inference.engine.edge_tpu.ownership import Owners, Priority
+from flockmq_agent.inference.engine.edge_tpu.ownership import (
+    AcceleratorsTakenError,
+    Owners,
+    Priority,
+)
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.edgetpu import (
@@ -29,6 +37,9 @@ from flockmq_agent.inference.engine.tensors.compiled_order import InterfaceMisma
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
     from flockmq_agent.inference.engine.limits import InferenceLimits
     from flockmq_agent.inference.engine.tensors.image_input import Pixels
     from flockmq_agent.inference.engine.versions import LoadedVersion
@@ -48,6 +59,11 @@ seconds without a result would be too long."""
 NO_WAIT_S: Final = 0.001
 """Time that an inference waits for a lost Edge TPU worker, since the CPU can answer instead."""
 NO_FILE: Final = "the version has no file for the Edge TPU"
+PREPARING: Final = "it is being prepared"
+SEEN_FILE: Final = "had-edge-tpu"
+"""An empty file in the state folder of a device that has found an accelerator."""
+LOST_S: Final = 5.0
+"""Time on the CPU after which that is a problem. Another model needs some seconds to release an accelerator."""
 
 _NUMBERS: Final = itertools.count()
 """Numbers the runners in the order of their creation, which is the order of device.toml."""
@@ -105,13 +121,34 @@ class EdgeTpuRunner:
         self._failures_in_row = 0
         self._failed_on: Accelerator | None = None
         self._retry_at_s = 0.0
+        self._has_had_one = False
+        self._seen_file: Path | None = None
+        self._yields = False
+        """Whether other models of this device have the accelerators."""
         self._changed = asyncio.Event()
         self._supervision: asyncio.Task[None] | None = None
 
     @property
     def is_available(self) -> bool:
-        """Whether this machine has an accelerator that suits, even if it is taken."""
-        return bool(self._wish.device or find_accelerators())
+        """Whether this machine has an accelerator that suits, even if it is taken, or has had one."""
+        return bool(self._wish.device or self._has_had_one or find_accelerators())
+
+    def remember_in(self, state: Path) -> None:
+        """Remember in a device's state folder that it has had an accelerator. Call this before `start`."""
+        self._seen_file = state / SEEN_FILE
+        self._has_had_one = self._seen_file.exists()
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a problem if the CPU runs a version that an accelerator should run."""
+        has_file = self._active is not None and self._active.compiled is not None
+        is_expected = has_file and (self._wish.device or self._has_had_one) and not self._yields
+        if is_expected and self.reason not in {"", PREPARING}:
+            yield ProblemFinding(
+                "accelerator", f"{self.name} runs on the CPU instead of the Edge TPU", self.reason,
+                "check the Coral's cable and power, and the compiled file; if you have removed the Coral for good, "
+                f"delete {self._seen_file or SEEN_FILE} and restart",
+                about=self.name, after_s=LOST_S,
+            )  # fmt: skip
 
     @property
     def client(self) -> InferenceClient | None:
@@ -145,7 +182,7 @@ class EdgeTpuRunner:
         elif not is_compiled(version.compiled.data):
             self._refuse("its file for the Edge TPU was not compiled with edgetpu_compiler")
         else:
-            self._set_reason("it is being prepared", logging.DEBUG)
+            self._set_reason(PREPARING, logging.DEBUG)
         self._changed.set()
 
     def note_success(self) -> None:
@@ -168,6 +205,7 @@ class EdgeTpuRunner:
 
     async def give_up(self, reason: str) -> None:
         """See `Owner.give_up`."""
+        self._yields = True
         self._set_reason(reason)
         self._retry_in(RETRY_S)
         self._changed.set()
@@ -231,7 +269,12 @@ class EdgeTpuRunner:
 
     async def _claim(self) -> bool:
         """Become the owner of an accelerator. Return False, and schedule the next attempt, if there is none."""
-        candidates = find_accelerators(self._wish.device)
+        candidates, self._yields = find_accelerators(self._wish.device), False
+        if candidates and not self._has_had_one:
+            self._has_had_one = True
+            if self._seen_file is not None:
+                with contextlib.suppress(OSError):  # it then holds until a restart
+                    await asyncio.to_thread(self._seen_file.touch)
         if not candidates and self._wish.device:
             return True  # the library may find one that the kernel does not list here
         if not candidates:
@@ -241,6 +284,7 @@ class EdgeTpuRunner:
             try:
                 self.accelerator = await Owners.of_running_loop().take(self, candidates)
             except RuntimeUnavailable as problem:
+                self._yields = isinstance(problem, AcceleratorsTakenError)
                 self._set_reason(problem.reason)
             else:
                 return True

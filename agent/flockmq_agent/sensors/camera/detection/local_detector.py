@@ -29,6 +29,8 @@ class Detector(Protocol):
 
     model: DetectionModel
     """Describes the model that is in use, or was used last."""
+    local: LocalModel | None
+    """Runs the model on this device; None if only other devices do."""
 
     @property
     def problem(self) -> str:
@@ -77,7 +79,7 @@ class LocalDetector(Detector):
             ClassSelection(options.kinds, options.heights_m),
             Pixels(options.mean, options.deviation),
         )
-        self.runner = LocalModel.of_device(options, self.model.pixels)
+        self.runner = self.local = LocalModel.of_device(options, self.model.pixels)
         """Runs the model for all cameras of this device that use it."""
 
     @property

@@ -67,6 +67,7 @@ class SharedDetector(Detector):
         # Reserve half of the deadline for the local model, in case no other device answers.
         self._deadline_ms = options.deadline_ms / (1 if own is None else 2)
         self._own = own
+        self.local = None if own is None else own.runner
         self._starting: asyncio.Task[tuple[int, int]] | None = None
         """The task that starts the local model."""
         self._manifest: Manifest | None = None

@@ -19,9 +19,10 @@ from flockmq_agent.sensors.camera.detection.model_files import read_files
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
     from flockmq_agent.inference.engine.tensors.image_input import Pixels
@@ -56,6 +57,7 @@ class LocalModel:
         self._pixels = pixels
         self.problem = ""
         """Why the model is not running yet; empty if it is running."""
+        self._state: Path | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -68,6 +70,8 @@ class LocalModel:
             edge_tpu=wish if self._options.edge_tpu_model else None,
             pixels=self._pixels,
         )
+        if self._state is not None:
+            self._client.remember_edge_tpu(self._state)
         self._cameras = 0
         """The number of cameras that have called `start` but not `stop`."""
         self._starting: asyncio.Task[ModelInfo] | None = None
@@ -156,6 +160,15 @@ class LocalModel:
                 starting.cancel()
                 await asyncio.gather(starting, return_exceptions=True)
             await self._client.stop()
+
+    def install(self, state: Path) -> None:
+        """Take the device's state folder."""
+        self._state = state
+        self._client.remember_edge_tpu(state)
+
+    def problems(self) -> Iterable[ProblemFinding]:
+        """See `EdgeTpuRunner.problems`."""
+        return self._client.problems()
 
     def runs_on(self) -> str:
         """Return the runtime, and why it is not an Edge TPU."""
