@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 __all__ = [
     "IDLE",
@@ -26,6 +30,33 @@ LOAD_NS_MIN: Final = 500_000_000
 _ZONE: Final = Path("/sys/class/thermal/thermal_zone0/temp")
 
 
+class _MemoryFiles(NamedTuple):
+    """Where one version of the kernel's control groups states its memory."""
+
+    mount: str
+    limits: tuple[str, ...]
+    usage: str
+    cache: tuple[str, ...]
+    """The counters of cached files, which the kernel frees before it reaches the limit."""
+
+
+_CONTROL_GROUPS: Final = {
+    "": _MemoryFiles(
+        "sys/fs/cgroup",
+        ("memory.max", "memory.high"),
+        "memory.current",
+        ("active_file", "inactive_file"),
+    ),
+    "memory": _MemoryFiles(
+        "sys/fs/cgroup/memory",
+        ("memory.limit_in_bytes",),
+        "memory.usage_in_bytes",
+        ("total_active_file", "total_inactive_file"),
+    ),
+}
+"""Versions 2 and 1, by their controllers in /proc/self/cgroup."""
+
+
 def rss_mb(pid: int | None = None) -> float:
     """Return the resident memory of a process, by default this one, in megabytes."""
     try:
@@ -34,13 +65,42 @@ def rss_mb(pid: int | None = None) -> float:
         return 0.0
 
 
-def memory_free_mb() -> float:
-    """Return the memory that programs can still use, in megabytes."""
+def memory_free_mb(root: Path = Path("/")) -> float:
+    """Return the memory that this process and its workers can still use, in megabytes.
+
+    That is the machine's available memory, or less if a control group limits it, as systemd and Docker do.
+    """
     try:
-        lines = Path("/proc/meminfo").read_text().splitlines()
-        return next(int(line.split()[1]) * 1024 / 1e6 for line in lines if "MemAvailable" in line)
+        lines = (root / "proc/meminfo").read_text().splitlines()
+        available = next(int(line.split()[1]) * 1024 for line in lines if "MemAvailable" in line)
     except (OSError, ValueError, IndexError, StopIteration):
         return 0.0
+    return max(0, min([available, *_room_in_control_groups(root)])) / 1e6
+
+
+def _room_in_control_groups(root: Path) -> Iterator[int]:
+    """Yield the bytes that each limit of this process's control group and its ancestors leaves."""
+    try:
+        memberships = [
+            line.split(":", 2) for line in (root / "proc/self/cgroup").read_text().splitlines()
+        ]
+    except OSError:
+        return
+    for _, controllers, path in memberships:
+        if (files := _CONTROL_GROUPS.get(controllers)) is None:
+            continue
+        group = Path(path.lstrip("/"))
+        # A container may have its own group mounted at the top, so the deeper folders need not exist.
+        for folder in (root / files.mount / each for each in (group, *group.parents)):
+            for limit in files.limits:
+                with suppress(OSError, ValueError):  # without a limit, the file says "max"
+                    room = int((folder / limit).read_text()) - int(
+                        (folder / files.usage).read_text()
+                    )
+                    counters = dict(
+                        map(str.split, (folder / "memory.stat").read_text().splitlines())
+                    )
+                    yield room + sum(int(counters.get(each, 0)) for each in files.cache)
 
 
 def battery_percent(folder: Path = _POWER) -> float | None:

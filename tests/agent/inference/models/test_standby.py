@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from flockmq_agent.core.signed_documents import deferred_writes
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.publishing.rollback import AT_ONCE
 from flockmq_agent.inference.models.rollout import standby, trial_runner
+from flockmq_broker.api.errors import SecretUnusable
 from tests.agent.inference.models.follow import (
     DENSE,
     OTHER,
@@ -60,6 +62,33 @@ async def test_rollback_loads_nothing(tmp_path, models, window_s):
         await decides_with(it, "1")
         assert it.client.statistics().worker_pid == worker
         assert it.client.statistics().models_loaded == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("window_s", [0, 3600])
+async def test_full_disk_delays_only_the_record_of_a_rollback(
+    tmp_path, models, monkeypatch, window_s
+):
+    def full():
+        raise SecretUnusable("No space left on device")
+
+    monkeypatch.setattr(deferred_writes, "RETRY_S", 0.01)
+    async with running_follower(tmp_path, models) as it:
+        _, back = await upgrade(it, models, window_s=window_s)
+        with monkeypatch.context() as disk:
+            disk.setattr(it.memory._file, "write", full)
+            it.follower.on_manifest(back)
+            await it.wait_for_status("1", "active", "1")
+            await decides_with(it, "1")
+            assert it.memory.floor("occupancy").counter == 3
+        await until(lambda: it.memory.good("occupancy") == back, "the record")
+
+
+@pytest.mark.slow
+async def test_standby_counts_among_the_workers(tmp_path, models):
+    async with running_follower(tmp_path, models) as it:
+        worker, _ = await upgrade(it, models)
+        assert it.client.pids == [worker, it.client.statistics().worker_pid]
 
 
 @pytest.mark.slow

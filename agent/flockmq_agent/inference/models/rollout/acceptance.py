@@ -2,7 +2,8 @@
 
 `flockmq_agent/core/signed_documents/selection.py` has the rules for all signed documents. In addition, a manifest must
 not have expired, unless this device accepted it before, and must have a variant that runs here. The new counter is
-stored before anything else happens, so it survives a crash. Failed manifests are remembered too: the same manifest is
+stored before anything else happens, so it survives a crash; only a return to a version that is still loaded does not
+wait for a full disk. Failed manifests are remembered too: the same manifest is
 not tried again, and its version only under a higher counter. A manifest that has expired or failed here yields to
 another manifest with the same counter.
 
@@ -14,6 +15,7 @@ The clock must give the latest time known. Source: TUF and Uptane for the attack
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, Literal
@@ -91,8 +93,9 @@ class ManifestRefusedError(Exception):
 class CounterNotStoredError(ManifestRefusedError):
     """The new counter cannot be written to disk now; a retry may succeed."""
 
-    def __init__(self, detail: str, published: PublishedManifest) -> None:
-        super().__init__("not stored", detail, published)
+    def __init__(self, detail: str, accepted: AcceptedManifest) -> None:
+        super().__init__("not stored", detail, accepted)
+        self.accepted = accepted
 
 
 class CounterConflictError(ManifestRefusedError):
@@ -186,8 +189,10 @@ class ManifestValidator:
         self._store(accepted, document)
         return accepted
 
-    def accept_again(self, accepted: AcceptedManifest) -> None:
+    def accept_again(self, accepted: AcceptedManifest, *, needs_disk: bool = True) -> None:
         """Repeat the checks of `accept` whose result can change over time, such as the operator's revocation.
+
+        Without `needs_disk`, a counter that cannot be stored holds in memory, and goes into the next write.
 
         Raises:
             ManifestRefusedError: The manifest is no longer accepted.
@@ -195,7 +200,11 @@ class ManifestValidator:
         """
         document = self._verify(accepted.payload)
         self._check(document, accepted)
-        self._store(accepted, document)
+        if needs_disk:
+            self._store(accepted, document)
+        else:
+            with contextlib.suppress(SecretUnusable):
+                self._documents.store(self._model, document, counts_at_once=True)
 
     def check_manifest(self, payload: bytes) -> AcceptedManifest:
         """Check a manifest as `accept` does, without storing anything.
