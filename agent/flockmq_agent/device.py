@@ -79,6 +79,14 @@ def _has_inference(context: PartContext) -> bool:
     return context.config.model is not None or context.config.uses_offloading
 
 
+def _may_read_results(context: PartContext) -> bool:
+    config = context.config
+    paths = [rule.when for rule in config.rule] + [command.input for command in config.command]
+    return _has_inference(context) or any(
+        str(each).lstrip().startswith("inference/") for each in paths
+    )
+
+
 PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
@@ -104,6 +112,7 @@ PARTS: Final = (
     _PartSpec("settings", "fleet.settings:SettingsPart"),
     _PartSpec("agreement", "fleet.agreement:AgreementPart"),
     _PartSpec("inference", "inference:InferencePart", _has_inference),
+    _PartSpec("readers", "inference.reader_check:ReaderCheckPart", _may_read_results),
     _PartSpec(
         "lost objects",
         "actions.lost_objects:LostObjectsPart",

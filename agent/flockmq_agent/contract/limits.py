@@ -27,6 +27,8 @@ SERVED_MAX: Final = 16
 """Maximum models and stages that one device runs for other devices. Each needs a worker process of 13 MB."""
 POWER_W_MAX: Final = 100_000
 """Maximum power of a device, in watts. A reading above it is a fault of the sensor."""
+MODELS_READ_MAX: Final = 16
+"""Maximum models whose check a device announces; `model publish` does not wait for its verdict on others."""
 RULES_MAX: Final = 64
 """Maximum rules on one device; each rule is evaluated for every new value that it watches. An estimate."""
 RELEASE_CHARACTERS_MAX: Final = 32

@@ -14,6 +14,7 @@ __all__ = [
     "LABEL_TOPIC",
     "NODE_TOPIC",
     "OBSTACLES_TOPIC",
+    "READERS_TOPIC",
     "RELEASED_TOPIC",
     "RELEASE_TOPIC",
     "REMOVED_TOPIC",
@@ -41,6 +42,9 @@ RELEASED_TOPIC: Final = "local/flockmq/released"
 """The answer to each request that names a robot to release."""
 VERSIONS_TOPIC: Final = "local/flockmq/versions"
 """The model versions that the device has accepted. Built only for a client that subscribes to exactly this topic."""
+READERS_TOPIC: Final = "local/flockmq/readers"
+"""The resources of the live devices that read models' results. Built only for a client that subscribes to exactly this
+topic."""
 SETTINGS_TOPIC: Final = "local/flockmq/settings"
 """All settings, and who changed each. Built only for a client that subscribes to exactly this topic."""
 SETTING_TOPIC: Final = "local/flockmq/setting/"

@@ -1,7 +1,7 @@
-"""The rules, commands and inputs of a device that read its model's results, and whether a version serves them.
+"""The rules, commands and inputs of a device that read a model's results, and whether a version serves them.
 
 A version silences a reader if it lacks a value or a class that the running version gives to that reader, or has another
-class in that place. A reader that the running version does not serve either is a problem in the status instead.
+class in that place. A reader that the published version does not serve is a problem (`reader_check/`).
 """
 
 from __future__ import annotations
@@ -10,18 +10,17 @@ import math
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.contract.messages import Inference
-from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.tensors.outputs import OUTPUTS_MAX, published_tensors
 from flockmq_agent.world.values.paths import parse_path
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.world.values.paths import ValuePath
 
-__all__ = ["Readers"]
+__all__ = ["Readers", "describe_lack", "paths_in"]
 
 
 class _Place(NamedTuple):
@@ -41,7 +40,6 @@ class _Reader(NamedTuple):
     equals: object = None
     """The value for which a rule waits."""
     is_command: bool = False
-    is_for_any_model: bool = False
 
     @property
     def class_name(self) -> str:
@@ -64,24 +62,19 @@ class Readers:
         self._readers: list[_Reader] = []
         self.classes: set[str] = set()
         """The classes whose scores are read."""
-        self.further_classes: Callable[[], Collection[str]] = tuple
-        """Returns the classes that a teacher or the experts may add to a result."""
-        for rule in config.rule:
-            self.add(f"rule {rule.name}", parse_path(rule.when), rule.equals)
+        for who, path, equals in paths_in(config):
+            self.add(who, path, equals)
         is_own = config.model is not None and config.model.name == name
         for command in config.command:
-            who = f"command {command.topic}"
-            if isinstance(command.input, str):
-                self.add(who, parse_path(command.input))
-            elif is_own and command.output:
-                self._readers.append(_Reader(who, command.output, is_command=True))
+            if is_own and command.output and not isinstance(command.input, str):
+                self._readers.append(
+                    _Reader(f"command {command.topic}", command.output, is_command=True)
+                )
 
     def add(self, who: str, path: ValuePath, equals: object = None) -> None:
         """Add a reader, if its path is into this model's results. Any device counts, since all run the same version."""
         if path.kind == "inference" and path.name in {"+", self._name}:
-            self._readers.append(
-                _Reader(who, path.field, equals, is_for_any_model=path.name == "+")
-            )
+            self._readers.append(_Reader(who, path.field, equals))
             if path.field.startswith("classes."):
                 self.classes.add(path.field.removeprefix("classes."))
 
@@ -107,18 +100,57 @@ class Readers:
                 return f"{reader}, which was in {old.output} and is now in {new.output}"
         return ""
 
-    def problems(self, outputs: Sequence[TensorInfo]) -> Iterator[ProblemFinding]:
-        """Yield a problem for each reader that the running version does not serve. Commands report that themselves."""
-        for reader in self._readers:
-            if (
-                not (reader.is_command or reader.is_for_any_model)
-                and _find(reader, outputs) is None
-                and reader.class_name not in self.further_classes()
-            ):
-                yield ProblemFinding(
-                    "model", f"{reader}, which model {self._name} does not give", _offer(reader, outputs),
-                    "correct it in device.toml, or publish a version that has it", about=reader.who,
-                )  # fmt: skip
+
+def paths_in(config: Config) -> Iterator[tuple[str, ValuePath, object]]:
+    """Yield each rule and command that has a path: its name in messages, the path, and the value it waits for."""
+    for rule in config.rule:
+        yield f"rule {rule.name}", parse_path(rule.when), rule.equals
+    for command in config.command:
+        if isinstance(command.input, str):
+            yield f"command {command.topic}", parse_path(command.input), None
+
+
+def describe_lack(
+    field: str, equals: object, outputs: Sequence[TensorInfo], further: Sequence[str] = ()
+) -> str:
+    """Say what a version's results have in place of a field, or of the value that it must equal; empty if they have it.
+
+    Args:
+        field: The field of a path.
+        equals: The value for which a rule waits, or None.
+        outputs: The outputs as the version's manifest describes them.
+        further: The classes that a teacher or an expert may add.
+    """
+    reader = _Reader("", field, equals)
+    if field.partition(".")[0] in {"best", "classes"}:
+        outputs = [
+            each._replace(classes=(*each.classes, *further)) if each.classes else each
+            for each in outputs
+        ]
+    elif field.startswith("outputs.") and _may_be_unlisted(field, outputs):
+        return ""
+    place = _find(reader, outputs)
+    if place is None:
+        return _offer(reader, outputs)
+    labels = [name for each in outputs for name in each.labels]
+    is_text = any(each.is_text and each.name == place.output for each in outputs)
+    if is_text and labels and equals is not None and str(equals) not in labels:
+        return _suggest(str(equals), labels)
+    return ""
+
+
+def _may_be_unlisted(field: str, outputs: Sequence[TensorInfo]) -> bool:
+    """Return whether a field uses a name that the manifests of earlier releases lack: an output's, or a label."""
+    row, _, last = field.rpartition(".")
+    place = None if last.isdecimal() else _find(_Reader("", row), outputs)
+    has_labels = any(each.labels for each in outputs)
+    is_label = place is not None and place.open_axes == 1 and len(outputs) > 1 and not has_labels
+    return is_label or not outputs[0].name
+
+
+def _suggest(wanted: str, classes: Sequence[str]) -> str:
+    similar = next((name for name in classes if wanted.casefold() in name.casefold()), classes[0])
+    return f'it has no such class, but for example "{similar}"'
 
 
 def _offer(reader: _Reader, outputs: Sequence[TensorInfo]) -> str:
@@ -126,10 +158,7 @@ def _offer(reader: _Reader, outputs: Sequence[TensorInfo]) -> str:
     classes = [name for each in outputs for name in each.classes]
     if classes and reader.field.partition(".")[0] in {"best", "classes"}:
         wanted = str(reader.equals if reader.field == "best" else reader.field.partition(".")[2])
-        similar = next(
-            (name for name in classes if wanted.casefold() in name.casefold()), classes[0]
-        )
-        return f'it has no such class, but for example "{similar}"'
+        return _suggest(wanted, classes)
     fields = [f"outputs.{each.name} {each.shape_text}" for each in published_tensors(outputs)[0]]
     return f"its results have {', '.join(fields + (['best', 'classes'] if classes else [])) or 'no outputs'}"
 

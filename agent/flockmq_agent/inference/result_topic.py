@@ -111,9 +111,8 @@ class ResultTopic:
         except (NotBelieved, Refused, PayloadInvalid) as error:
             logger.warning("%s: %s was not published: %s", self._here.device, self.topic, error)
 
-    def problems(self, outputs: Sequence[TensorInfo]) -> Iterator[ProblemFinding]:
-        """Yield the problems of a running version with these outputs."""
-        yield from self.readers.problems(outputs)
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a problem if the results of the running version lack an output."""
         if self._incomplete and not self.has_features:
             yield ProblemFinding(
                 "model", f"model {self.name}: the output {', '.join(self._too_large)} is too large to be published",

@@ -5,9 +5,10 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.inference.readers import Readers
+from flockmq_agent.inference.readers import Readers, describe_lack
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
+from tests.support.waiting import until
 
 
 def output(name="y", shape=(1, 2), dtype="float32", **more):
@@ -80,3 +81,69 @@ async def test_version_fails_its_trial_unless_the_operator_overrules_that(workbe
         assert (await pi.ask({"x": 1}))["version"] == "1"
         await workbench.upload(renamed, pi, "--ignore-readers --wait-for 1")
         assert "rule worn reads outputs.scores.0.1, which model m does not give" in pi.problems
+
+
+ZIPMAP = [TEXT, output(labels=("a", "b"))]
+
+
+@pytest.mark.parametrize(
+    ("field", "equals", "outputs", "lacks"),
+    [
+        ("classes.A", None, AB, 'for example "a"'),
+        ("best", "c", AB, "no such class"),
+        ("classes.a", None, PLAIN, "have outputs.y (1, 2)"),
+        ("outputs.z.0.1", None, PLAIN, "have outputs.y"),
+        ("outputs.y.0.a", None, PLAIN, "have outputs.y"),
+        ("outputs.y.0.c", None, ZIPMAP, "have outputs.label"),
+        ("outputs.label.0", "B", ZIPMAP, 'for example "b"'),
+        ("outputs.label.0", "b", ZIPMAP, ""),
+        ("outputs.y.0.b", None, ZIPMAP, ""),
+        ("classes.taught", None, AB, ""),
+        ("object.kind", "bird", AB, ""),
+        (
+            "outputs.y.0.b",
+            None,
+            [TEXT, *PLAIN],
+            "",
+        ),  # manifests of earlier releases lack the labels
+        ("outputs.y.0.1", None, [output("")], ""),  # and the first ones the names
+    ],
+)
+def test_manifest_tells_what_a_reader_lacks(field, equals, outputs, lacks):
+    found = describe_lack(field, equals, outputs, ["taught"])
+    assert lacks in found if lacks else not found
+
+
+def reader_problems(running):
+    return [
+        each["what"] for each in running.device.report()["problems"] if each["kind"] == "reader"
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("who", "table"),
+    [
+        ("rule water", '[[rule]]\nname = "water"\nwhen = "inference/+/m/classes.leak"\nabove = 0.5'),
+        ("rule water", '[[rule]]\nname = "water"\nwhen = "inference/+/+/classes.leak"\nabove = 0.5'),
+        ("an input of [model]", '[model]\nname = "n"\ninputs.x = "inference/pi/m/classes.leak"'),
+    ],
+)  # fmt: skip
+async def test_other_device_reports_what_a_version_lacks_and_publish_prints_it(
+    workbench, who, table
+):
+    first, second, third = (
+        workbench.version(kinds.linear([[0, 1]]), labels=["dry", each])
+        for each in ("leak", "Leak", "leak")
+    )
+    async with (
+        workbench.device(f'{MODEL}inputs.x = "sensor/pi/s/x"') as pi,
+        workbench.device(table, "gateway", pi) as gateway,
+    ):
+        assert "warning" not in await workbench.upload(first, pi, "--wait-for 1")
+        await until(lambda: "gateway" in pi.device.world.snapshot().resources, "the gateway")
+        problem = f"{who} reads classes.leak, which model m does not give in version 2"
+        assert f"warning: gateway: {problem}" in await workbench.upload(second, pi, "--wait-for 1")
+        assert reader_problems(gateway) == [f"{problem}"]
+        assert "warning" not in await workbench.upload(third, pi, "--wait-for 1")
+        assert not reader_problems(gateway)

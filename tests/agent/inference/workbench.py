@@ -12,6 +12,7 @@ import numpy as np
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.inference.reader_check.part import ReaderCheckPart
 from tests.agent.inference.models.follow import payload
 from tests.support.waiting import until
 
@@ -41,10 +42,11 @@ class Workbench:
         return draft
 
     async def upload(self, draft, running, options=""):
-        """Publish a version with the command, which also uploads the files of its stages."""
+        """Publish a version with the command, which also uploads the files of its stages. Return its output."""
         words = f"model publish {self.folder}/m-{draft.version} --port {running.device.node.port} --within 60 {options}"
-        status, _, errors = await asyncio.to_thread(self.call, *words.split())
+        status, printed, errors = await asyncio.to_thread(self.call, *words.split())
         assert status == 0, errors
+        return " ".join(printed.split())
 
     @asynccontextmanager
     async def device(self, tables, name="pi", beside=None):
@@ -116,5 +118,9 @@ class Running:
     @property
     def problems(self):
         return "\n".join(
-            f"{each.what}: {each.why}; {each.do}" for each in self.device._inference.problems()
+            f"{each.what}: {each.why}; {each.do}"
+            for each in (
+                *self.device._inference.problems(),
+                *self.device._parts.require(ReaderCheckPart).problems(),
+            )
         )

@@ -13,6 +13,7 @@ __all__ = [
     "LEVELS",
     "NOTE",
     "PROBLEMS_SENT_MAX",
+    "READER",
     "TEXT_CHARACTERS_MAX",
     "Problem",
 ]
@@ -27,6 +28,9 @@ LEVELS: Final = (FAILING, BAD, NOTE)
 """All severities, the worst first."""
 DISAGREEMENT: Final = "agreement"
 """The kind of problem by which a device says that its state differs from that of others."""
+READER: Final = "reader"
+"""The kind of problem for a rule, command or input that a model does not serve. `about` begins with the model's name
+or `+`, and a slash."""
 FOR_S_MAX: Final = 10**10
 PROBLEMS_SENT_MAX: Final = 8
 """Maximum problems that a device publishes in its `Resources`. An estimate."""

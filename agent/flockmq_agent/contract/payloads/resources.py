@@ -7,6 +7,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import (
     AGENTS_MAX,
+    MODELS_READ_MAX,
     POWER_W_MAX,
     RELEASE_CHARACTERS_MAX,
     RULES_MAX,
@@ -55,7 +56,7 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     cpu_percent: Annotated[float, Meta(ge=0, le=100_000)]
     """Percent of one core, inference worker included."""
     rss_mb: Megabytes
-    """Resident memory, worker included, in units of 10**6 bytes."""
+    """Resident memory, with all workers, in units of 10**6 bytes."""
     loop_lag_ms: DurationMs
     """The event loop's greatest delay in the last interval."""
     temperature_c: Annotated[float, Meta(ge=-100, le=200)] | None
@@ -105,3 +106,11 @@ class Resources(Payload, frozen=True, omit_defaults=True):
         dict[Id, Annotated[str, Meta(max_length=16)]], Meta(max_length=AGENTS_MAX)
     ] = msgspec.field(default_factory=dict)
     """The state of each agent that sends heartbeats to the device: `up` or `lost`."""
+    reads: Annotated[dict[Id, Annotated[int, Meta(ge=0)]], Meta(max_length=MODELS_READ_MAX)] = (
+        msgspec.field(default_factory=dict)
+    )
+    """By model whose results the device reads: the counter of the manifest that `problems` takes into account."""
+    consults: Annotated[
+        dict[Id, Annotated[tuple[Id, ...], Meta(max_length=65)]], Meta(max_length=1)
+    ] = msgspec.field(default_factory=dict)
+    """For the device's own model: its teacher and its experts, whose classes its results may have."""

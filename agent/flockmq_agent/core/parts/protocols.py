@@ -16,10 +16,12 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.commissioning import ApplyOverride
     from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.values.paths import ValuePath
 
 __all__ = [
     "AnswersFloorQueries",
     "CountsResults",
+    "HasInputPaths",
     "OverridesConfig",
     "ReadsClientTopics",
     "RunsModel",
@@ -48,6 +50,14 @@ class CountsResults(Protocol):
     @abstractmethod
     def count_results(self) -> int:
         """Return the number of results so far, including answers to other devices."""
+
+
+class HasInputPaths(Protocol):
+    """The part that fills the inputs of models from the world."""
+
+    @abstractmethod
+    def input_paths(self) -> Iterator[tuple[str, ValuePath]]:
+        """Yield each path that an input reads, with the input's description for messages."""
 
 
 class ReadsClientTopics(Protocol):

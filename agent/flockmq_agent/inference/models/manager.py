@@ -132,6 +132,8 @@ class DeviceModels:
         """The names on `model-status/` of the models and stages that this device tracks."""
         self._checks: dict[str, ManifestValidator] = {}
         """By model: the validator for uploads."""
+        self.clients: list[FailoverClient] = []
+        """The clients that run the followed models."""
         self._protected: dict[str, tuple[str, ...]] = {}
         """By name on `model-status/`: the protected files of all models and stages except the model of `[model]`."""
 
@@ -178,6 +180,7 @@ class DeviceModels:
             describe_silenced,
         )
         follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
+        self.clients.append(client)
         self._followers.setdefault(topic, []).append(follower)
         if model not in self._checks:
             self._checks[model] = self._accepts(model, "")

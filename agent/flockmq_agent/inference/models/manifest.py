@@ -50,6 +50,7 @@ __all__ = [
     "EXPECTED_MAX",
     "EXPIRY_DAYS_MAX",
     "INPUT_BYTES_MAX",
+    "LABELS_MAX",
     "MANIFEST_BYTES_MAX",
     "NOT_SHARED",
     "STAGES_MAX",
@@ -161,6 +162,10 @@ class TensorForm(msgspec.Struct, frozen=True, kw_only=True):
     """The type that callers see, as numpy calls it."""
     open: Annotated[tuple[Annotated[int, Meta(ge=0, le=7)], ...], Meta(max_length=8)] = ()
     """Indices of the dynamic dimensions, which may have any length."""
+    labels: Annotated[tuple[TensorName, ...], Meta(max_length=LABELS_MAX)] | msgspec.UnsetType = (
+        msgspec.UNSET
+    )
+    """The names that the file gives to the values of a row, if it has any. Releases up to 0.8.0 left them out."""
 
     @property
     def values(self) -> int:
@@ -362,6 +367,21 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     def usage(self) -> Usage:
         """How the model is meant to be run."""
         return self.declared or AS_DECLARED
+
+    @property
+    def results(self) -> tuple[TensorInfo, ...]:
+        """The outputs as a device describes them after loading the version. A name is empty if it is unknown."""
+        if self.tensors is None:
+            name = self.tensor_names[0][1] if self.tensor_names else ""
+            return self.usage.describe_outputs([self.outputs[0].info._replace(name=name)])
+        return self.usage.describe_outputs(
+            [
+                TensorInfo(
+                    each.shape, each.dtype, name=each.name, open=each.open, labels=each.labels or ()
+                )
+                for each in self.tensors.outputs
+            ]
+        )
 
     @property
     def why_not_shared(self) -> str:

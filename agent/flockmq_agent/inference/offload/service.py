@@ -164,12 +164,6 @@ class OffloadManager:
         for served in self._served:
             yield from served.problems()
 
-    def further_classes(self) -> set[str]:
-        """Return the classes of the published teacher or experts."""
-        ask = self._ask
-        names = () if ask is None else (ask.teacher,) if ask.teacher else ask.experts
-        return {each for name in names for each in _classes_of(self.models.manifest(name))}
-
     def offered(self) -> frozenset[tuple[str, str, bool]]:
         """Return the parts of this device's offers whose change other devices must learn at once."""
         offers = (served.offer() for served in self._served)

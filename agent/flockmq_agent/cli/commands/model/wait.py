@@ -4,6 +4,9 @@ A device is counted if the model, or each stage of it that the device runs, is `
 manifest. Manifest and statuses are retained, so none is missed. If another version is published meanwhile, the wait
 continues for the new version. The wait ends early if a device has rejected the version and no device is still adopting
 it.
+
+Devices that only read the model's results check each version against their rules, commands and inputs. The wait prints
+what they find.
 """
 
 from __future__ import annotations
@@ -12,11 +15,15 @@ import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import progress
-from flockmq_agent.cli.output.text import printable
+from flockmq_agent.cli.output.text import print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
+from flockmq_agent.contract.local_topics import READERS_TOPIC
+from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, decode
+from flockmq_agent.contract.payloads.problem import READER
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
 from flockmq_broker.api.security import (
@@ -27,6 +34,8 @@ from flockmq_broker.api.security import (
 from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.inference.models.manifest import Manifest
 
@@ -36,6 +45,8 @@ __all__ = ["wait_for_version"]
 GIVE_UP_S: Final = 5.0
 """Grace period after a rejection, for other devices to report that they are adopting the version. The value is an
 estimate, not measured."""
+READERS_S: Final = 6.0
+"""How long the verdict of a reading device may take: it is sent at once, and if that is lost, again within 5 s."""
 ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "testing"}
 """The states from which a device may still come to run the version, each with its display text."""
 
@@ -50,12 +61,21 @@ class _Rollout:
         """Digest of the encoded manifest."""
         self._statuses: dict[tuple[str, str], ModelStatus] = {}
         """The statuses of all models and stages, by device and name."""
+        self._readers: dict[str, Resources] = {}
+        """The newest resources of each device."""
 
     def update(self, topic: str, payload: bytes) -> None:
         """Store a received value; invalid ones are ignored."""
         kind = classify(topic).name
         try:
-            if kind == "model":
+            if topic == READERS_TOPIC:
+                self._readers = (
+                    msgspec.json.decode(payload, type=dict[str, Resources]) | self._readers
+                )
+            elif kind == "resources":
+                if isinstance(resources := decode(kind, payload), Resources):
+                    self._readers[parse(topic)["device"]] = resources
+            elif kind == "model":
                 data = manifest_in(read_envelope(payload))
                 self.manifest, self.digest = read_manifest(data), sha256_of(data)
             elif kind == "model-status":
@@ -63,7 +83,7 @@ class _Rollout:
                 if isinstance(status, ModelStatus):
                     ids = parse(topic)
                     self._statuses[ids["device"], ids["name"]] = status
-        except (ManifestSignatureError, InvalidManifestError, PayloadInvalid):
+        except (ManifestSignatureError, InvalidManifestError, PayloadInvalid, msgspec.DecodeError):
             pass
 
     @property
@@ -81,6 +101,23 @@ class _Rollout:
     def running(self) -> set[str]:
         """Return the devices that run the published version."""
         return {device for device, status in self._current_statuses() if status.state == "active"}
+
+    def unchecked(self) -> list[str]:
+        """Return the devices that read the model's results, and have not yet judged the published version."""
+        counter = self.manifest.counter if self.manifest is not None else 0
+        readers = sorted(self._readers.items())
+        return [device for device, each in readers if each.reads.get(self._name, counter) < counter]
+
+    def warnings(self) -> Iterator[str]:
+        """Describe each reader that the published version does not serve."""
+        unchecked = self.unchecked()
+        for device, resources in sorted(self._readers.items()):
+            if device in unchecked:
+                yield f"{device} reads this model, and has not checked this version yet; see `flockmq status`"
+                continue
+            for each in resources.problems:
+                if each.kind == READER and each.about.partition("/")[0] in {self._name, "+"}:
+                    yield printable(f"{device}: {each.what}: {each.why}; {each.do}")
 
     def check_manifest(self, digest: str) -> None:
         """Raise `ModelUnusable` if the published manifest has another digest. An empty `digest` matches any."""
@@ -138,6 +175,7 @@ async def wait_for_version(
     """
     rollout = _Rollout(name)
     async with connect(target) as client:
+        await client.subscribe(READERS_TOPIC, "flock/v1/+/resources/+")
         await client.subscribe(f"flock/v1/+/model/{name}", "flock/v1/+/model-status/+/+")
         try:
             with progress(lambda: rollout.describe(name, devices)):
@@ -146,14 +184,21 @@ async def wait_for_version(
                 async with asyncio.timeout_at(until_s) as limit:
                     async for message in client.messages:
                         rollout.update(message.topic, message.payload)
-                        running = len(rollout.running())
-                        if running >= devices:
-                            rollout.check_manifest(manifest)
-                            return running
+                        if len(rollout.running()) >= devices:
+                            if not rollout.unchecked():
+                                break
+                            until_s = min(until_s, clock() + READERS_S)
+                        elif classify(message.topic).name == "resources":
+                            continue  # they keep coming, and must not prolong the grace period
                         give_up_at_s = clock() + GIVE_UP_S if rollout.has_failed() else until_s
                         limit.reschedule(min(until_s, give_up_at_s))
         except TimeoutError:
             pass
+    for warning in rollout.warnings():
+        print_line(f"warning: {warning}")
+    if (running := len(rollout.running())) >= devices:
+        rollout.check_manifest(manifest)
+        return running
     published = rollout.manifest
     version = f"version {printable(published.version)}" if published else "no version"
     raise ModelUnusable(

@@ -40,6 +40,7 @@ from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.content import content_of, read_model
 from flockmq_agent.inference.models.manifest import (
     EXPECTED_MAX,
+    LABELS_MAX,
     TENSOR_NAME_MAX,
     TENSOR_NAMES_MAX,
     Draft,
@@ -328,12 +329,18 @@ def tensors_of(backend: Backend) -> Tensors:
                 shape=each.shape,
                 dtype="float32" if each.is_float else each.dtype,
                 open=each.open,
+                labels=each.labels if _can_be_listed(each.labels) else msgspec.UNSET,
             )
             for each in tensors
         )
         for tensors in (backend.inputs, backend.outputs)
     )
     return Tensors(inputs=inputs, outputs=outputs)
+
+
+def _can_be_listed(labels: Sequence[str]) -> bool:
+    """Return whether there are labels, and a manifest has room for them."""
+    return 0 < len(labels) <= LABELS_MAX and max(map(len, labels)) <= TENSOR_NAME_MAX
 
 
 def tensor_of(name: str, info: TensorInfo) -> Tensor:

@@ -284,8 +284,8 @@ class ServedModel:
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield what is wrong with the results of a last stage."""
-        if self._has_published and self._results is not None and self._answered is not None:
-            yield from self._results.problems(self._answered.outputs)
+        if self._has_published and self._results is not None:
+            yield from self._results.problems()
 
     async def run_named(
         self, inputs: Mapping[str, Array], due_s: float

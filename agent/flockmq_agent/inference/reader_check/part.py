@@ -1,0 +1,123 @@
+"""Reports each rule, command and input that names a class or an output which a model's published version lacks.
+
+A trial knows only the readers of its own device, and a class that a result does not list counts as 0. So a rule on
+another device would fall silent without a trace. Every device has the manifests, and checks its own readers here.
+
+A device publishes its verdict as soon as a manifest arrives, with that manifest's counter. `flockmq model publish
+--wait-for` waits for these verdicts, and prints them.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_agent.contract.limits import MODELS_READ_MAX
+from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, READER
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ResourcesChangedEvent
+from flockmq_agent.core.parts.protocols import HasInputPaths
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.core.problems.problem_list import problem_of
+from flockmq_agent.inference.offload.published_models import PublishedModels
+from flockmq_agent.inference.readers import describe_lack, paths_in
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.inference.models.manifest import Manifest
+
+__all__ = ["ReaderCheckPart"]
+
+
+class ReaderCheckPart(Part):
+    """The readers of a device that has a path into results, or that runs a model."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._world, self._emit = context.world, context.parts.emit
+        self._published = PublishedModels(context.here)
+        inference = context.parts.find(HasInputPaths)
+        inputs = inference.input_paths() if inference is not None else ()
+        paths = [*paths_in(context.config), *((who, path, None) for who, path in inputs)]
+        self._readers = [each for each in paths if each[1].kind == "inference"]
+        self._checked: object = None
+        """The manifests and advisers for which `_findings` holds. Thousands of classes take milliseconds to check."""
+        self._findings: list[ProblemFinding] = []
+
+    def listens(self) -> Listeners:
+        return {"model": lambda *_: self._emit(ResourcesChangedEvent())} if self._readers else {}
+
+    def problems(self) -> list[ProblemFinding]:
+        if not self._readers:
+            return []
+        manifests, advisers = self._manifests(), self._advisers()
+        if (manifests, advisers) != self._checked:
+            self._checked = manifests, advisers
+            self._findings = list(self._check(manifests, advisers))
+        return self._findings
+
+    def resources(self, resources: Resources) -> Resources:
+        if not self._readers:
+            return resources
+        # The device's list of problems is up to a second old, so it may be about the version before.
+        listed = {each.about: each for each in resources.problems if each.kind == READER}
+        own = [
+            problem_of(each, listed[each.about].for_s if each.about in listed else 0)
+            for each in (found._replace(device=self._world.device) for found in self.problems())
+        ]
+        others = [each for each in resources.problems if each.kind != READER]
+        room = max(1, PROBLEMS_SENT_MAX - len(others))
+        named = {path.name for _, path, _ in self._readers}
+        reads = dict.fromkeys(sorted(named - {"+"}), 0) | {
+            name: each.counter for name, each in self._manifests().items() if named & {name, "+"}
+        }
+        return msgspec.structs.replace(
+            resources,
+            problems=(*own[:room], *others)[:PROBLEMS_SENT_MAX],
+            reads=dict([*reads.items()][:MODELS_READ_MAX]),
+        )
+
+    def _manifests(self) -> dict[str, Manifest]:
+        found = {name: self._published.manifest(name) for name in self._published}
+        return {name: each for name, each in found.items() if each is not None}
+
+    def _advisers(self) -> set[tuple[str, str]]:
+        """Return the pairs of a model and a teacher or expert that some device asks beside it."""
+        return {
+            (model, adviser)
+            for heard in self._world.snapshot().resources.values()
+            for model, advisers in heard.message.consults.items()
+            for adviser in advisers
+        }
+
+    def _check(
+        self, manifests: dict[str, Manifest], advisers: set[tuple[str, str]]
+    ) -> Iterator[ProblemFinding]:
+        """Yield a problem for each reader that no model serves which its path matches."""
+        for who, path, equals in self._readers:
+            lacks = {}
+            for name in manifests.keys() if path.name == "+" else manifests.keys() & {path.name}:
+                further = [
+                    each
+                    for other, manifest in manifests.items()
+                    if (name, other) in advisers
+                    for output in manifest.results
+                    for each in output.classes
+                ]
+                lacks[name] = describe_lack(path.field, equals, manifests[name].results, further)
+            if lacks and all(lacks.values()):
+                name = min(lacks)
+                value = "" if equals is None else f" = {equals}"
+                yield ProblemFinding(
+                    READER,
+                    f"{who} reads {path.field}{value}, which model {name} does not give in version "
+                    f"{manifests[name].version}",
+                    lacks[name], "correct it in device.toml, or publish a version that has it",
+                    about=f"{path.name}/{who}/{path.field}",
+                )  # fmt: skip
