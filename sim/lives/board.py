@@ -12,6 +12,7 @@ from sim.devices.disk import Disk
 from sim.devices.machines import Process
 from sim.devices.releases import PRESENT
 from sim.devices.tcp import PORT
+from sim.lives.agents import AgentClient
 from sim.lives.programs import OrderReader, Turnstile
 from sim.lives.system import TLS_PORT
 from sim.lives.view import origins_reported_missing, written_values
@@ -125,6 +126,13 @@ class Board:
     async def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
         """Publish at QoS 1, and wait for the acknowledgement."""
         await self.process.spawn(self.device.publish(topic, payload, qos=1, retain=retain))
+
+    async def connect_agent(self, *operations: tuple[str, bytes]) -> AgentClient:
+        """Start an agent, and return once it has sent its operations."""
+        client = AgentClient(operations)
+        await self.process.spawn(self._fleet.network.connect(self.machine.address, lambda: client))
+        await client.has_sent.wait()
+        return client
 
     def back_up(self) -> None:
         """Copy the disk of the stopped device."""

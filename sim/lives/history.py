@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
+    from sim.lives.agents import SetOperation
     from sim.lives.view import Key, View
 
 __all__ = ["History", "Holdings", "Write"]
@@ -45,6 +46,8 @@ class History:
         """Oldest first."""
         self.orders: dict[int, Write] = {}
         """The messages that are not retained, by their number."""
+        self.set_operations: dict[Key, list[SetOperation]] = defaultdict(list)
+        """By element, oldest first."""
 
     def write_of(self, key: Key, value: object) -> Write | None:
         """Return the newest write of a value."""

@@ -6,6 +6,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
+from sim.lives.agents import allowed_presence
 from sim.lives.view import Key, disagreements, reading_ages_s, whole_view
 
 if TYPE_CHECKING:
@@ -71,6 +72,7 @@ class Judge:
                     yield Finding("differs", key, boards, shown)
         if all_agree:
             yield from self._false_alarms()
+        yield from self._wrong_elements()
         yield from self._wrong_ages()
         yield from self._missing_orders()
 
@@ -109,6 +111,13 @@ class Judge:
         for board in self._views:
             for problem in board.read(disagreements):
                 yield Finding("false", Key("status", board.name), [board], problem)
+
+    def _wrong_elements(self) -> Iterator[Finding]:
+        for element, operations in self._history.set_operations.items():
+            for board, view in self._views.items():
+                if (element in view) not in allowed_presence(operations, view):
+                    verdict, verb = ("back", "has") if element in view else ("lost", "lacks")
+                    yield Finding(verdict, element, [board], f"{board.name} {verb} it")
 
     def _wrong_ages(self) -> Iterator[Finding]:
         for board, view in self._views.items():

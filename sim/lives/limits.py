@@ -133,7 +133,7 @@ _OF_WRITES: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
     ),
 }
 """By its description: the check to which a limit applies, and its condition."""
-_RETAINED: Final = "retained", "count", "setting", "hall", "model", "state", "zones", "topic"
+_RETAINED: Final = "retained", "count", "set", "setting", "hall", "model", "state", "zones", "topic"
 _OF_EARLIER_RELEASES: Final[dict[str, tuple[tuple[str, ...], Callable[[_MixedCase], bool]]]] = {
     "an earlier release repairs no readings": (("reading",), _MixedCase.lacks_repair),
     "an earlier release has lost its disk": (("count", "order"), _MixedCase.follows_lost_disk),

@@ -12,7 +12,7 @@ from sim.devices.releases import PRESENT, WITH_AGENT, release
 from sim.devices.simulation import chosen
 from sim.lives.check import check
 from sim.lives.fleet import DAY_S, Fleet, run_fleet
-from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, WRITES, Step, draw_steps
+from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, OPERATIONS, WRITES, Step, draw_steps
 from sim.lives.view import KINDS
 from sim.randomness import stream
 
@@ -71,7 +71,7 @@ def simulate(options: Options) -> Result:
         raise ValueError("a fleet needs at least two devices, and a release")
     steps = draw_steps(options.seed)
     if options.faults != "swarm":
-        named = chosen(options.faults, [*WRITES, *EVENTS, CHECK], "step")
+        named = chosen(options.faults, [*WRITES, *OPERATIONS, *EVENTS, CHECK], "step")
         steps = [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
     result, random = Result(options, steps), stream(options.seed, "fleet")
     level = logging.INFO if options.log else logging.WARNING

@@ -9,7 +9,7 @@ from sim.lives.check import LIMIT
 from sim.lives.fleet import DAY_S
 from sim.lives.limits import LIMITS
 from sim.lives.simulation import simulate
-from sim.lives.steps import EVENTS, WRITES
+from sim.lives.steps import EVENTS, OPERATIONS, WRITES
 from sim.lives.view import KINDS
 from sim.runs.report import VIOLATIONS_SHOWN
 from sim.runs.simulator import Simulator
@@ -23,7 +23,7 @@ __all__ = ["LIVES"]
 
 SHRINK_RUNS_MAX: Final = 30
 """Enough to try each kind of step of a life, and then some single steps."""
-MUST_HAPPEN: Final = [kind for kind in (*WRITES, *EVENTS) if kind != "upgrade"]
+MUST_HAPPEN: Final = [kind for kind in (*WRITES, *OPERATIONS, *EVENTS) if kind != "upgrade"]
 """An upgrade needs several releases."""
 
 
@@ -31,7 +31,10 @@ def _smaller(result: Result) -> Iterator[Options]:
     """Yield options that each leave out all steps of a kind, or one step."""
     steps, judged = result.steps, result.violations[0].guarantee.partition("-")[0]
     checks = judged if judged in KINDS else "none"
-    kinds = ([each for each in steps if each.startswith(f"{kind}.")] for kind in (*WRITES, *EVENTS))
+    kinds = (
+        [each for each in steps if each.startswith(f"{kind}.")]
+        for kind in (*WRITES, *OPERATIONS, *EVENTS)
+    )
     for left_out in [
         *(each for each in kinds if len(each) > 1),
         *([each] for each in reversed(steps)),

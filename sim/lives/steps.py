@@ -5,6 +5,8 @@ Each step has its own source of randomness, so that the others stay much the sam
 
 from __future__ import annotations
 
+import asyncio
+import json
 import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -13,10 +15,11 @@ from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
 from sim.devices.releases import PRESENT
+from sim.lives.agents import SetOperation
 from sim.lives.board import UNSTORED_S
 from sim.lives.history import Write
 from sim.lives.programs import ORDERS
-from sim.lives.view import COUNT_BASE, PREFIX, Key
+from sim.lives.view import AGENT_BASE, AGENT_COUNTER, COUNT_BASE, PREFIX, Key, written_values
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
     from sim.lives.board import Board, Image
     from sim.lives.fleet import Fleet
 
-__all__ = ["CHECK", "EVENTS", "WRITES", "Step", "draw_steps"]
+__all__ = ["CHECK", "EVENTS", "OPERATIONS", "WRITES", "Step", "draw_steps"]
 
 T = TypeVar("T")
 
@@ -39,6 +42,9 @@ WRITES: Final = {
     "hall": 1,
     "model": 1,
 }
+OPERATIONS: Final = {"add": 3, "insert": 4, "erase": 3, "race": 1, "interrupt": 1}
+"""What agents do: add to a counter, add to a set, remove from it, both at once on the two sides of a split, or one
+of these while their device dies."""
 EVENTS: Final = {
     "off": 2,
     "on": 2,
@@ -72,6 +78,15 @@ BOARDS_MAX: Final = 5
 TOPICS: Final = 5
 COUNT_PLACES: Final = 10
 """The counts that share a counter. A device refuses an amount above a million."""
+OPERATIONS_SHARE: Final = 0.6
+"""The share of the other steps that an operation follows."""
+ELEMENTS: Final = "jobs/dig", "jobs/dig", "jobs/fetch", "docks/north"
+"""Few, so that the two sides of a split often change the same one."""
+ID_SHARE: Final = 0.5
+"""The share of additions that have an id, and are sent twice."""
+ACKNOWLEDGED_S: Final = 30.0
+DEATH_S: Final = 0.0, 0.0005, 0.001, 0.002, 0.005, 0.02
+"""How long after an agent has sent its operation the device may die."""
 LEAF_SHARE: Final = 0.35
 REPORTS_SHARE: Final = 0.4
 """The share of the weeks in which each board publishes so much that its disk drops its earlier messages."""
@@ -94,7 +109,13 @@ def draw_steps(seed: int) -> list[str]:
         kinds += [CHECK] * bool(number)
         for event in random.choices(events, [EVENTS[each] for each in events], k=EVENTS_IN_ROUND):
             kinds += [event, *writes(random.randint(1, 4))]
-    return [f"{kind}.{number}" for number, kind in enumerate(kinds, 1)]
+    steps, agents = [], stream(seed, "agents")
+    for number, kind in enumerate(kinds, 1):
+        steps.append(f"{kind}.{number}")
+        if agents.random() < OPERATIONS_SHARE:
+            (operation,) = agents.choices(list(OPERATIONS), list(OPERATIONS.values()))
+            steps.append(f"{operation}.{number}")
+    return steps
 
 
 class _ImpossibleError(Exception):
@@ -107,6 +128,7 @@ class Step:
     def __init__(self, fleet: Fleet, seed: int, name: str) -> None:
         self._fleet, self._office, self._name = fleet, fleet.office, name
         self._random, self._reports = stream(seed, name), stream(seed, f"{name} reports")
+        self._agents = stream(seed, f"{name} agents")
 
     async def run(self) -> None:
         """Take the step if it is possible, and pause."""
@@ -159,7 +181,7 @@ class Step:
 
     async def _count(self, board: Board | None = None) -> None:
         board = board or self._running()
-        counted = sum(each.kind == "count" for each in self._fleet.history.writes)
+        counted = sum(each.name.startswith("gate") for each in self._fleet.history.writes)
         name, place = f"gate-{counted // COUNT_PLACES}", counted % COUNT_PLACES
         board.turnstile.counts.put_nowait((name, COUNT_BASE**place))
         write = self._record(board, Key("count", f"{name}/{place}"), 1)
@@ -191,6 +213,80 @@ class Step:
         key, number = Key("model", "detector"), self._fleet.next_number()
         counter = await self._office.publish_model(operator, board, key.name, number)
         board.holdings[self._record(board, key, number, counter, operator)] = 0
+
+    # Operations of agents. Earlier releases take none, but must show their results.
+
+    async def _add(self, board: Board | None = None, *, dies: bool = False) -> None:
+        board, fleet = board or self._with_operations(), self._fleet
+        counted = sum(each.name.startswith(AGENT_COUNTER) for each in fleet.history.writes)
+        name, place = f"{AGENT_COUNTER}-{counted // COUNT_PLACES}", counted % COUNT_PLACES
+        write = self._record(board, Key("count", f"{name}/{place}"), 1)
+        amount, has_id = AGENT_BASE**place, dies or self._agents.random() < ID_SHARE
+        payload = json.dumps({"amount": amount, "id": counted} if has_id else amount).encode()
+        operation = f"count/{name}/add", payload
+        death = await self._operate(board, write, operation, dies=dies)
+        # Neighbours may have what a power cut has taken from the disk, together with its id.
+        if has_id and (death != "power" or board.holdings.get(write) == 0):
+            self._tell("the agent repeats its addition")
+            await self._operate(board, write, operation)
+
+    async def _insert(self, board: Board | None = None, *, dies: bool = False) -> None:
+        await self._change_set(board or self._with_operations(), "add", dies=dies)
+
+    async def _erase(self, board: Board | None = None, *, dies: bool = False) -> None:
+        await self._change_set(board or self._with_operations(), "remove", dies=dies)
+
+    async def _interrupt(self) -> None:
+        await self._agents.choice([self._add, self._insert, self._erase])(dies=True)
+
+    async def _race(self) -> None:
+        one, element = self._with_operations(), self._agents.choice(ELEMENTS)
+        other = self._with_operations(but=one)
+        await self._change_set(one, "add", element)
+        await self._pause()
+        self._cut_off(one)
+        for board, verb in self._agents.sample([(one, "add"), (other, "remove")], 2):
+            await self._change_set(board, verb, element)
+        self._fleet.heal(one)
+
+    async def _change_set(
+        self, board: Board, verb: str, chosen: str = "", *, dies: bool = False
+    ) -> None:
+        history, element = self._fleet.history, Key("set", chosen or self._agents.choice(ELEMENTS))
+        name, _, text = element.name.partition("/")
+        witness = f"seen-{sum(map(len, history.set_operations.values()))}"
+        self._tell(f"{verb} {element.name} at {board.name}")
+        write = self._record(board, Key("set", f"{name}/{witness}"), 1)
+        before = frozenset(board.read(written_values))
+        operations = (f"set/{name}/{verb}", text.encode()), (f"set/{name}/add", witness.encode())
+        await self._operate(board, write, *operations, dies=dies)
+        after = None if dies else frozenset(board.read(written_values))
+        operation = SetOperation(element, write.key, verb == "add", before, after)
+        history.set_operations[element].append(operation)
+
+    async def _operate(
+        self, board: Board, write: Write, *operations: tuple[str, bytes], dies: bool = False
+    ) -> str:
+        """Send operations, and note whether they are acknowledged. Return how the device has died, if it `dies`."""
+        client, death = await board.connect_agent(*operations), ""
+        if dies:
+            await asyncio.sleep(self._agents.choice(DEATH_S))
+        else:
+            async with asyncio.timeout(ACKNOWLEDGED_S):
+                await client.is_acknowledged.wait()
+        if client.is_acknowledged.is_set():
+            board.holdings[write] = 0
+        else:
+            self._fleet.ledger.counts["unacknowledged"] += 1
+        if dies:
+            self._tell(f"{board.name} ends ({(death := self._agents.choice(['kill', 'power']))})")
+            await board.end(death)
+            await self._start(board)
+        return death
+
+    def _with_operations(self, but: Board | None = None) -> Board:
+        others = (each for each in self._fleet.running if each is not but)
+        return self._pick(each for each in others if each.release.name == PRESENT)
 
     # Power, network and time.
 
@@ -355,6 +451,9 @@ class Step:
                 [self.send_order, self._retain, self._count, self._reading], 3
             ):
                 await write(board)
+            if board.release.name == PRESENT:
+                for operation in self._agents.sample([self._add, self._insert, self._erase], 2):
+                    await operation(board)
             await self._fleet.wait(self._pick([0.3, 1.5, 1.5, 1.5, 18]))
         self._tell(f"{board.name} is connected")
         self._fleet.heal(board)

@@ -9,9 +9,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from flockmq_agent.device import Device
 
 __all__ = [
+    "AGENT_BASE",
+    "AGENT_COUNTER",
     "COUNT_BASE",
     "KINDS",
     "PREFIX",
@@ -31,6 +35,7 @@ KINDS: Final = (
     "retained",
     "order",
     "count",
+    "set",
     "reading",
     "setting",
     "hall",
@@ -43,6 +48,9 @@ KINDS: Final = (
 """The kinds of keys."""
 COUNT_BASE: Final = 4
 """The n-th count adds COUNT_BASE ** n. So the n-th digit of the total tells how often it was counted."""
+AGENT_COUNTER: Final = "stock"
+AGENT_BASE: Final = -4
+"""The base of the counters whose names begin with AGENT_COUNTER. Every second addition subtracts."""
 
 
 class Key(NamedTuple):
@@ -71,10 +79,19 @@ def written_values(device: Device) -> View:
         view[Key("hall", "map")] = round(hall.shelves[0].height_m * 100)
         view[Key("hall", "is confirmed")] = hall.is_confirmed
     for name, total in world.counts.items():
-        for place in range(total.bit_length()):
-            if times := total // COUNT_BASE**place % COUNT_BASE:
+        base = AGENT_BASE if name.startswith(AGENT_COUNTER) else COUNT_BASE
+        for place, times in enumerate(_digits(total, base)):
+            if times:
                 view[Key("count", f"{name}/{place}")] = times
+    for name, elements in world.tasks.items():
+        view |= {Key("set", f"{name}/{element}"): 1 for element in elements}
     return view
+
+
+def _digits(total: int, base: int) -> Iterator[int]:
+    for _ in range(total.bit_length() + 1):
+        yield (digit := total % abs(base))
+        total = (total - digit) // base
 
 
 def whole_view(device: Device) -> View:

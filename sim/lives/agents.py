@@ -1,0 +1,83 @@
+"""Agents, which send operations on counters and sets as MQTT clients, and what their operations must lead to.
+
+The n-th addition to a counter has the amount (-4) ** n, so the n-th digit of the total tells how often it was counted.
+
+An operation on a set comes together with a *witness*: the addition of an element that no other operation names. A
+device that shows the witness has seen the operation. So the specification of an observed-remove set can be checked from
+outside, without dots or contexts: an element is present if the device has seen an addition of it that none of the
+removals that it has seen had observed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, cast
+
+from flockmq_broker.mqtt import packets
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Sequence
+
+    from sim.lives.view import Key
+
+__all__ = ["AgentClient", "SetOperation", "allowed_presence"]
+
+LOCAL: Final = "local/flockmq/"
+
+
+class AgentClient(asyncio.Protocol):
+    """A client that publishes some operations at QoS 1, in one segment."""
+
+    def __init__(self, operations: Sequence[tuple[str, bytes]]) -> None:
+        self._operations, self._acknowledgements = operations, 0
+        self._parser = packets.PacketParser()
+        self.has_sent, self.is_acknowledged = asyncio.Event(), asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Begin a clean session."""
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.write(packets.encode_connect("agent", 0))
+
+    def data_received(self, data: bytes) -> None:
+        """Publish, and count the acknowledgements."""
+        for kind, _, _ in self._parser.packets(data):
+            if kind == packets.CONNACK:
+                self._transport.write(
+                    b"".join(
+                        packets.encode_publish(LOCAL + topic, payload, 1, packet_id=number)
+                        for number, (topic, payload) in enumerate(self._operations, 1)
+                    )
+                )
+                self.has_sent.set()
+            elif kind == packets.PUBACK:
+                self._acknowledgements += 1
+        if self._acknowledgements == len(self._operations):
+            self.is_acknowledged.set()
+            self._transport.close()
+
+
+@dataclass(frozen=True, slots=True)
+class SetOperation:
+    """An addition or a removal that an agent has sent."""
+
+    element: Key
+    witness: Key
+    is_addition: bool
+    observed: frozenset[Key]
+    """All that the device showed before it got the operation."""
+    maybe_observed: frozenset[Key] | None
+    """All that it showed afterwards; None if it has ended before."""
+
+
+def allowed_presence(operations: Sequence[SetOperation], shown: Container[Key]) -> set[bool]:
+    """Return whether an element may be present and whether it may be absent, given the witnesses that are shown."""
+    seen = [each for each in operations if each.witness in shown]
+    additions = {each.witness for each in seen if each.is_addition}
+    surely_left = maybe_left = additions
+    for removal in (each for each in seen if not each.is_addition):
+        if removal.element in removal.observed:
+            maybe_left = maybe_left - removal.observed
+        earlier = {each.witness for each in operations[: operations.index(removal)]}
+        surely_left = surely_left - (removal.maybe_observed or earlier)
+    return {bool(surely_left), bool(maybe_left)}
