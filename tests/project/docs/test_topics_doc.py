@@ -4,11 +4,16 @@ tests/project/docs/test_tutorial.py compares the payloads with those of running 
 """
 
 import json
+import re
 
 import msgspec
 import pytest
 
+from flockmq.fleet import Fleet
+from flockmq_agent.contract import limits
 from flockmq_agent.contract.messages import CLASSES, decode
+from flockmq_agent.contract.operations import read_operation
+from flockmq_agent.device import Device
 from flockmq_agent.fleet.sites.messages import SubscriptionInterest
 from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.node.claims import CommandsClaim
@@ -18,6 +23,8 @@ from tests.project.docs.pages import blocks, section, topic_heading
 ROWS = [row for row in TABLE if row.pattern.startswith("flock/")]
 WITHOUT_EXAMPLE = {"picture", "chunk", "outdone", "unconfirmed-setting"}
 """Two are binary, and the others have the payload of another topic."""
+REPLICAS = {"count", "outdone-count", "task"}
+"""Users send operations instead, so the protocol has these payloads."""
 OTHER_TYPES = {"bridge": Claim, "commands": CommandsClaim, "wanted": SubscriptionInterest}
 
 
@@ -66,7 +73,8 @@ def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
     assert section("topics.md", topic_heading(row)).lstrip().startswith("Sent ")
     if row.name in WITHOUT_EXAMPLE:
         return
-    (example,) = blocks("topics.md", topic_heading(row))
+    page = "docs/developers/protocol.md" if row.name in REPLICAS else "topics.md"
+    (example,) = blocks(page, topic_heading(row))
     fields = json.loads(example.text).keys()
     if row.name in OTHER_TYPES:
         message = msgspec.json.decode(example.text, type=OTHER_TYPES[row.name])
@@ -74,3 +82,15 @@ def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
     elif row.name in CLASSES:
         message = decode(row.name, example.text.encode())
         assert row.name in {"sensor", "model"} or fields <= set(message.__struct_fields__)
+
+
+def test_operations_have_the_payloads_methods_and_limits_that_the_page_names():
+    text = section("topics.md", "Operations of agents")
+    rows = re.findall(r"(?m)^\| `(\S+)` \| (.+) \| ?`?(\w*)`? \|$", text)
+    assert len(rows) == 8
+    for topic, payloads, method in rows:
+        for payload in re.findall(r"`(.+?)`|empty", payloads):
+            read_operation("local/flockmq/" + re.sub(r"{\w+}", "a", topic), payload.encode())
+        assert not method or (hasattr(Device, method) and hasattr(Fleet, method))
+    for limit in "REPORTED_OBSTACLES", "COUNTERS_WRITTEN", "AMOUNT", "TASKS", "AGENTS":
+        assert f"| {getattr(limits, f'{limit}_MAX'):,} |" in text

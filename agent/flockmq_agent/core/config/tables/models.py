@@ -23,9 +23,13 @@ class ModelConfig(ConfigTable, frozen=True):
     Most models need `inputs` in place of `features` and `options`. It gives each input of the model a path as in
     `[[rule]]`, one of the tables of inputs, or a list of them: `inputs.X = ["sensor/pump/motor/rms", { value = 1 }]`.
 
-    The model gives no result while a value is missing or too old. Unwatched ground is not empty, so it gives none on
-    the count of an unwatched zone, unless it also takes the zone's `watched`. It gives none on `nearest` while the
-    map has no observer, unless it also takes a `watched` or a grid.
+    The model gives no result while a value is missing or too old. Emptiness is a value: no obstacle gives `nearest`
+    rows of zeros, and a counter or set that nobody has written gives 0. A model that takes only counters, sets,
+    settings, retained values and who is alive runs at each change, and once a second.
+
+    Unwatched ground is not empty, so the model gives no result on the count of an unwatched zone, unless it also takes
+    the zone's `watched`. `nearest` needs a living observer once one has scanned the map, and always on a device with
+    commands, unless the model also takes a `watched` or a grid.
 
     A model with inputs from the map runs five to ten times a second, and at once for news on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.

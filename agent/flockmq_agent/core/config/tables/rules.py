@@ -53,7 +53,13 @@ class RuleConfig(ConfigTable, frozen=True):
     - `sensor/pump/motor/rms` is the field `rms` of the reading `motor` of the device `pump`.
     - `sensor/+/+/zones.till.person` is a nested field, and `inference/+/vibration/forecast.0` an item of a list.
     - `status/+/state`, `resources/+/temperature_c` and `hourly/shop/visitors/count` are fields of other topics.
-    - `count/entry` is the total of a count over all devices.
+    - `count/entry` is the total of a counter over all devices, and 0 if nothing was counted.
+    - `set/tasks/size` is the number of elements in a set, and `set/tasks/has.dig` says whether `dig` is one.
+    - `alive/devices/size` and `alive/agents/size` count those that are up, this device included.
+      `alive/devices/has.r2` and `alive/agents/has.r2/driver` ask for one of them.
+    - `setting/speed` is the value of a setting, and `setting/limits/max` a field of one.
+    - `retained/swarm/speed` is the retained value on the topic `swarm/speed`, and `retained/swarm/goal#x` the field `x`
+      of that on `swarm/goal`.
     - `floor/hall/zones.press.count` counts the objects in a zone, and has no value while the zone is not watched.
       `at_least` counts the known objects even then, and `watched` is a boolean. For one kind, write
       `zones.press.person`, `zones.press.person.at_least` or `zones.press.person.watched`.
