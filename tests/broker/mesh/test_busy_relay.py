@@ -23,6 +23,7 @@ def send(radio, seconds, qos, *, pauses):
         network.run(PERIOD_MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [0, 1])
 def test_traffic_leaves_an_overloaded_relay_within_seconds(qos):
     radio = Radio(ar=100, rb=100, ad=100, db=100)

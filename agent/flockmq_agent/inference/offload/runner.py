@@ -313,8 +313,7 @@ class JobRunner:
         except PrivacyRefusedError:
             raise
         except JobRefusedError as refusal:
-            # A busy worker only sheds load, unless it runs another model, which this device cannot replace.
-            if refusal.failure != "busy" or job.adapter is not None:
+            if refusal.failure != "busy" or alone:  # otherwise it only sheds load to the others
                 self._note_miss(device, offer.name, offer.version, refusal)
             raise
         except asyncio.CancelledError:

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.core.interfaces.features import KnowsDoubt
-from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.fields import (
     OffloadedModelStatus,
     OffloadingStatus,
@@ -31,7 +30,6 @@ from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.fleet_models import SharedModels
-from flockmq_agent.inference.offload.other_models.class_mapping import comparable_name
 from flockmq_agent.inference.offload.other_models.consultant import Consultant
 from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
 from flockmq_agent.inference.offload.privacy import FILE, Privacy, PrivacyBudget
@@ -65,6 +63,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
     from flockmq_agent.core.interfaces.features import Features, InputOrigin
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.models.manager import DeviceModels
@@ -157,8 +156,7 @@ class OffloadManager:
         yield from (miss.problem for miss in self.runner.lasting_misses())
         yield from stage_problems(self._config)
         if self._consultant is not None:
-            yield from self._consultant.problems()
-        yield from self._teacher_problems()
+            yield from self._consultant.problems(self._manifest())
         if self._stage_inputs is not None:
             yield from self._stage_inputs.problems()
         for served in self._served:
@@ -196,7 +194,14 @@ class OffloadManager:
             features: The model's features, which may provide an uncertainty measure.
             picture: Returns the picture behind the input that was just filled, if it is one.
         """
-        self._consultant = consultant = Consultant(ask, self.runner, self.helpers, self._interfaces)
+        self._consultant = consultant = Consultant(
+            ask,
+            self.runner,
+            self.helpers,
+            self._interfaces,
+            self.models.manifest,
+            Readers(self._config, self._main_name),
+        )
         plan: OffloadPlan
         if ask.stages:
             plan = StagedPlan(self.runner, ask.stages)
@@ -260,22 +265,6 @@ class OffloadManager:
         )
 
     # Internal.
-
-    def _teacher_problems(self) -> Iterator[ProblemFinding]:
-        """Yield a problem for each reader of a class that the student has, and the teacher lacks."""
-        teacher = self._ask.teacher if self._ask is not None else None
-        read = list(Readers(self._config, self._main_name).by_class()) if teacher else []
-        if teacher is None or not read:
-            return
-        known = set(map(comparable_name, _classes_of(self.models.manifest(teacher))))
-        own = _classes_of(self._manifest())
-        for who, name in read:
-            if known and name in own and comparable_name(name) not in known:
-                yield ProblemFinding(
-                    "model", f"{who} reads the class {name}, which the teacher {teacher} lacks",
-                    "its score is 0 whenever the teacher answers",
-                    "pack both models with the same name for it", about=f"{who}/teacher",
-                )  # fmt: skip
 
     def _pass_on(self, answer: TeacherAnswer) -> None:
         self.on_teacher_answer(answer)
@@ -389,8 +378,3 @@ class OffloadManager:
         except Exception:
             await client.stop()  # the supervisor restarts this task, which starts the client again
             raise
-
-
-def _classes_of(manifest: Manifest | None) -> tuple[str, ...]:
-    classes = manifest.usage.classes if manifest is not None else None
-    return classes.names() if classes is not None else ()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.usage import Classes
 
-__all__ = ["ClassMapping", "MappedScores", "class_mapping", "comparable_name"]
+__all__ = ["ClassMapping", "MappedScores", "class_mapping"]
 
 MAPPINGS_MAX: Final = 128
 """Number of cached mappings: two versions of each of the 64 experts that `[ask]` may name."""
@@ -44,6 +44,8 @@ class ClassMapping(NamedTuple):
     own_count: int
     further: tuple[tuple[int, str], ...]
     """The position and the name of each class that only the other model has."""
+    lacking: frozenset[str]
+    """The names of the own classes that the other model lacks."""
 
     @property
     def has_common_class(self) -> bool:
@@ -72,15 +74,16 @@ def class_mapping(own: Classes, other: Classes) -> ClassMapping:
     own_names, other_names = own.names(), other.names()
     unmatched: defaultdict[str, deque[int]] = defaultdict(deque)
     for at, name in enumerate(own_names):
-        unmatched[comparable_name(name)].append(at)
+        unmatched[_comparable(name)].append(at)
     positions = np.full(len(other_names), -1, np.intp)
     for at, name in enumerate(other_names):
-        if candidates := unmatched[comparable_name(name)]:
+        if candidates := unmatched[_comparable(name)]:
             positions[at] = candidates.popleft()
     further = tuple((at, name) for at, name in enumerate(other_names) if positions[at] < 0)
-    return ClassMapping(positions, len(own_names), further)
+    lacking = frozenset(own_names) - {own_names[at] for at in positions if at >= 0}
+    return ClassMapping(positions, len(own_names), further, lacking)
 
 
-def comparable_name(name: str) -> str:
+def _comparable(name: str) -> str:
     """Return a class name in a form in which `Great_White_Shark` equals `great white shark`."""
     return " ".join(name.replace("_", " ").casefold().split())

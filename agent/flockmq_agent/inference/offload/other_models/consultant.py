@@ -15,14 +15,17 @@ from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.inference.engine.usage import Classes
+    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
     from flockmq_agent.inference.offload.runner import InferenceJob, JobResult, JobRunner
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorkerSelector
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
+    from flockmq_agent.inference.readers import Readers
 
 __all__ = ["Consultant", "OtherAnswer"]
 
@@ -44,6 +47,8 @@ class Consultant:
         runner: Sends the requests.
         selector: Knows the helpers.
         interfaces: Tells what a helper's version takes and gives.
+        published: Returns the manifest of a model's published version, if there is one.
+        readers: What reads the results on this device.
     """
 
     def __init__(
@@ -52,11 +57,15 @@ class Consultant:
         runner: JobRunner,
         selector: RemoteWorkerSelector,
         interfaces: HelperInterfaces,
+        published: Callable[[str], Manifest | None],
+        readers: Readers,
     ) -> None:
         self._ask = ask
         self._runner = runner
         self._selector = selector
         self._interfaces = interfaces
+        self._published = published
+        self._readers = readers
         self._assumptions: dict[str, str] = {}
         """By model: what its last answer was assumed to mean, since its package does not say it."""
 
@@ -82,8 +91,18 @@ class Consultant:
         _, job = self._question(query, name, "gate")
         return (await self._runner.run(job._replace(here=1))).values().ravel()
 
-    def problems(self) -> Iterator[ProblemFinding]:
-        """Yield a note for each model whose answers cannot be checked against its package."""
+    def problems(self, own: Manifest | None) -> Iterator[ProblemFinding]:
+        """Yield the readers of a class that the teacher lacks, and the models whose packages leave something open."""
+        teacher = self._ask.teacher
+        ours, theirs = _classes_of(own), _classes_of(self._published(teacher) if teacher else None)
+        lacking = class_mapping(ours, theirs).lacking if ours and theirs else ()
+        for who, name in self._readers.by_class():
+            if name in lacking:
+                yield ProblemFinding(
+                    "model", f"{who} reads the class {name}, which the teacher {teacher} lacks",
+                    "its score is 0 whenever the teacher answers",
+                    "pack both models with the same name for it", about=f"{who}/teacher",
+                )  # fmt: skip
         for name, assumption in self._assumptions.items():
             if assumption:
                 yield ProblemFinding(
@@ -115,3 +134,7 @@ class Consultant:
         )
         result = InferenceResult(scores.output, int(step.ran_ms * 1e6), query.info, provenance)
         return OtherAnswer(result, scores.best)
+
+
+def _classes_of(manifest: Manifest | None) -> Classes | None:
+    return manifest.usage.classes if manifest is not None else None
