@@ -119,7 +119,6 @@ class Node(_Base, Startable):
 
     _DURABILITY: ClassVar[Durability] = Durability.POWER
     """Durability when a state folder is given. A temporary folder need not survive a power cut."""
-    _SEED: ClassVar[int | None] = None
 
     def __init__(
         self,
@@ -167,7 +166,6 @@ class Node(_Base, Startable):
                 tls=tls,
                 neighbours=neighbours,
                 durability=Durability.PROCESS if state is None else self._DURABILITY,
-                seed=self._SEED,
             )
             self._credentials: CredentialUpdater | None = None
             if tls is not None:

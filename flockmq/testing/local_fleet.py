@@ -46,10 +46,9 @@ COPIES_MAX: Final = 1_000
 
 
 class _Node(Node):
-    """A node that does not sync the disk, and makes the same random choices in each run."""
+    """A node that does not sync the disk."""
 
     _DURABILITY = Durability.PROCESS
-    _SEED = 1
 
 
 @dataclass

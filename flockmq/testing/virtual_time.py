@@ -1,7 +1,9 @@
 """Virtual time: when all tasks wait, the clock jumps to the next timer, so a minute passes in a moment.
 
-Sockets within the process work, since the loop reads them before each jump. While a thread of `asyncio.to_thread` is
-running, time passes no faster than real time. Other processes and threads are not waited for.
+Sockets within the process work, since the loop reads them before each jump. What flockmq itself would do in a thread
+runs in the loop and takes no time, so that runs are repeatable (`repeatable.py`). A program's own `asyncio.to_thread`
+gets a real thread, since it may wait for the loop. Until it returns, time passes no faster than real time. Other
+processes and threads are not waited for.
 """
 
 from __future__ import annotations
@@ -11,9 +13,12 @@ import math
 import selectors
 import time
 from contextlib import contextmanager
+from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
+from flockmq.testing.repeatable import Seed
 from flockmq_broker.api.node import WriteThread, background_sync
 
 if TYPE_CHECKING:
@@ -27,6 +32,7 @@ _BOOTED_NS: Final = 1_000 * 10**9
 """The monotonic clock at the start. It is not 0, which code may use to mean "never"."""
 _WALL_NS: Final = 1_800_000_000 * 10**9
 """The wall clock at the start, in January 2027: the same in each run."""
+_OWN_PACKAGES: Final = ("flockmq_agent.", "flockmq_broker.")
 
 
 class _Selector(selectors.DefaultSelector):
@@ -77,7 +83,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def run_in_executor(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Run a function in a thread. Until it returns, virtual time runs no faster than real time."""
+        """Run flockmq's own function in the loop. Any other gets a thread, which slows time to real time."""
+        if _is_own_job(func):
+            done: asyncio.Future[T] = self.create_future()
+            self.call_soon(_run_job, done, func, args)
+            return done
         future = super().run_in_executor(executor, func, *args)
         self._virtual.threads += 1
         future.add_done_callback(self._on_thread_end)
@@ -95,24 +105,49 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._virtual.threads -= 1
 
 
-def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600) -> T:
+def _is_own_job(job: Callable[..., object]) -> bool:
+    """Return whether a function is a device's work for a thread. A command is not: it waits for a device."""
+    while isinstance(job, partial):
+        is_to_thread = isinstance(getattr(job.func, "__self__", None), Context)
+        job = job.args[0] if is_to_thread else job.func
+    module = getattr(job, "__module__", None) or ""
+    return module.startswith(_OWN_PACKAGES) and not module.startswith("flockmq_agent.cli")
+
+
+def _run_job(done: asyncio.Future[T], job: Callable[..., T], arguments: tuple[Any, ...]) -> None:
+    if not done.cancelled():
+        try:
+            done.set_result(job(*arguments))
+        except Exception as error:  # noqa: BLE001 - the caller gets it, as from a thread
+            done.set_exception(error)
+
+
+def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | None = None) -> T:
     """Run a coroutine as `asyncio.run` does, but on virtual time: when all tasks wait, the clock jumps ahead.
 
     `time.time` and `time.monotonic` follow virtual time in the whole process. Other processes, models and
     `flockmq.connect` need real time.
 
+    With the same seed, a test gets the same messages at the same times. A failure prints its seed. The seed also
+    decides `os.urandom`, `secrets` and `uuid4` in this thread, so keep no key that a test has made.
+
     Args:
         main: The coroutine.
         timeout: Virtual seconds after which the coroutine is cancelled, since a test that waits in vain would never
             end.
+        seed: Decides all random choices. The default is the environment variable `FLOCKMQ_SEED`, or else 1.
 
     Raises:
         TimeoutError: The coroutine has not ended by then.
     """
     if not asyncio.iscoroutine(main):
         raise TypeError(f"{main!r} is not a coroutine; call the function: `run(story())`")
-    loop = VirtualLoop()
-    with virtual_clocks(loop), asyncio.Runner(loop_factory=lambda: loop) as runner:
+    seeded, loop = Seed(seed), VirtualLoop()
+    with (
+        virtual_clocks(loop),
+        seeded.applied(),
+        asyncio.Runner(loop_factory=lambda: loop) as runner,
+    ):
         return runner.run(_within(main, timeout))
 
 

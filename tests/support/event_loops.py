@@ -4,6 +4,7 @@ import asyncio
 
 import uvloop
 
+from flockmq.testing.repeatable import Seed
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
 
 VIRTUAL_TIMEOUT_S = 6 * 3_600
@@ -13,7 +14,12 @@ LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 
 
 class VirtualTimeLoop(VirtualLoop):
-    """Does for pytest-asyncio what `flockmq.testing.run` does: all clocks are virtual while this loop runs."""
+    """Does for pytest-asyncio what `flockmq.testing.run` does: while this loop runs, all clocks are virtual and all
+    random choices are seeded."""
+
+    def __init__(self):
+        self._seed = Seed()
+        super().__init__()
 
     def run_until_complete(self, future):
         if isinstance(
@@ -22,7 +28,7 @@ class VirtualTimeLoop(VirtualLoop):
             reason = f"the test still waits after {VIRTUAL_TIMEOUT_S} s of virtual time"
             limit = self.call_later(VIRTUAL_TIMEOUT_S, future.cancel, reason)
             future.add_done_callback(lambda _: limit.cancel())
-        with virtual_clocks(self):
+        with virtual_clocks(self), self._seed.applied():
             return super().run_until_complete(future)
 
 

@@ -13,7 +13,7 @@ REPEAT_S while the losing manifest is still on the topic.
 from __future__ import annotations
 
 import asyncio
-from random import random
+from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ REPEAT_S: Final = 60.0
 
 def random_pause_s(others: int) -> float:
     """Return a random delay in which one of `others` devices may publish first, suppressing duplicates."""
-    return PAUSE_S * (1 + others) * random()  # noqa: S311 - jitter, nothing secret
+    return PAUSE_S * (1 + others) * SystemRandom().random()
 
 
 class ManifestRestorer:

@@ -202,6 +202,9 @@ async def test_costly_expression_rests_so_that_the_device_keeps_its_time(monkeyp
 
 @pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
 async def test_device_goes_on_while_jq_works(monkeypatch, keys):
+    monkeypatch.setattr(
+        "flockmq.testing.virtual_time._is_own_job", lambda _: False
+    )  # a real thread
     async with running(keys) as fleet:
         gate, run = fleet.device("gate"), expression.JQ.run
         has_begun, may_end, was_released = threading.Event(), threading.Event(), []

@@ -1,0 +1,86 @@
+"""A test on virtual time runs the same way each time."""
+
+import asyncio
+import os
+import secrets
+import subprocess
+import sys
+import threading
+import uuid
+from random import Random
+
+import pytest
+
+import flockmq
+from flockmq.testing import LocalFleet, run
+from tests.api.repeatable_story import story
+from tests.support.paths import ROOT
+from tests.support.waiting import DEADLINE_S
+
+
+async def draw():
+    return uuid.uuid4(), secrets.token_hex(), Random().random()
+
+
+async def incarnation():
+    async with LocalFleet("a") as fleet:
+        return fleet["a"].incarnation
+
+
+def test_seed_decides_the_random_choices(monkeypatch):
+    monkeypatch.delenv("FLOCKMQ_SEED", raising=False)
+    first, other = run(draw()), run(draw(), seed=7)
+    assert first == run(draw())
+    assert set(first).isdisjoint(other)
+    assert run(incarnation()) == run(incarnation()) != run(incarnation(), seed=7)
+    monkeypatch.setenv("FLOCKMQ_SEED", "7")
+    assert run(draw()) == other
+
+
+def test_other_threads_and_later_code_get_real_randomness():
+    async def in_thread():
+        return await asyncio.to_thread(os.urandom, 16)
+
+    assert run(in_thread()) != run(in_thread())
+    assert asyncio.run(draw()) != asyncio.run(draw())
+
+
+def test_failure_prints_its_seed(monkeypatch, capsys):
+    async def fail():
+        raise AssertionError
+
+    monkeypatch.setenv("FLOCKMQ_SEED", "7")
+    run(draw())
+    assert not capsys.readouterr().err
+    for seed, how in ((None, "FLOCKMQ_SEED=7"), (0, "seed=0")):
+        with pytest.raises(AssertionError):
+            run(fail(), seed=seed)
+        assert f"failed with {how}\n" in capsys.readouterr().err
+
+
+def test_seed_that_is_no_number_is_named(monkeypatch):
+    monkeypatch.setenv("FLOCKMQ_SEED", "seven")
+    main = draw()
+    with pytest.raises(flockmq.ConfigError, match="FLOCKMQ_SEED is 'seven'; set a whole number"):
+        run(main)
+    main.close()
+
+
+def test_thread_of_a_program_may_wait_for_the_loop():
+    async def main():
+        event = threading.Event()
+        asyncio.get_running_loop().call_later(0.001, event.set)
+        return await asyncio.to_thread(event.wait, DEADLINE_S)
+
+    assert run(main())
+
+
+@pytest.mark.slow
+def test_same_story_gives_the_same_messages_at_the_same_times():
+    command = [sys.executable, "-c", "from tests.api.repeatable_story import main; main()"]
+    here = [str(each) for each in run(story())]
+    assert any("'fan', b'ON'" in each for each in here)
+    for hash_seed in "12":
+        environment = os.environ | {"PYTHONHASHSEED": hash_seed}
+        there = subprocess.check_output(command, cwd=ROOT, env=environment, text=True)
+        assert there.splitlines() == here
