@@ -6,7 +6,7 @@ relay log is on disk, so do the bundles of other devices, and the floors show ho
 
 - A stored bundle that does not decode is counted and skipped.
 - A step of the clock since the state was stored does not count as time that has passed (`clock_steps.py`).
-- Own bundles whose tags are missing or use an old key get new tags.
+- Own bundles whose tags are missing or use an old key get new tags, except those of a former name (`rename.py`).
 - Pieces of an own message that was not complete when the device was killed are dropped.
 - The disk is trusted, except for data that other devices would refuse. Values stored before the fleet had identities
   may violate their origin's permissions, and the maps would never agree on them.
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.repair.rename import origin_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
@@ -42,13 +43,16 @@ if TYPE_CHECKING:
 __all__ = ["HistoryLoader", "restore"]
 
 
-def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_ns: int) -> None:
-    """Fill a new mesh with the stored state, and resume its clock."""
+def restore(
+    state: MeshState, guard: BundleGuard, restored: RestoredState, changes: MeshChanges, now_ns: int
+) -> None:
+    """Fill a new mesh with the stored state, and resume its clock. `changes` begin its first commit."""
     step_ms = state.clock.resume(now_ns, rebooted=restored.rebooted, slept_ms=restored.slept_ms)
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
-    # An incarnation that could not be stored at boot is added to the next commit.
-    state.changes = MeshChanges(incarnation=None if restored.is_stored else restored.incarnation)
+    state.changes = changes
+    if not restored.is_stored:
+        changes.incarnation = restored.incarnation
     state.purge_tombstones(now_ns)
     for topic, entry in restored.retained.items():
         if state.authenticator is not None and not state.authenticator.may_publish(
@@ -77,7 +81,8 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
     complete = without_unfinished(stored)
     if len(complete) < len(stored):
         state.changes.own_replaced, state.changes.own = True, complete
-    streams = {_restore_skip(state, skip) for skip in restored.skips}
+    names = {origin_of(own.head) for own in complete} if restored.skips else set()
+    streams = {_restore_skip(state, skip, names) for skip in restored.skips}
     streams |= {_restore_own(state, guard, own, step_ms, now_ns) for own in complete}
     streams |= {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
     for stream in sorted(stream for stream in streams if stream is not None):
@@ -87,7 +92,7 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
         follow_step(state, step_ms, now_ns)
 
 
-def _restore_skip(state: MeshState, skip: Skip) -> Stream | None:
+def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream | None:
     """Return a skip to the log. Returns its stream, or None if the skip is of no use."""
     try:
         header = check_skip(skip)
@@ -98,7 +103,8 @@ def _restore_skip(state: MeshState, skip: Skip) -> Stream | None:
     if stream is None or header.position > stream.position:
         return None
     if header.origin != state.device:
-        if not state.keeps_relayed or _is_tag_refused(state, header, skip.head, b""):
+        has_bundles = state.keeps_relayed or header.origin in own_names
+        if not has_bundles or _is_tag_refused(state, header, skip.head, b""):
             return None
     elif authenticator is not None and not authenticator.is_current(header):
         skip = skip._replace(head=with_tag(header, b"", authenticator)[1])
@@ -156,7 +162,7 @@ def _restore_relayed(
 def _restore_own(
     state: MeshState, guard: BundleGuard, own: OwnBundle, step_ms: int, now_ns: int
 ) -> Stream | None:
-    """Return an own bundle to the log. Returns its stream, or None if the bundle is damaged."""
+    """Return an own bundle to the log. Returns its stream, or None if the bundle is of no use."""
     try:
         header = decode_header(own.head)
         # The body may be empty if the bundle has expired.
@@ -165,7 +171,10 @@ def _restore_own(
         state.counters["store_damaged"] += 1
         return None
     head, body, authenticator = own.head, own.body, state.authenticator
-    if authenticator is not None and not authenticator.is_current(header):
+    if header.origin != state.device:
+        if _is_tag_refused(state, header, head, body):
+            return None
+    elif authenticator is not None and not authenticator.is_current(header):
         if body and not header.tag_kind:
             header, body = _without_forbidden(guard, header, body)
         header, head = with_tag(header, body or own.body, authenticator)

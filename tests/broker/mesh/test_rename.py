@@ -1,0 +1,105 @@
+"""A device gets a new name, and keeps its state."""
+
+import copy
+
+import pytest
+
+from flockmq_broker.security.signing.strength import TagStrength
+from sim.network import WALL_MS, Network
+from tests.broker.security.identity.fleet import FleetIdentities
+
+STATUS = "flock/v1/town/status/door"
+LARGE = bytes(range(256)) * 1_200
+
+
+@pytest.fixture(params=[None, TagStrength.MAC, TagStrength.SIGNED])
+def network(request, tmp_path):
+    """Return `door`, which is linked with `office`. The name `gate` is still unused."""
+    identities = FleetIdentities(tmp_path, now_ms=WALL_MS)
+    names, seals = ("office", "door", "gate"), {}
+    for name in names if request.param else ():
+        identities.join(name)
+        seals[name] = identities.seals(name, request.param)
+    edges = [("office", "door"), ("office", "gate")]
+    made = Network(names, [], make_authenticator=seals.get)
+    made.kill("gate", disk_lost=True)
+    made.edges = edges
+    made.connect(edges[0])
+    made.publish("door", "jobs", b"sent", qos=1)
+    made.publish("door", STATUS, b"up", qos=1, retained=True, priority=0)
+    made.run(3_000)
+    return made
+
+
+def publish_alone(network, name):
+    network.publish(name, "jobs", b"unsent", qos=1)
+    for number in range(5):
+        network.publish(name, "mode", b"%d" % number, qos=1, retained=True)
+    network.publish(name, "plan", LARGE, qos=1, retained=True)
+    network.run(12_000)
+
+
+def start_as_gate(network, disk):
+    network.devices["gate"].disk = disk
+    network.boot("gate")
+
+
+def link_gate(network):
+    network.connect(("office", "gate"))
+    network.publish("gate", "jobs", b"renamed", qos=1)
+    network.run(15_000)
+
+
+def jobs(network, name="office"):
+    received = network.devices[name].received
+    return sorted(row[3] for row in received if row[2] == "jobs" and not row[4])
+
+
+def assert_all_is_well(network):
+    values = {STATUS: b"up", "mode": b"4", "plan": LARGE}
+    assert network.retained("office") == network.retained("gate") == values
+    hashes = {network.devices[name].running.retained.hash for name in ("office", "gate")}
+    assert len(hashes) == 1
+    assert not any(each.violations or each.gaps for each in network.devices.values())
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+def test_what_the_former_name_has_acknowledged_arrives_once(network, restarts):
+    network.partition([("office", "door")])
+    publish_alone(network, "door")
+    network.kill("door")
+    start_as_gate(network, network.devices["door"].disk)
+    for _ in range(restarts):
+        network.kill("gate")
+        network.boot("gate")
+    link_gate(network)
+    assert jobs(network) == [b"renamed", b"sent", b"unsent"]
+    assert_all_is_well(network)
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+def test_renamed_clone_neither_loses_a_message_nor_disturbs_its_original(network, restarts):
+    door = network.devices["door"]
+    network.partition([("office", "door")])
+    network.kill("door")
+    original, door.disk = door.disk, copy.deepcopy(door.disk)
+    for _ in range(2):  # the clone gets ahead of the original's incarnation
+        network.boot("door")
+        network.kill("door")
+    network.boot("door")
+    network.publish("door", STATUS, b"clone", qos=1, retained=True, priority=0)
+    publish_alone(network, "door")
+    network.kill("door")
+    start_as_gate(network, door.disk)
+    for _ in range(restarts):
+        network.kill("gate")
+        network.boot("gate")
+    door.disk = original
+    network.boot("door")
+    network.heal()
+    link_gate(network)
+    network.publish("door", "jobs", b"original", qos=1)
+    network.run(3_000)
+    assert jobs(network) == [b"original", b"renamed", b"sent", b"unsent"]
+    assert jobs(network, "gate") == [b"original", b"renamed"]
+    assert_all_is_well(network)
