@@ -274,6 +274,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     is_linked: bool = False
     """Whether this start has got its first link; see `incarnations.py`. The store syncs such a commit at once."""
     forks: dict[Stream, StreamForks] = {}
+    returned: dict[str, tuple[int, int]] = {}
+    """All returned values, if one was added; see `retained/returned_values.py`. Releases up to 0.8.0 ignore this."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -313,6 +315,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         if newer.known_since is not None:
             self.known_since = newer.known_since
         self.is_linked = self.is_linked or newer.is_linked
+        self.returned = newer.returned or self.returned
         if newer.graves:
             self.graves += newer.graves
             del self.graves[:-GRAVES_MAX]
@@ -412,6 +415,9 @@ class RestoredState:
     linked: int | None = None
     """The last incarnation that has had a link, or 0. None if all earlier ones may have had one."""
     forks: dict[Stream, StreamForks] = field(default_factory=dict)
+    graves_since: int = 0
+    """The stamp before which an earlier release may have forgotten deletions on this disk."""
+    returned: dict[str, tuple[int, int]] = field(default_factory=dict)
 
 
 class MeshFullError(Exception):

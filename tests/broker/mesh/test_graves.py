@@ -46,6 +46,12 @@ def test_full_buckets_keep_the_newest_graves_in_any_order():
     assert one.fingerprint == other.fingerprint == Graveyard(other._buckets).fingerprint
 
 
+def test_only_a_full_bucket_may_have_forgotten_a_deletion():
+    graves = [(n, n * GRAVE_BUCKETS, 0) for n in range(1, GRAVES_PER_BUCKET + 3)]
+    assert graveyard(graves[: GRAVES_PER_BUCKET - 1]).complete_since(0) == 0
+    assert [graveyard(graves).complete_since(key) for key in (0, 1)] == [3, 0]
+
+
 @pytest.mark.long
 def test_year_of_a_thousand_deletions_a_day_fits_into_ten_megabytes():
     graves = [(1 + n * DAY // 1_000, text_hash(f"orders/{n}"), 0) for n in range(365_000)]

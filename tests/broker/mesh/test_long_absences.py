@@ -433,3 +433,16 @@ def test_invalid_inquiry_about_graves_is_ignored(inquiry):
     mesh = fleet("ab", LINE[:1]).devices["b"].mesh
     mesh._reconciler.on_inquiry(msgpack.encode(inquiry), 0)
     assert not mesh.retained.graves.numbers()
+
+
+def test_new_board_gets_values_before_the_deletions_that_it_lacks():
+    network = Network("ab", [])
+    mesh = network.devices["a"].running
+    for number in range(600):
+        payload = b"" if number % 200 else b"1"
+        mesh.publish(f"x/{number}/{'-' * 200}", payload, network.now_ns, qos=0, retained=True)
+    network.turn("a")
+    network.connect(("a", "b"))
+    network.run(3_000)
+    arrived = [bool(entry.payload) for _, entry in network.devices["b"].running.retained.items()]
+    assert arrived == [True] * 3 + [False] * 597

@@ -6,7 +6,7 @@ from typing import Final
 from flockmq_agent.contract.payloads.problem import DISAGREEMENT
 from flockmq_agent.core.problems.finding import ProblemFinding
 
-__all__ = ["disagreement"]
+__all__ = ["disagreement", "some_of"]
 
 NAMED_MAX: Final = 4
 """Topics or devices that a problem names. More would not fit into its text."""
@@ -18,14 +18,15 @@ def disagreement(
     """Return the problem that `subject`, such as "readings", differs from other devices on these topics."""
     return ProblemFinding(
         DISAGREEMENT,
-        f"it disagrees with {_some(devices)} about {subject}",
-        f"they differ on {_some(topics)}" if topics else "they have not said on which topics",
+        f"it disagrees with {some_of(devices)} about {subject}",
+        f"they differ on {some_of(topics)}" if topics else "they have not said on which topics",
         "check the links, releases and full tables of these devices, and publish the right value again",
         about=subject,
         after_s=after_s,
     )
 
 
-def _some(names: Collection[str]) -> str:
+def some_of(names: Collection[str]) -> str:
+    """List the first names, and count the others."""
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return ", ".join(sorted(names)[:NAMED_MAX]) + more

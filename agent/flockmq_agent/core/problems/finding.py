@@ -35,6 +35,6 @@ class ProblemFinding(NamedTuple):
             first, second = sorted((self.device, self.about))
             return self.kind, first, second
         # Many devices report the same object.
-        if self.kind in {"certificate", "hall", "signed", "zones"}:
+        if self.kind in {"certificate", "hall", "signed", "values", "zones"}:
             return self.kind, "", self.about
         return self.kind, self.device, self.about

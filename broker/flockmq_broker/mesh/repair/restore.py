@@ -17,7 +17,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock_steps import follow_step
-from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.repair.rename import origin_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
@@ -35,6 +34,7 @@ from flockmq_broker.mesh.wire.skip import Skip, check_skip
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle, RestoredState
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard

@@ -109,6 +109,12 @@ class Graveyard:
         grave = self.get(key)
         return grave is not None and clock <= grave[0] and rank <= grave[2]
 
+    def complete_since(self, key: int) -> int:
+        """Return the stamp before which a topic's grave may have been dropped for lack of room; 0 if none was."""
+        bucket = self._buckets.get(bucket_of(key), b"")
+        is_full = len(bucket) >= GRAVES_PER_BUCKET * GRAVE_BYTES
+        return int(_ROW.unpack_from(bucket)[0]) if is_full else 0
+
     def add(self, grave: Grave) -> None:
         """Remember a deletion."""
         key = grave[1]

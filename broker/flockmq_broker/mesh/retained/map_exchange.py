@@ -82,6 +82,7 @@ class MapExchange:
         "queues",
         "ranges_due",
         "recheck_ns",
+        "tombstones_due",
         "unknown",
         "work",
     )
@@ -109,12 +110,14 @@ class MapExchange:
         self._pause_ms = RECONCILE_PAUSE_MS
         self.ranges_due: dict[Range, None] = {}
         self.entries_due: dict[str, None] = {}
+        self.tombstones_due: dict[str, None] = {}
+        """Deleted topics of which the neighbour has nothing. They wait for all values, which subscribers need."""
         self.unknown: dict[int, None] = {}
         """Topic hashes to request because this device has no such topic."""
         self.newer: dict[int, None] = {}
         """Topic hashes to request because this device has an older version."""
         self.queues: list[Sized] = [self.ranges_due, self.entries_due, self.unknown, self.newer]
-        self.queues += self.graves.queues
+        self.queues += [self.tombstones_due, *self.graves.queues]
         self.work = WorkBudget(RECONCILE_WORK_MAX, RECONCILE_WORK_MS, now_ns)
 
     # Timers.
@@ -155,7 +158,9 @@ class MapExchange:
         return True
 
     def _is_sending(self) -> bool:
-        return bool(self.ranges_due or self.entries_due or self.unknown or self.newer)
+        return bool(
+            self.ranges_due or self.entries_due or self.tombstones_due or self.unknown or self.newer
+        )
 
     def postpone(self, now_ns: int) -> None:
         """Delay the next start, because a reconciliation is in progress."""
@@ -193,19 +198,20 @@ class MapExchange:
             return encode_control(self._ranges(retained))
         if self.unknown or self.newer:
             return encode_control(EntryRequest(0, take(self.unknown), take(self.newer)))
-        if not self.entries_due and any(self.graves.queues):
+        due = self.entries_due or self.tombstones_due
+        if not due and any(self.graves.queues):
             return encode_control(self.graves.next_record(retained.graves, retained.floor))
         rows: list[EntryRow] = []
         properties: list[tuple[str, bytes]] = []
         left_ms: list[tuple[str, int]] = []
         proven: list[tuple[str, bytes, bytes]] = []
         size = 0
-        while self.entries_due and size < RECONCILE_RECORD_BYTES and len(proven) < RANGES_MAX:
-            topic = next(iter(self.entries_due))
+        while due and size < RECONCILE_RECORD_BYTES and len(proven) < RANGES_MAX:
+            topic = next(iter(due))
             entry, proof = retained.get(topic), retained.proof(topic)
             if (proven and proof is None) or (rows and proof is not None):
                 break  # a record has values either with proofs or without
-            del self.entries_due[topic]
+            del due[topic]
             if proof is not None:
                 proven.append((topic, *proof))
                 size += len(topic) + len(proof.head) + len(proof.body)

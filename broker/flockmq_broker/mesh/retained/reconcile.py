@@ -12,8 +12,8 @@ device repeats its digest until the maps agree.
 No answer depends on an earlier one. Entries may change meanwhile, both sides may start, and links may fail at any time;
 the next digest shows any remaining difference. New values are forwarded to the other neighbours at once.
 
-A value that a neighbour lacks is sent, however old it is. If it was deleted, the neighbour answers with its grave
-(`grave_exchange.py`). Earlier releases cannot do that (`old_values.py`).
+A value that a neighbour lacks is sent, however old it is, and before the tombstones that it lacks. If it was
+deleted, the neighbour answers with its grave (`grave_exchange.py`). Earlier releases cannot do that (`old_values.py`).
 
 A dishonest neighbour can cause at most RECONCILE_WORK_MAX steps of work in each time window. Where values need a proof
 (`Authenticator.needs_proof`), it can only send values that their origins have published. It can forge other values, in
@@ -336,6 +336,8 @@ class Reconciler:
             state.store_proofs(stored, [message])
         if accepted:
             state.counters["reconciled"] += 1
+            if before is None:
+                state.returned.on_unknown_topic(topic, clock, state.clock.read(now_ns))
             if topic in state.retained.missing or is_copy(before, state.retained.get(topic)):
                 pass  # the value is delivered once it arrives, or was delivered already
             elif before is not None and _has_same_content(before, state.retained.get(topic)):
@@ -354,6 +356,7 @@ class Reconciler:
         held = self._state.retained.get(topic)
         if held is not None and held.version == version:
             peer.exchange.entries_due.pop(topic, None)
+            peer.exchange.tombstones_due.pop(topic, None)
 
     def _forward(self, peer: Peer, topic: str, clock: int) -> None:
         """Forward a new value to the other neighbours. Those that may have deleted it compare their maps first."""
@@ -376,8 +379,10 @@ class Reconciler:
             if (entry := retained.get(topic)) is not None:
                 if entry.clock < retained.floor and not exchange.graves.is_supported:
                     self._old_values.on_lacking(exchange, topic, entry, now_ns)
-                else:
+                elif entry.payload or topic in retained.missing or exchange.may_drop(entry.clock):
                     exchange.offer(topic, entry.clock)
+                else:
+                    enqueue(exchange.tombstones_due, [topic])
                 if entry.payload:  # no subscriber can tell a tombstone from nothing
                     exchange.differences.note(topic, entry.clock, now_ns)
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.clock import LARGE_MARK
 from flockmq_broker.mesh.limits import (
+    CLOCK_MAX,
     MS,
     PROOFS_BYTES_MAX,
     PROOFS_CONTROL_BYTES_MAX,
@@ -171,6 +172,8 @@ class RetainedMap:
     """
 
     __slots__ = (
+        "_ahead",
+        "_ahead_of",
         "_bytes",
         "_entries",
         "_evicted",
@@ -200,6 +203,9 @@ class RetainedMap:
         """The proofs of control topics, and the proofs of all other topics."""
         self._expiring: dict[str, int] = {}
         """By topic: when its value expires, on the monotonic clock."""
+        self._ahead: set[str] = set()
+        self._ahead_of = CLOCK_MAX
+        """`_ahead` has at least the topics whose stamps are later than this."""
         self._evicted: list[str] = []
         self._oldest: list[tuple[int, Version, str]] | None = None
         """Heap of the next entries to evict. Only exists while the map is nearly full; rows may be out of date."""
@@ -248,6 +254,20 @@ class RetainedMap:
         if self._sorted is None:
             self._sorted = sorted(self._entries)
         return self._sorted
+
+    def stamped_after(self, clock: int) -> dict[str, bool]:
+        """Return the topics of programs with a later stamp, and for each whether it is deleted.
+
+        Repeated calls search the whole map only if `clock` has decreased.
+        """
+        topics = self._entries if clock < self._ahead_of else self._ahead
+        self._ahead = {topic for topic in topics if self._entries[topic].clock > clock}
+        self._ahead_of = clock
+        return {
+            topic: not self._entries[topic].payload
+            for topic in self._ahead
+            if share_of(topic) == PROGRAMS
+        }
 
     def has_room(
         self, topic: str, payload: bytes, properties: bytes = b"", writer: str = ""
@@ -298,6 +318,8 @@ class RetainedMap:
         elif self._sorted is not None:
             insort(self._sorted, topic)
         self._entries[topic] = entry
+        if entry.clock > self._ahead_of:
+            self._ahead.add(topic)
         self._ranges.put(key, topic, _mark(topic, entry))
         self._count(topic, entry, 1)
         if topic in self.missing and present is not None:
@@ -317,6 +339,7 @@ class RetainedMap:
         entry = self._entries.pop(topic)
         if self._sorted is not None:
             del self._sorted[bisect_left(self._sorted, topic)]
+        self._ahead.discard(topic)
         self._forget_proof(topic)
         self._ranges.remove(text_hash(topic))
         self._count(topic, entry, -1)

@@ -11,7 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.skip import SkippedBundles
 from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_values, write_values
-from flockmq_broker.storage.store.tables.graves import GRAVES_SCHEMA, load_graves, write_graves
+from flockmq_broker.storage.store.tables.graves import (
+    GRAVES_SCHEMA,
+    load_graves,
+    load_returned,
+    write_graves,
+    write_returned,
+)
 from flockmq_broker.storage.store.tables.mesh import MeshTable
 from flockmq_broker.storage.store.tables.relay import RelayTable
 from flockmq_broker.storage.store.tables.sessions import SessionTable
@@ -121,6 +127,8 @@ class Database:
                     self._relay_table.add(connection, changes.relayed)
                 if changes.graves:
                     write_graves(connection, changes.graves)
+                if changes.returned:
+                    write_returned(connection, changes.returned)
                 if changes.skips is not None:
                     write_skips(connection, changes.skips)
                     skipped = SkippedBundles(changes.skips)
@@ -139,12 +147,14 @@ class Database:
         restored = self._mesh_table.load(connection)
         restored.skips = load_skips(connection)
         restored.graves = load_graves(connection)
+        restored.returned = load_returned(connection)
         if self._relay_log_on_disk:
             restored.relayed = self._relay_table.load(connection)
             restored.keeps_relayed = True
         sessions = self._session_table.load(connection)
         with connection:
             self._mesh_table.set_provisional(connection, restored)
+            self._mesh_table.set_number(connection, "graves_since", restored.graves_since)
             if not self._relay_log_on_disk:
                 self._relay_table.clear(connection)
         # Otherwise `insert_rows` would write a temporary file. Set only now, since loading sorts all messages.

@@ -30,6 +30,7 @@ from flockmq_broker.mesh.limits import (
     STREAMS_MAX,
     WILLS_KNOWN_MAX,
 )
+from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 from flockmq_broker.mesh.wire.bundle import (
     URGENT_PRIORITY,
@@ -94,6 +95,18 @@ def unstored_incarnation(restored: RestoredState) -> int:
     if restored.first_boot:
         return restored.incarnation
     return restored.previous + 1 + secrets.randbelow(INCARNATION_STEP // 2)
+
+
+def _graves_since(numbers: Mapping[str, int], retained: Mapping[str, RetainedEntry]) -> int:
+    """Return the stamp before which this disk may have forgotten deletions.
+
+    Unless that is stored, an earlier release has used the disk, and may have dropped tombstones until its last run. A
+    device that has no value of another one has not been in a fleet, and has forgotten none of its deletions.
+    """
+    if "graves_since" in numbers:
+        return numbers["graves_since"]
+    has_had_fleet = len({entry.origin for entry in retained.values()}) > 1
+    return horizon_of(numbers.get("clock_bound", 0)) if has_had_fleet else 0
 
 
 def _without_expired(bundles: list[OwnBundle]) -> list[OwnBundle]:
@@ -202,6 +215,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             linked=numbers.get("linked", previous) if is_provisional else previous,
             clock_bound=numbers.get("clock_bound", 0),
             known_since=numbers.get("known_since"),
+            graves_since=_graves_since(numbers, retained),
             clock_run=(
                 ClockOffset(numbers["clock_offset_ms"], numbers["clock_since"])
                 if {"clock_since", "clock_offset_ms"} <= numbers.keys()

@@ -1,0 +1,59 @@
+"""Problems with retained values that all devices agree on, but that may be wrong."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.problems.disagreement import some_of
+from flockmq_agent.core.problems.finding import ProblemFinding
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_broker.api.node import MeshStatistics
+
+__all__ = ["RetainedProblems"]
+
+DELETION_NAMED_S: Final = 24 * 3600.0
+"""How long a deletion from the future is named. Deleting the topic is the remedy, so it must end the problem."""
+SETTLED_S: Final = 3.0
+"""Time that a device gets to learn the time from its first neighbour."""
+
+
+class RetainedProblems:
+    """Names the topics that time cannot order, and those whose value may have returned after its deletion."""
+
+    def __init__(self) -> None:
+        self._deleted_s: dict[str, float] = {}
+        """By topic: since when a deletion from the future has been known."""
+
+    def findings(self, mesh: MeshStatistics, now_s: float) -> Iterator[ProblemFinding]:
+        """Yield the present problems."""
+        self._deleted_s = {
+            topic: self._deleted_s.get(topic, now_s)
+            for topic, is_deleted in mesh.ahead.items()
+            if is_deleted
+        }
+        unordered = [
+            topic
+            for topic in mesh.ahead
+            if now_s - self._deleted_s.get(topic, now_s) < DELETION_NAMED_S
+        ]
+        if unordered:
+            yield ProblemFinding(
+                "values",
+                f"an older write can win on {some_of(unordered)}",
+                "a clock was ahead when it wrote there, or this device's clock is behind",
+                "set the clocks, and check these values; if they stay listed, delete them and use other topics, or "
+                "write each at one device only",
+                about="stamps from the future",
+                after_s=SETTLED_S,
+            )
+        if mesh.returned:
+            yield ProblemFinding(
+                "values",
+                f"a deleted value may have returned on {some_of(mesh.returned)}",
+                "a device has brought values that are older than the deletions which the fleet remembers",
+                "delete each of these values, or publish it again if it is right",
+                about="returned values",
+            )

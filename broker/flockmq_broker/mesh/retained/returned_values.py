@@ -1,0 +1,62 @@
+"""Remembers the retained values that may have returned after a forgotten deletion, so that the status can name them.
+
+Releases up to 0.7.0 forget a deletion after ten days, and a full bucket of graves forgets its oldest. A spare that has
+missed such a deletion brings the value back. That looks just like a value that was written on a bench and never
+deleted, so the value stays, and an operator decides.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.retained.quotas import PROGRAMS, share_of
+from flockmq_broker.mesh.wire.hashes import text_hash
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import RestoredState
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+
+__all__ = ["RETURNED_MAX", "ReturnedValues"]
+
+RETURNED_MAX: Final = 1_000
+"""Values that are remembered. Nobody checks more by hand, and their list is stored whole. An estimate."""
+
+
+class ReturnedValues:
+    """The values of programs that have arrived although this device should have had them long before."""
+
+    __slots__ = ("_graves_since", "_retained", "_stamps", "is_unstored")
+
+    def __init__(self, retained: RetainedMap, restored: RestoredState) -> None:
+        self._retained = retained
+        self._graves_since = restored.graves_since
+        self._stamps = dict(restored.returned)
+        """By topic: the value's stamp, and this device's clock when it arrived."""
+        self.is_unstored = False
+
+    def on_unknown_topic(self, topic: str, clock: int, present: int) -> None:
+        """Check a value that a neighbour's map has supplied for a topic without an entry."""
+        retained = self._retained
+        if clock >= retained.floor or share_of(topic) != PROGRAMS:
+            return
+        if clock < max(self._graves_since, retained.graves.complete_since(text_hash(topic))):
+            if len(self._stamps) >= RETURNED_MAX:
+                del self._stamps[next(iter(self._stamps))]
+            self._stamps[topic], self.is_unstored = (clock, present), True
+
+    def topics(self) -> tuple[str, ...]:
+        """Return the topics whose value has returned within the last ten days, and was neither replaced nor deleted."""
+        retained = self._retained
+        return tuple(
+            topic
+            for topic, (clock, arrived) in self._stamps.items()
+            if arrived >= retained.floor
+            and (entry := retained.get(topic)) is not None
+            and entry.payload
+            and entry.clock == clock
+        )
+
+    def take_unstored(self) -> dict[str, tuple[int, int]]:
+        """Return all stamps, to be stored."""
+        self.is_unstored = False
+        return dict(self._stamps)
