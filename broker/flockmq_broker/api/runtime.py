@@ -39,7 +39,12 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.read_delay import CATCH_UP_DIVISOR
     from flockmq_broker.base.runtime.startable import Startable, warn_not_started
     from flockmq_broker.base.runtime.tasks import log_failure, report_defect, start_task
-    from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
+    from flockmq_broker.base.runtime.wall_clock import (
+        is_synchronised,
+        machine_boot,
+        uptime_ms,
+        wall_ms,
+    )
     from flockmq_broker.base.token_bucket import TokenBucket
     from flockmq_broker.base.values.durations import parse_duration
     from flockmq_broker.base.values.histogram import Histogram

@@ -208,7 +208,9 @@ class RulesPart(Part):
     async def _save_periodically(self) -> None:
         while True:
             await asyncio.sleep(SWEEP_S)
-            if self._state_file.is_due(has_changed=self._engine.has_changed):
+            if self._state_file.is_due(
+                self._here.node.clock(), has_changed=self._engine.has_changed
+            ):
                 await self._save()
 
     async def _save(self) -> None:

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from flockmq_agent.contract.payloads.alert import Value
+from flockmq_agent.core.downtime import Downtime, SavedClock
 from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.runtime import StoredValue
 
@@ -60,6 +61,7 @@ class _File(msgspec.Struct):
     at_ms: int
     """When the file was written, by the hybrid clock."""
     values: list[SavedRuleValue]
+    clock: SavedClock = SavedClock()
 
 
 class RuleStateFile:
@@ -72,21 +74,24 @@ class RuleStateFile:
     def __init__(self, folder: Path) -> None:
         consequence = "the rules start without their saved values"
         self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence)
+        self._downtime = Downtime(self._file.stored.at_ms, self._file.stored.clock)
         self._next_s = self._repeat_s = time.monotonic()
 
     def recall(self, clock: int) -> tuple[list[SavedRuleValue], int]:
         """Return the saved values and the time since they were saved, in nanoseconds."""
-        off_ms = max(0, wall_ms_of(clock) - self._file.stored.at_ms)
-        return self._file.stored.values, off_ms * 1_000_000
+        self._downtime.settle(wall_ms_of(clock))
+        return self._file.stored.values, self._downtime.passed_ms(wall_ms_of(clock)) * 1_000_000
 
-    def is_due(self, *, has_changed: bool) -> bool:
+    def is_due(self, clock: int, *, has_changed: bool) -> bool:
         """Return whether the next write is due."""
-        return time.monotonic() >= (self._next_s if has_changed else self._repeat_s)
+        stored = self._file.stored
+        has_stepped = self._downtime.has_stepped(stored.at_ms, stored.clock, wall_ms_of(clock))
+        return time.monotonic() >= (self._next_s if has_changed or has_stepped else self._repeat_s)
 
     async def write(self, known: Sequence[SavedRuleValue], clock: int) -> None:
         """Save the most recently received values. A failure is logged, not raised."""
         newest = sorted(known, key=lambda each: each.heard_s)[:VALUES_MAX]
-        state = _File(wall_ms_of(clock), newest)
+        state = _File(wall_ms_of(clock), newest, self._downtime.to_save(wall_ms_of(clock)))
         size_bytes = len(msgspec.json.encode(state))
         self._next_s = time.monotonic() + max(PAUSE_S, size_bytes / BYTES_PER_S)
         self._repeat_s = max(self._next_s, time.monotonic() + REPEAT_S)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
+from flockmq_agent.core.downtime import Downtime, SavedClock
 from flockmq_agent.fleet.readings.replica import Reading, Versions, quiet_before
 from flockmq_broker.api.runtime import StoredValue, TokenBucket
 
@@ -44,6 +45,7 @@ class _File(msgspec.Struct):
     at_ms: int
     """When the ages were taken, by the hybrid clock."""
     readings: list[Reading]
+    clock: SavedClock = SavedClock()
 
 
 class ReadingsFile:
@@ -60,7 +62,11 @@ class ReadingsFile:
         self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence, is_binary=True)
         self._here = here
         self._replica = replica
-        self._unrestored = self._file.stored
+        stored = self._file.stored
+        self._downtime = Downtime(stored.at_ms, stored.clock)
+        self._earlier = stored.readings
+        """The readings of earlier starts, with the ages that they were saved with."""
+        self._is_restored = False
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_S)
         self._recent: Versions = {}
         """The readings that were not quiet at the last check."""
@@ -69,13 +75,24 @@ class ReadingsFile:
         self._saved: Versions = {}
 
     def restore(self) -> None:
-        """Put the stored readings into the world, as soon as their age can be known."""
+        """Put the stored readings into the world, as soon as their age can be known. Call every second.
+
+        If a step back of the clock shows that the power cut was shorter, they get their true age.
+        """
         node = self._here.node
-        if self._unrestored.readings and self._may_restore():
+        if not (self._is_restored or self._may_restore()):
+            return
+        if self._downtime.settle(self._here.now_ms()):
+            held = self._replica.versions(node.device)
             for each in self._aged():
-                if each.device == node.device and each.version[0] < node.incarnation:
+                if each.device != node.device or each.version[0] >= node.incarnation:
+                    continue
+                if not self._is_restored:
                     self._replica.merge_own(each, time.monotonic_ns())
-            self._unrestored = _File(0, [])
+                elif held.get(each.name) == each.version:
+                    self._replica.discard(node.device, {each.name: each.version})
+                    self._replica.merge(each, time.monotonic_ns())
+        self._is_restored = True
 
     async def save_changes(self) -> None:
         """Save the readings outside streams if they have changed and the write rate allows it. Call every second."""
@@ -94,6 +111,7 @@ class ReadingsFile:
 
     async def save_all(self) -> None:
         """Save all readings, since the device stops."""
+        self.restore()  # the clock may just have stepped back
         await self._save(self._replica.versions(self._here.device))
 
     def _may_restore(self) -> bool:
@@ -109,28 +127,32 @@ class ReadingsFile:
         )
 
     async def _save(self, versions: Versions) -> None:
-        if versions == self._saved:
+        stored, now_ms = self._file.stored, self._here.now_ms()
+        has_stepped = self._downtime.has_stepped(stored.at_ms, stored.clock, now_ms)
+        if versions == self._saved and not has_stepped:
             return
         device, now_ns = self._here.device, time.monotonic_ns()
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
         readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
-        if not self._replica.is_full(device):
+        if not (self._is_restored or self._replica.is_full(device)):
             held = self._replica.versions(device)
             readings += [
                 each for each in self._aged() if each.version > held.get(each.name, (-1, 0))
             ]
-        if _versions(readings) != _versions(self._file.stored.readings):
-            state = _File(self._here.now_ms(), readings)
+        if has_stepped or _versions(readings) != _versions(stored.readings):
+            state = _File(now_ms, readings, self._downtime.to_save(now_ms))
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
             if not await self._file.save(state):
                 return
         self._saved = versions
 
     def _aged(self) -> list[Reading]:
-        """Return the unrestored readings with their present age. A clock that was set back makes none younger."""
-        passed_ms = abs(self._here.now_ms() - self._unrestored.at_ms)
-        readings = self._unrestored.readings
-        return [msgspec.structs.replace(each, age_ms=each.age_ms + passed_ms) for each in readings]
+        """Return the readings of earlier starts with their present age."""
+        now_ms = self._here.now_ms()
+        return [
+            msgspec.structs.replace(each, age_ms=self._downtime.age_ms(each.age_ms, now_ms))
+            for each in self._earlier
+        ]
 
 
 def _versions(readings: list[Reading]) -> Versions:

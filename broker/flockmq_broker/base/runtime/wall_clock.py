@@ -27,12 +27,14 @@ __all__ = [
     "machine_boot",
     "set_wall_clock",
     "suspended_ms",
+    "uptime_ms",
     "wall_ms",
 ]
 
 _READ_INTERVAL_S = 1.0
 """How often the wall clock is read; for hybrid clocks only milliseconds matter."""
 
+_SINCE_BOOT = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _TIMEX_BYTES = 256
 """struct timex is 208 bytes on 64-bit Linux. An all-zero struct makes the call read-only."""
 _TIME_ERROR = 5
@@ -63,10 +65,14 @@ def machine_boot() -> str:
         return ""
 
 
+def uptime_ms() -> int:
+    """Return the time since the machine booted, including the time for which it was suspended."""
+    return time.clock_gettime_ns(_SINCE_BOOT) // 1_000_000
+
+
 def suspended_ms() -> int:
     """Return how long the machine was suspended since it booted."""
-    since_boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    return (time.clock_gettime_ns(since_boot) - time.monotonic_ns()) // 1_000_000
+    return (time.clock_gettime_ns(_SINCE_BOOT) - time.monotonic_ns()) // 1_000_000
 
 
 def set_wall_clock(mesh: Mesh, slept_ms: int = 0) -> None:

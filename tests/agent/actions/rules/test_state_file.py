@@ -1,5 +1,6 @@
 """What rules know after a restart of their device."""
 
+import asyncio
 import json
 
 import pytest
@@ -142,17 +143,29 @@ def known(**changes):
     )
 
 
-async def test_file_is_limited_and_keeps_what_came_last(tmp_path):
+@pytest.mark.virtual_time
+async def test_file_is_limited_and_keeps_what_came_last(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq_agent.core.downtime.machine_boot", str)  # as after each reboot
     values = [known(heard_s=number) for number in range(VALUES_MAX + 5)]
     memory = RuleStateFile(tmp_path)
-    assert memory.is_due(has_changed=True)
+    assert memory.is_due(0, has_changed=True)
     await memory.write(values[::-1], 1_000 << 16)
-    assert not memory.is_due(has_changed=True)
+    assert not memory.is_due(0, has_changed=True)
     found, off_ns = RuleStateFile(tmp_path).recall(3_000 << 16)
     assert found == values[:VALUES_MAX]
     assert off_ns == 2 * S
     _, off_ns = RuleStateFile(tmp_path).recall(500 << 16)
     assert off_ns == 0, "the clock was set back"
+
+
+@pytest.mark.virtual_time
+async def test_step_of_the_clock_is_no_time_that_has_passed(tmp_path):
+    memory = RuleStateFile(tmp_path)
+    await memory.write([known()], 1_000 << 16)
+    await asyncio.sleep(20)
+    assert not memory.is_due(21_000 << 16, has_changed=False)
+    assert memory.is_due(3_600_000 << 16, has_changed=False), "for the next boot"
+    assert RuleStateFile(tmp_path).recall(3_600_000 << 16)[1] == 20 * S
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", json.dumps({"at_ms": 1}).encode()])

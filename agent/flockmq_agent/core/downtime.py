@@ -1,0 +1,112 @@
+"""Measures the time since a state file was written, so that the ages in it survive steps of the clock.
+
+Within one boot of the machine, its uptime measures that time exactly. Across a reboot, the wall clock has to tell how
+long the machine was off, and it may be wrong on either side. So a file also has the earliest time that its clock can
+have meant, which omits that power cut and all steps since. A later clock that lies between the two shows that the
+file's clock was ahead. A file must be written again after a step, since its clock then means another time.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+
+from flockmq_broker.api.runtime import machine_boot, uptime_ms
+
+__all__ = ["Downtime", "SavedClock"]
+
+STEP_MS: Final = 1_000
+"""The least change of the wall clock against the uptime that counts as a step. NTP slews smaller ones."""
+
+
+class SavedClock(msgspec.Struct, frozen=True):
+    """The clocks at the moment of writing, beside the wall time. Files of releases up to 0.8.0 have none."""
+
+    boot: str = ""
+    """The kernel's id of the boot."""
+    uptime_ms: int = 0
+    ahead_ms: int = 0
+    """How far the wall clock may have been ahead: the last power cut, and the steps since."""
+    cut_ms: int = 0
+    """How much of the ages from before this boot is that power cut."""
+
+
+class _Estimate(NamedTuple):
+    """What the time of this process's start means for a file."""
+
+    passed_ms: int
+    """The time from the writing to the start. Negative if the clock was set back beyond all that is known."""
+    refund_ms: int
+    """How much too high the ages from before the file's boot are."""
+    cut_ms: int
+    earliest_ms: int
+    """The earliest time that the start can have had."""
+
+
+class Downtime:
+    """The time since one file was written.
+
+    Args:
+        at_ms: The file's wall time; 0 if there is no file.
+        saved: The file's other clocks.
+    """
+
+    def __init__(self, at_ms: int, saved: SavedClock) -> None:
+        self._at_ms, self._saved = at_ms, saved
+        self._boot, self._started_ms = machine_boot(), uptime_ms()
+        self._is_same_boot = "" != self._boot == saved.boot and saved.uptime_ms <= self._started_ms
+        self._settled: _Estimate | None = None
+
+    def settle(self, now_ms: int) -> bool:
+        """Fix the estimate, so that only a step back changes it, and return whether it has changed."""
+        old, new = self._settled, self._estimate(now_ms)
+        if old is None or (
+            new.passed_ms >= 0
+            and new.passed_ms - new.refund_ms < abs(old.passed_ms) - old.refund_ms - STEP_MS
+        ):
+            self._settled = new
+        return self._settled is new
+
+    def passed_ms(self, now_ms: int) -> int:
+        """Return the time since the writing, which is never too low unless the clock lags or was set back."""
+        estimate = self._settled or self._estimate(now_ms)
+        return max(0, estimate.passed_ms) + self._running_ms()
+
+    def age_ms(self, saved_age_ms: int, now_ms: int) -> int:
+        """Return the present value of an age in the file. A clock that was set back makes no age lower."""
+        estimate = self._settled or self._estimate(now_ms)
+        has_cut = saved_age_ms > max(self._saved.uptime_ms, estimate.refund_ms)
+        age_ms = saved_age_ms - estimate.refund_ms * has_cut
+        return age_ms + abs(estimate.passed_ms) + self._running_ms()
+
+    def to_save(self, now_ms: int) -> SavedClock:
+        """Return the clocks for a file that is written now."""
+        estimate = self._settled or self._estimate(now_ms)
+        ahead_ms = now_ms - estimate.earliest_ms - self._running_ms()
+        return SavedClock(self._boot, uptime_ms(), max(0, ahead_ms), estimate.cut_ms)
+
+    def has_stepped(self, at_ms: int, saved: SavedClock, now_ms: int) -> bool:
+        """Return whether a file was written in this boot, and the wall clock has stepped since."""
+        step_ms = (now_ms - at_ms) - (uptime_ms() - saved.uptime_ms)
+        return "" != self._boot == saved.boot and abs(step_ms) > STEP_MS
+
+    def _running_ms(self) -> int:
+        return uptime_ms() - self._started_ms
+
+    def _estimate(self, now_ms: int) -> _Estimate:
+        saved, start_ms = self._saved, now_ms - self._running_ms()
+        earliest_ms = self._at_ms - saved.ahead_ms
+        if not self._at_ms:
+            return _Estimate(0, 0, 0, start_ms)
+        if self._is_same_boot:
+            passed_ms = self._started_ms - saved.uptime_ms
+            cut_ms = start_ms - earliest_ms - passed_ms
+            cut_ms = cut_ms if 0 <= cut_ms < saved.cut_ms - STEP_MS else saved.cut_ms
+            return _Estimate(passed_ms, saved.cut_ms - cut_ms, cut_ms, earliest_ms + passed_ms)
+        if earliest_ms <= start_ms < self._at_ms - STEP_MS:
+            return _Estimate(
+                start_ms - earliest_ms, saved.cut_ms, start_ms - earliest_ms, earliest_ms
+            )
+        passed_ms = start_ms - self._at_ms
+        return _Estimate(passed_ms, 0, max(0, passed_ms), min(start_ms, self._at_ms))

@@ -1,0 +1,112 @@
+"""A stored reading keeps its true age when the clock is set."""
+
+import asyncio
+import time
+
+import pytest
+
+from flockmq.testing import LocalFleet
+from flockmq_broker.base.runtime import wall_clock
+from tests.broker.node.machine_clocks import MachineClocks
+
+pytestmark = pytest.mark.virtual_time
+
+NINE_YEARS_S = 9 * 365 * 86_400
+OFF_S = 100
+
+
+class Cellar:
+    """One device whose machine can be restarted, and whose clock can be set."""
+
+    def __init__(self, fleet, clocks):
+        self._fleet, self._clocks, self._made_s = fleet, clocks, 0.0
+
+    async def sense(self):
+        self._made_s = asyncio.get_running_loop().time()
+        await self._fleet.device("cellar").publish("flock/v1/home/sensor/cellar/door", {"open": 1})
+        await asyncio.sleep(2)
+
+    async def set_clock(self, skew_s):
+        self._clocks.skew_s = skew_s
+        await asyncio.sleep(3)
+
+    async def restart(self, skew_s, *, reboots):
+        await self._fleet.kill("cellar")
+        await asyncio.sleep(OFF_S)
+        self._clocks.skew_s = skew_s
+        if reboots:
+            self._clocks.reboot()
+        await self._fleet.restart("cellar")
+        await asyncio.sleep(2)
+
+    def error_s(self):
+        """Return by how much the reading's age is too high."""
+        made_ns = self._fleet.device("cellar").world.reading("cellar", "door").made_ns
+        true_s = asyncio.get_running_loop().time() - self._made_s
+        return round((time.monotonic_ns() - made_ns) / 1e9 - true_s)
+
+
+@pytest.fixture
+def cellar_with():
+    """Return a function that runs a story. The clocks' patches must end before virtual time does."""
+
+    async def tell(story):
+        with pytest.MonkeyPatch.context() as patch:
+            clocks = MachineClocks(patch)
+            patch.setattr("flockmq_agent.core.downtime.machine_boot", wall_clock.machine_boot)
+            async with LocalFleet() as fleet:
+                await fleet.add_device({"device": "cellar"})
+                cellar = Cellar(fleet, clocks)
+                await cellar.sense()
+                await story(cellar)
+                return cellar.error_s()
+
+    return tell
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+@pytest.mark.parametrize("step_s", [38, -3_600])
+async def test_step_before_a_restart(cellar_with, step_s, reboots):
+    async def story(cellar):
+        await cellar.set_clock(step_s)
+        await cellar.restart(step_s, reboots=reboots)
+
+    assert await cellar_with(story) == 0
+
+
+@pytest.mark.parametrize("step_s", [38, NINE_YEARS_S, -3_600])
+async def test_step_while_only_the_process_is_down(cellar_with, step_s):
+    assert await cellar_with(lambda cellar: cellar.restart(step_s, reboots=False)) == 0
+
+
+async def test_step_forward_after_a_reboot(cellar_with):
+    async def story(cellar):
+        await cellar.restart(0, reboots=True)
+        await cellar.set_clock(NINE_YEARS_S)
+        assert cellar.error_s() == 0
+        await cellar.restart(0, reboots=True)
+
+    assert await cellar_with(story) == 0
+
+
+@pytest.mark.parametrize("then", ["step", "restart", "reboot"])
+async def test_boot_with_a_clock_that_is_years_ahead(cellar_with, then):
+    async def story(cellar):
+        await cellar.restart(NINE_YEARS_S, reboots=True)
+        await cellar._fleet.device("cellar").publish("flock/v1/home/sensor/cellar/air", {"ppm": 1})
+        await asyncio.sleep(2)  # the file is written again
+        if then == "step":
+            await cellar.set_clock(0)
+        else:
+            await cellar.restart(0, reboots=then == "reboot")
+
+    assert await cellar_with(story) == 0
+
+
+async def test_reading_from_a_boot_years_ahead_is_too_old_by_at_most_the_power_cut(cellar_with):
+    async def story(cellar):
+        await cellar.restart(NINE_YEARS_S, reboots=True)
+        await cellar.sense()
+        await cellar.restart(0, reboots=True)
+
+    assert 0 <= await cellar_with(story) <= OFF_S + 2
