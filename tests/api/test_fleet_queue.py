@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import time
 from collections import Counter
 from functools import partial
 from itertools import pairwise
@@ -11,6 +12,7 @@ from random import Random
 import pytest
 
 from flockmq.testing import LocalFleet, until
+from flockmq.testing.network import LATENCY_S
 from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
 
 TASKS = "$share/robots/tasks/+"
@@ -24,6 +26,7 @@ class Robots:
         self.fleet, self._work_s = fleet, work_s
         self.done = []
         """Topic and robot."""
+        self._done_s = {}
         self.in_hand = {}
         self.broken = set()
 
@@ -42,6 +45,7 @@ class Robots:
                             raise OSError
                         await asyncio.sleep(self._work_s())
                         self.done.append((job.topic, name))
+                        self._done_s[job.topic, name] = time.monotonic()
 
     async def publish(self, name, count):
         for number in range(count):
@@ -52,6 +56,10 @@ class Robots:
         await until(lambda: len(dict(self.done)) == count, "each task", timeout=timeout)
         await asyncio.sleep(15)
         return {task for task, times in Counter(task for task, _ in self.done).items() if times > 1}
+
+    def done_within(self, name, seconds):
+        since_s = time.monotonic() - seconds
+        return {task for task, by in self.done if by == name and self._done_s[task, by] > since_s}
 
     def done_by(self, name):
         return sum(robot == name for _, robot in self.done)
@@ -94,6 +102,8 @@ async def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(se
         for name in random.sample([dies, restarts], 2):
             await asyncio.sleep(random.uniform(0, 8 * work_s))
             in_hand.add(robots.in_hand.get(name))
+            # Hundreds of jobs a second fill a new link's send window, and their reports then wait for one round trip.
+            in_hand |= robots.done_within(name, 2 * LATENCY_S)
             await fleet.kill(name)
         await asyncio.sleep(random.choice([0, 0.5, 2, 3, 8]))
         await fleet.restart(restarts)
