@@ -87,7 +87,7 @@ class HourlyCountsPart(Part):
         return {"hourly": self._hourly}
 
     def _add(self, counted: CountEvent) -> None:
-        """Count the sensors' increments to the fleet's counters. Decrements are ignored."""
+        """Count this device's increments to the fleet's counters. Decrements are ignored."""
         self._follow_clock()
         for counter, number in counted.counts:
             for name, path in self._paths.items():

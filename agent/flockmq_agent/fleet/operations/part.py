@@ -34,7 +34,7 @@ from flockmq_agent.contract.operations import (
 )
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
+from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.operations.agents import LocalAgents
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
@@ -140,15 +140,11 @@ class OperationsPart(Part):
         match operation:
             case ReportObstacle():
                 if self._obstacles.report(operation, by):
-                    self._counters.add([(OBSTACLES_COUNT, 1)])
+                    self._emit(CountEvent([(OBSTACLES_COUNT, 1)]))
             case RemoveObstacle(name):
                 self._obstacles.remove(name, by)
-            case AddToCount(name, amount, ""):
-                self._counters.add_now(name, amount)
-            case AddToCount(name, amount, key):
-                if not self._applied_ids.has(name, key):
-                    self._counters.add_now(name, amount)
-                    self._applied_ids.add(name, key)
+            case AddToCount():
+                self._add_to_count(operation)
             case CorrectCount(name, total):
                 self._counters.correct(name, total)
             case AddToSet(name, element):
@@ -159,6 +155,15 @@ class OperationsPart(Part):
                 self._agents.heartbeat(name, timeout_s)
             case AgentGoodbye(name):
                 self._agents.goodbye(name)
+
+    def _add_to_count(self, addition: AddToCount) -> None:
+        name, amount, key = addition
+        if key and self._applied_ids.has(name, key):
+            return
+        self._counters.add_now(name, amount)
+        if key:
+            self._applied_ids.add(name, key)
+        self._emit(CountEvent([(name, amount)], is_published=True))
 
     def _on_message(self, topic: str, payload: bytes) -> None:
         try:

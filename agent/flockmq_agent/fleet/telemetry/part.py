@@ -88,7 +88,7 @@ class TelemetryPart(Part):
             "local": self._on_local,
             "count": lambda message, _: self.counters.on_share(message),
             LinkChangedEvent: self._on_link,
-            CountEvent: lambda counted: self.counters.add(counted.counts),
+            CountEvent: self._on_count,
             ResourcesChangedEvent: lambda _: self._publish_resources(),
         }
 
@@ -105,6 +105,10 @@ class TelemetryPart(Part):
     def _publish_status(self, state: Literal["up", "down"]) -> None:
         topic = topic_names.status_topic(site=self._site, device=self._device)
         self._here.publish(topic, self._presence.own_status(state, self._here.now_ms()))
+
+    def _on_count(self, counted: CountEvent) -> None:
+        if not counted.is_published:
+            self.counters.add(counted.counts)
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.topic == REMOVE_TOPIC:

@@ -31,6 +31,9 @@ value is an estimate, not measured."""
 TURN_NS: Final = 2_000_000_000
 """The time that a silent device's neighbours get to declare it lost, and then each live device with a lower name. It
 covers their check, which comes once a second, and the way of their message."""
+EACH_SILENT_NS: Final = 500_000_000
+"""The least wait for each silent device, up to UNHEARD_NS. A robot in a dead spot misses its whole hall, and every
+device that it has declared lost must refute that when it returns. An estimate."""
 
 
 class Presence:
@@ -130,9 +133,11 @@ class Presence:
                 key = name, status.incarnation
                 self._silent[key] = before.get(key, (status.refutation, now_ns))
         turn_ns = TURN_NS * sum(other < self._device for other in alive)
+        silent = sum(name in world.peers for name, _ in self._silent)
+        heard_ns = min(max(TURN_NS, silent * EACH_SILENT_NS), UNHEARD_NS)
         return [
             name
             for (name, _), (refutation, at_ns) in self._silent.items()
-            if now_ns - at_ns >= turn_ns + (TURN_NS if name in world.peers else UNHEARD_NS)
+            if now_ns - at_ns >= turn_ns + (heard_ns if name in world.peers else UNHEARD_NS)
             and refutation == world.status[name].refutation
         ]

@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+from flockmq.testing import LocalFleet
 from flockmq_agent.contract.limits import COUNTERS_WRITTEN_MAX, OPERATION_IDS_MAX
+from flockmq_agent.fleet.hourly_counts.part import HourlyCountsPart
 from flockmq_broker.base.errors import Refused
 from tests.agent.fleet.disks import quiet, replace_disk
 from tests.agent.fleet.operations.swarm import merged, problems, send, swarm
@@ -153,3 +155,20 @@ async def test_addition_to_a_share_that_the_world_has_evicted_keeps_the_share():
             await device.publish(f"flock/v1/home/count/a/raw{number}", b"")
         await device.add_to_count("rocks")
         assert await merged(fleet, "a", "count/rocks") == 6
+
+
+async def test_additions_of_agents_count_once_in_the_hourly_count(monkeypatch):
+    taken = []
+    monkeypatch.setattr(HourlyCountsPart, "_take", lambda _, *counted: taken.append(counted))
+    async with swarm("a", hourly=[{"name": "found", "count": "count/rocks"}]) as fleet:
+        for _ in range(2):
+            await send(fleet, "a", "count/rocks/add", {"amount": 5, "id": "x"})
+        await asyncio.sleep(2)
+        assert taken == [("found", 5)]
+        assert await merged(fleet, "a", "count/rocks") == 5
+
+
+async def test_node_without_an_agent_says_that_it_takes_no_operations(caplog):
+    async with LocalFleet("a") as fleet:
+        await fleet["a"].publish("local/flockmq/count/rocks/add", "1")
+    assert "has no effect, since this node has no agent" in caplog.text

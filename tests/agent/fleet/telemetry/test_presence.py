@@ -80,6 +80,14 @@ def test_device_that_no_neighbour_declares_lost_is_declared_by_the_first_one():
     assert first.lost((), World(known, ("b",)), 2 * UNHEARD_NS, 0) == [], "it has just answered"
 
 
+@pytest.mark.parametrize(("silent", "wait_s"), [(4, 2), (40, 20), (400, 60)])
+def test_device_that_misses_many_others_waits_longer_before_it_declares_them(silent, wait_s):
+    known = {f"d{number}": status("up") for number in range(silent)}
+    presence, world = Presence("a", lambda: 1, never), World(known, peers=tuple(known))
+    declared = [len(presence.lost((), world, at_s * 10**9, 0)) for at_s in (0, wait_s - 1, wait_s)]
+    assert declared == [0, 0, silent]
+
+
 def test_next_device_declares_it_if_the_first_one_runs_an_earlier_release():
     world = World({name: status("up") for name in "abc"}, ("a",))
     second = Presence("b", lambda: 1, never)

@@ -204,3 +204,24 @@ async def test_recording_of_a_device_has_its_zones_reports_and_pose(desk):
         await device.publish(f"flock/v1/{SITE}/tracks/robot/door", scan(thing(1, 4, 2)).payload)
         assert (await recorder).code == 0
     assert {"x": [[3, 0, 1, 1]]} in [each["inputs"] for each in desk.runs()]
+
+
+def test_sets_registers_and_settings_of_a_recording_reach_the_inputs(desk):
+    desk.configure(
+        'inputs.x = ["count/rocks", "set/tasks/size", "retained/goal#x", "setting/speed"]'
+    )
+
+    def setting(at_ms, topic, value, **more):
+        manifest = {"site": SITE, "name": "speed", "counter": 1, "made_ms": WALL_MS, "value": value}
+        return at_ms, f"flock/v1/{SITE}/{topic}", json.dumps({"manifest": manifest | more})
+
+    tasks = '{"elements": {"dig": [["a:1", 1]]}, "context": {"a:1": 1}}'
+    desk.record(
+        (0, "goal", '{"x": 4}'),
+        setting(0, "setting/speed", 2),
+        (10, f"flock/v1/{SITE}/task/a/tasks", tasks),
+        setting(20, "device-setting/other/speed", 9, device="other"),
+        setting(30, "device-setting/robot/speed", 3, device="robot"),
+    )
+    rows = [each["inputs"]["x"][0] for each in desk.runs()]
+    assert rows == [[0, 0, 4, 2], [0, 1, 4, 2], [0, 1, 4, 3]]

@@ -9,16 +9,20 @@ A recording has no mesh headers. So messages count in the recorded order, and th
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
-from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.errors import ConfigError, SettingError
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite, StateKind
+from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.fleet.settings.halls import Halls
+from flockmq_agent.fleet.settings.setting import read_setting
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
@@ -27,7 +31,8 @@ from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
 from flockmq_broker.api.node import LOGICAL_BITS
-from flockmq_broker.api.topics import Delivered, parse, topic_names
+from flockmq_broker.api.security import ManifestSignatureError
+from flockmq_broker.api.topics import Delivered, classify, parse, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -87,6 +92,9 @@ class RecordedDevice:
         self._halls.put(hall_setting(self._floor_config.frame), None)
         if body := self._floor_config.body:
             self._world.floor_state.set_own_body(body.kind, body.radius_m)
+        self._world.floor_state.default_frame = config.floor.frame if config.floor else ""
+        for command in config.command:
+            self._world.floor_state.required.add(command.age_max_ms * 1_000_000, (), -math.inf)
         if config.keeps_lost_objects:
             self._world.floor_state.remember_lost((), 0, reach_age_ms=config.reach_age_ms)
         self._poses = PoseHistory(self._floor_config, config.command)
@@ -105,6 +113,9 @@ class RecordedDevice:
         self._matchers = [
             topic_names.topic_matcher(path.topic_filter(site)) for path in fields.paths
         ]
+        fields.look(self._world, 0)  # declares the retained values that it reads
+        self._settings: dict[str, Any] = {}
+        """By `Setting.key`."""
         self._results_topic = topic_names.inference_topic(
             site=site, device=device, name=config.model.name
         )
@@ -157,6 +168,8 @@ class RecordedDevice:
         world = self._world
         world.expire_until(self._now_ns)
         self._halls.hear(batch)
+        for message in batch:
+            self._take_register(message)
         outcomes = world.apply_batch(batch, self._now_ns)
         applied = [
             each
@@ -174,7 +187,23 @@ class RecordedDevice:
         for fields, _ in self._versions:
             if values and isinstance(fields, WindowFields):
                 runs = fields.hear(values, world.snapshot(), self._now_ns) and runs
+        runs = self._versions[0][0].has_new_fleet_values(world, self._now_ns) or runs
         return runs or (self._uses_floor and world.floors() is not self._floors)
+
+    def _take_register(self, message: Delivered) -> None:
+        """Keep a retained value that the model reads, or a setting. A recording does not show the retain flag."""
+        world, topic = self._world, message.topic
+        if topic in world.retained.topics:
+            world.retained.set(topic, message.payload)
+        elif classify(topic).name in {"setting", "device-setting"}:
+            with suppress(SettingError, ManifestSignatureError):  # the devices have refused it, too
+                setting = read_setting(read_document(None, topic, message.payload).data)
+                if setting.site == world.site:
+                    self._settings[setting.key] = setting.read()
+                    own = self._settings.get(f"{world.device}/{setting.name}")
+                    world.settings.set(
+                        setting.name, self._settings.get(setting.name) if own is None else own
+                    )
 
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
