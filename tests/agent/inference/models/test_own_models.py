@@ -127,9 +127,9 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
         )
         results = []
         each.node.subscribe(results.extend, prefixes=(f"flock/v1/{SITE}/inference/",))
-        await each.node.publish(
+        each.node.publish_nowait(
             f"flock/v1/{SITE}/sensor/a/pose", '{"x_m": 1, "y_m": 1, "heading_rad": 0}'
-        )
+        )  # in the scan's turn, since a pose alone gives a result without objects
         report = scan(thing(1, 4, 3), ttl_ms=60_000, delay_ms=1250).payload
         await each.node.publish(f"flock/v1/{SITE}/tracks/a/door", report)
         await until(lambda: result(each), "a result")

@@ -88,7 +88,7 @@ def test_model_runs_on_each_of_its_readings_and_on_no_other(desk):
 
 def test_inputs_are_exported_without_a_model(desk):
     desk.configure(f'{NEAREST}\ninputs.door = "sensor/robot/near/row"')
-    desk.record(at(0, pose(0, 0)), reading(0, 7), at(50, scan(thing(1, 5, 1))))
+    desk.record(reading(0, 7), at(50, pose(0, 0)), at(50, scan(thing(1, 5, 1))))
     assert "--out" in run_cli("model", "try", "recording", cwd=desk.folder).err
     result = run_cli("model", "try", "recording", "--out", "rows", cwd=desk.folder)
     assert "left out 1 run" in result.out, result.err
