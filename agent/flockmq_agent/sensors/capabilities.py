@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
     from flockmq_agent.core.problems.finding import ProblemFinding
@@ -16,6 +16,7 @@ __all__ = [
     "AsksOthers",
     "Commissioned",
     "CountsObjects",
+    "DropsReadings",
     "DynamicFieldSensor",
     "FindsProblems",
     "KnowsFrame",
@@ -48,6 +49,14 @@ class CountsObjects(Protocol):
 
     def counting_reading(self) -> str:
         """Return the name of that reading."""
+
+
+@runtime_checkable
+class DropsReadings(Protocol):
+    """A sensor whose queue may overflow. Optional."""
+
+    def report_drops_to(self, report: Callable[[str, int], None]) -> None:
+        """Call `report` with the name and the number of dropped readings, just before yielding the next one."""
 
 
 @runtime_checkable

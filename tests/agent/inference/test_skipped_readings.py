@@ -61,6 +61,22 @@ async def test_late_readings_of_another_device_are_a_counted_gap(workbench):
 
 
 @pytest.mark.slow
+async def test_overflow_of_a_sensor_is_a_counted_gap(workbench, monkeypatch):
+    monkeypatch.setattr("flockmq_agent.sensors.mqtt.sensor.WAITING_MAX", 2)
+    sensor = '[sensor]\nreadings = [{ topic = "mic", name = "s" }]'
+    async with workbench.device(
+        f'{MODEL}state_age_max_ms = 600000\ninputs.x = "{PATH}"\n{sensor}'
+    ) as pi:
+        await pi.publish(workbench.version(kinds.accumulator()))
+        for burst, expected in (([100], [100]), ([1, 2, 3, 4], [3, 7])):
+            for each in burst:
+                pi.device.node.publish_nowait("mic", json.dumps({"x": each}).encode())
+            assert await outputs(pi, len(expected)) == expected
+        assert pi.worker["dropped"] == {"sensor_overflow": 2}
+        assert "has lost 2 readings" in pi.problems
+
+
+@pytest.mark.slow
 async def test_model_without_a_queue_counts_each_cause(workbench):
     async with workbench.device(f'{MODEL}inputs.x = "{PATH}"') as pi:
         deliver(pi, [1])

@@ -120,6 +120,12 @@ class ReadingQueue:
                 f"they were older than {READING_MS} ms when they arrived", RUN_AT_SENSOR,
                 about="delayed", times=delayed,
             )  # fmt: skip
+        if overflowed := loop.dropped.get(DropCause.SENSOR_OVERFLOW, 0):
+            yield ProblemFinding(
+                "model", f"{model} has lost {overflowed:,} readings", "the queue of their sensor has overflowed",
+                "send smaller bursts, or publish them as readings below sensor/ without a mapping",
+                about="sensor", times=overflowed,
+            )  # fmt: skip
         if self.dropped:
             yield ProblemFinding(
                 "model", f"{model} has lost {self.dropped:,} readings",

@@ -46,6 +46,7 @@ DROPPED: Final = {
     "delayed": "too old when they arrived",
     "invalid": "invalid",
     "no_version": "while no version ran",
+    "sensor_overflow": "dropped by their sensor",
     "window_emptied": "in windows that were emptied",
 }
 """The words for each cause for which a model's readings are dropped."""
