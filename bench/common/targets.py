@@ -119,6 +119,10 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "idle_cpu_vs_without": RatioTarget(
             "CPU time of a device whose amqtt has no clients over one without it", 1.05
         ),
+        "cpu_vs_own_port": RatioTarget(
+            "CPU time of a lone message at amqtt's port over that at flockmq's", 1.2
+        ),
+        "p50_vs_own_port": RatioTarget("the same, median latency", 1.2),
     },
     "together": {
         "stages_mbps": RatioTarget("traffic of a device at ten forecasts a second, Mbit/s", 1),

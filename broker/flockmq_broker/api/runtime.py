@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.base.runtime.loop_thread import LoopThread
     from flockmq_broker.base.runtime.machine_code import is_compiled
-    from flockmq_broker.base.runtime.read_delay import CATCH_UP_DIVISOR
     from flockmq_broker.base.runtime.startable import Startable, warn_not_started
     from flockmq_broker.base.runtime.tasks import log_failure, report_defect, start_task
     from flockmq_broker.base.runtime.wall_clock import (

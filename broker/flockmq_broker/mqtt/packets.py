@@ -67,11 +67,11 @@ _REASON_CHARACTERS_MAX: Final = 200
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 """Type and major version of the first record that a TLS client sends."""
 
-_FIRST_BYTES: Final = frozenset(
+FIRST_BYTES: Final = frozenset(
     b"\x10\x20\x30\x31\x32\x33\x34\x35\x3a\x3b\x3c\x3d\x40\x50\x62\x70\x82\x90\xa2\xb0\xc0\xd0\xe0"
 )
 """Each type with the flags that it may have (table 2.2). PUBLISH has no QoS 3, and DUP only at QoS 1 and 2."""
-_FIRST_BYTES_31: Final = _FIRST_BYTES | frozenset(b"\x6a\x8a\xaa")
+FIRST_BYTES_31: Final = FIRST_BYTES | frozenset(b"\x6a\x8a\xaa")
 """MQTT 3.1 also sets DUP on PUBREL, SUBSCRIBE and UNSUBSCRIBE when they are repeated."""
 
 
@@ -419,7 +419,9 @@ class PacketParser:
         "has_rest",
     )
 
-    def __init__(self, body_bytes_max: int = PACKET_BYTES_MAX) -> None:
+    def __init__(
+        self, body_bytes_max: int = PACKET_BYTES_MAX, first_bytes: frozenset[int] = FIRST_BYTES
+    ) -> None:
         self._body_bytes_max = body_bytes_max
         self.has_rest = False
         """Whether there is unparsed data beyond the packets that were returned."""
@@ -428,14 +430,18 @@ class PacketParser:
         self._chunks: list[bytes] = []  # read, and not yet part of _buffer
         self._chunks_bytes = 0
         self._needed_bytes = 0  # size of the incomplete packet, as far as it is known
-        self._first_bytes = _FIRST_BYTES  # the valid first bytes of a packet
+        self._first_bytes = first_bytes  # the valid first bytes of a packet
         self._skips_oversized = False
         self._oversized: tuple[int, bytes] | None = None  # flags and head of a skipped PUBLISH
         self._skip_bytes = 0  # bytes of the skipped PUBLISH that have yet to arrive
         self._properties_bytes = 0  # bytes of properties to keep from a skipped PUBLISH
 
     def allow(
-        self, body_bytes_max: int, *, properties_bytes: int = 0, mqtt31: bool = False
+        self,
+        body_bytes_max: int,
+        *,
+        properties_bytes: int = 0,
+        first_bytes: frozenset[int] = FIRST_BYTES,
     ) -> None:
         """Set the maximum body size of a PUBLISH, and skip longer ones from now on.
 
@@ -444,7 +450,7 @@ class PacketParser:
         self._body_bytes_max = body_bytes_max
         self._properties_bytes = properties_bytes
         self._skips_oversized = True
-        self._first_bytes = _FIRST_BYTES_31 if mqtt31 else _FIRST_BYTES
+        self._first_bytes = first_bytes
 
     @property
     def buffered_bytes(self) -> int:

@@ -299,6 +299,18 @@ class Trust:
         self.signed_ms = max(self.signed_ms, certificate.not_before_ms)
         return Holder(identity, certificate)
 
+    def admit_if_member(self, connection: ssl.SSLObject, where: str) -> Holder | None:
+        """Like `admit`, at a listener that may trust other authorities. Return None if the peer is no member."""
+        from flockmq_broker.security.identity.certificates import verify_member  # noqa: PLC0415 - saves many commands 12 MB
+
+        if (der := connection.getpeercert(binary_form=True)) is None:
+            return None
+        try:
+            certificate, _ = verify_member(der, self._authority_pem)
+        except InvalidCertificateError:
+            return None
+        return self.admit_member(certificate, where)
+
     def admit_neighbour(self, fields: Mapping[str, Any] | None, peer: str, where: str) -> Holder:
         """Like `admit`, but accept only the device named `peer`.
 
@@ -513,7 +525,7 @@ class Trust:
 
     def _configure(self, context: ssl.SSLContext, pem: bytes) -> None:
         """Make a TLS context trust the fleet's authority, and present a certificate for this device's key."""
-        authority = read_authority(self._directory / AUTHORITY_FILE)
+        authority = self._authority_pem = read_authority(self._directory / AUTHORITY_FILE)
         try:
             key = pem_blocks(self._read_key(), PRIVATE_KEY)
         except InvalidCertificateError as error:

@@ -122,6 +122,9 @@ class Ingress(Protocol):
     def is_leased(self, topic: str) -> bool:
         """Return whether a topic's initial value comes from a lease, so that no subscriber may store it."""
 
+    def leased_topics(self) -> Iterable[str]:
+        """Return the topics for which `is_leased` is true."""
+
     def is_exclusive(self, topic: str) -> bool:
         """Return whether only a command may reach a topic's subscribers. Commands are never stored for sessions."""
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
-from flockmq_broker.mqtt.limits import KIB, MIB
+from flockmq_broker.mqtt.limits import KIB, MESSAGE_BYTES_MAX, MIB
 
 # Maximum clients in one will query to the mesh, 80 bytes each: see `wills/registry.py`.
 QUESTION_WILLS_MAX: Final = 1000
@@ -56,6 +56,8 @@ class Limits:
     connections_per_address_per_s: float = 50.0
     # Addresses and networks that have a token bucket; LRU eviction.
     addresses_max: int = 1024
+    # The largest payload that a client of MQTT 3 may publish. Only amqtt's port accepts more than the fleet carries.
+    message_bytes_max: int = MESSAGE_BYTES_MAX
     # Buffered bytes of all connections together: incomplete packets, and unhandled data of disconnected clients. 512
     # clients that each start the largest message would need 128 MiB.
     incomplete_bytes_max: int = 32 * MIB

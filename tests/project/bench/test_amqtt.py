@@ -8,8 +8,9 @@ from bench.common.targets import TARGETS
 pytestmark = pytest.mark.long
 
 
-async def test_amqtt_measures_throughput_idle_devices_and_a_hung_subscriber():
-    found = (await amqtt.run(quick=True, only=["throughput", "idle", "hung"])).json()
+async def test_amqtt_measures_all_its_parts():
+    parts = ["throughput", "idle", "ports", "connections", "hung"]
+    found = (await amqtt.run(quick=True, only=parts)).json()
     assert found["problems"] == []
     assert set(found["ratios"]) == set(TARGETS["amqtt"])
     assert found["systems"]["hung subscriber"]["at_the_end_mb"] > 0

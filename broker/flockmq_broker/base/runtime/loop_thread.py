@@ -40,6 +40,6 @@ class LoopThread:
 
 
 def _run_on_asyncio(work: Coroutine[Any, Any, None]) -> None:
-    """Run asyncio's own loop, even if a program has installed uvloop's policy: amqtt's port relies on asyncio's TLS."""
+    """Run asyncio's own loop, even if a program has installed uvloop's policy, as stock amqtt does."""
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         runner.run(work)

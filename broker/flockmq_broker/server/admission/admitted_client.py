@@ -11,13 +11,25 @@ from flockmq_broker.security.identity.member import Holder, Identity, Role
 from flockmq_broker.security.users.users_file import User
 from flockmq_broker.server.admission.topic_access import TopicAccess
 
+APART_SUFFIX: Final = "@port:amqtt"
+"""The end of the name of a session that only amqtt's port serves."""
 _USER_PART: Final = re.compile(r".*@user:([^@]*)(@plugin:.*|@[^@]+)?", re.DOTALL)
 
 
 def user_of_session(name: str) -> str:
     """Return the local user in a name that `AdmittedClient.session_name` has made; empty if there is none."""
-    match = _USER_PART.fullmatch(name)
+    match = _USER_PART.fullmatch(name.removesuffix(APART_SUFFIX))
     return unquote(match[1]) if match else ""
+
+
+class AmqttLogin(NamedTuple):
+    """A login at amqtt's port: see `clients/amqtt_port/port.py`."""
+
+    username: str
+    is_apart: bool
+    """Whether plugins or rules make the port differ from flockmq's, so that the session belongs to it."""
+    is_guarded: bool
+    """Whether the device's own users and plugins have judged the login, too."""
 
 
 class AdmittedClient(NamedTuple):
@@ -33,13 +45,19 @@ class AdmittedClient(NamedTuple):
     """Limits the client's topics; None if neither an ACL nor a plugin does."""
     client_id: str = ""
     """The client id for which the ACL's patterns were filled in."""
+    amqtt: AmqttLogin | None = None
+    """None at flockmq's own port."""
+
+    @property
+    def is_apart(self) -> bool:
+        """Whether the client's session belongs to amqtt's port."""
+        return self.amqtt is not None and self.amqtt.is_apart
 
     @property
     def depends_on_plugins(self) -> bool:
         """Whether plugins have admitted the client, or decide about its topics."""
-        return self.plugin_user is not None or (
-            self.access is not None and self.access.asks_plugins
-        )
+        asks_plugins = self.access is not None and self.access.asks_plugins
+        return self.plugin_user is not None or self.is_apart or asks_plugins
 
     def identities(self, device: str) -> tuple[Identity | None, ...]:
         """Return the identities that must all permit the client's actions. None stands for a local program."""
@@ -68,7 +86,9 @@ class AdmittedClient(NamedTuple):
             name += f"@plugin:{self.plugin_user}"
         if self.holder is not None:
             name += f"@{self.holder.identity.name}"
-        return f"{name}@" if name == client_id and "@" in client_id else name
+        if name == client_id and "@" in client_id:
+            name += "@"
+        return name + APART_SUFFIX if self.is_apart else name
 
     def described(self, client_id: str) -> str:
         """Describe the client's identity, for logs and status output."""

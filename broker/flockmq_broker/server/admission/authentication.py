@@ -80,15 +80,21 @@ class ClientAuthenticator:
         Raises:
             ClientRefusedError: The client is not admitted.
         """
-        address = peer_address(transport)
         try:
-            holder = self._holder(connect.client_id, transport, address)
+            holder = self._holder(connect.client_id, transport, peer_address(transport))
         except NotAdmitted:
             raise ClientRefusedError from None
+        return await self.admit_holder(holder, connect, transport)
+
+    async def admit_holder(
+        self, holder: Holder | None, connect: Connect, transport: asyncio.Transport
+    ) -> AdmittedClient:
+        """Like `admit`, for a client whose certificate of the fleet was accepted already, or that has none."""
+        address = peer_address(transport)
         user = await self._user(connect, holder, address)
         client = self.restrict(AdmittedClient(holder, user, client_id=connect.client_id))
         if client.access is not None and claimed_device(client.client_id) is not None:
-            raise self._refuse(_LINK_WITHOUT_RULE, address)
+            raise self.refuse(_LINK_WITHOUT_RULE, address)
         if holder is not None or self._plugins is None:
             return client
         return await self._ask_plugins(self._plugins, connect, transport, client, address)
@@ -103,7 +109,7 @@ class ClientAuthenticator:
     def is_current(self, client: AdmittedClient) -> bool:
         """Return whether the users file still has the password, role and rules with which a client was admitted."""
         user = client.user
-        if self._logins is None:
+        if self._logins is None or (client.amqtt is not None and not client.amqtt.is_guarded):
             return True
         if user is not None and user != ANYBODY and self._logins.users.get(user.name) != user:
             return False
@@ -173,7 +179,7 @@ class ClientAuthenticator:
         try:
             if plugins.authenticates:
                 if not await plugins.authenticate(client):
-                    raise self._refuse("a plugin refuses it", address)
+                    raise self.refuse("a plugin refuses it", address)
                 plugin_user = connect.username
             if plugins.checks_topics:
                 access = TopicAccess(
@@ -185,12 +191,13 @@ class ClientAuthenticator:
                     await access.decide(PUBLISH, connect.will.topic)
         except PluginFailedError as error:
             reason = f"a plugin failed: {error}"
-            raise self._refuse(reason, address, REFUSED_UNAVAILABLE) from None
+            raise self.refuse(reason, address, REFUSED_UNAVAILABLE) from None
         return admitted._replace(plugin_user=plugin_user, access=access)
 
-    def _refuse(
+    def refuse(
         self, reason: str, address: str, code: int = REFUSED_NOT_AUTHORIZED
     ) -> ClientRefusedError:
+        """Count a refused login, and return the exception to raise."""
         self._counters.logins_refused += 1
         self._counters.last_login_refused = f"{reason}, from {address}"
         return ClientRefusedError(code)

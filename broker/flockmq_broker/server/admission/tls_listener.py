@@ -15,10 +15,10 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.trust import KEYS_ALPN, Trust
+from flockmq_broker.security.trust import KEYS_ALPN
 from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline
@@ -31,6 +31,16 @@ logger = get_logger(__name__)
 _BACKLOG: Final = 512  # listen backlog; during a flood, neighbours' connections wait in it, too
 _ACCEPTS: Final = 16  # connections accepted per turn, at 20 us each
 _NO_FILE_S: Final = 0.2  # retry interval for `accept` while too many files are open
+
+
+class HandshakeJudge(Protocol):
+    """What the listener needs of a `Trust`."""
+
+    def knows_neighbour_at(self, where: str) -> bool:
+        """Return whether connections from an address have priority."""
+
+    def refuse_handshake(self, error: Exception, where: str) -> None:
+        """Count a failed handshake."""
 
 
 class _WaitingConnection(NamedTuple):
@@ -57,7 +67,7 @@ class TlsListener:
 
     def __init__(
         self,
-        trust: Trust,
+        trust: HandshakeJudge,
         context: ssl.SSLContext,
         connections: ConnectionTable,
         make_protocol: Callable[[], asyncio.Protocol | ByteStream],
@@ -86,7 +96,10 @@ class TlsListener:
         Raises:
             OSError: The address cannot be used.
         """
-        listener = listen_on(host, port, _BACKLOG)
+        self.serve(listen_on(host, port, _BACKLOG))
+
+    def serve(self, listener: socket.socket) -> None:
+        """Start to accept connections at a socket that listens already."""
         listener.settimeout(0)
         self.sockets = [listener]
         self._loop.add_reader(listener, self._accept)

@@ -62,6 +62,16 @@ class TopicAccess:
         self.on_failure: Callable[[], None] = lambda: None
         """Called when a plugin failed on a request of `may_receive`."""
 
+    def also_ask(self, ask: Callable[[str, str], Awaitable[bool]]) -> None:
+        """Add further plugins, which must allow each access, too."""
+        first = self._ask
+
+        async def ask_both(action: str, topic: str) -> bool:
+            return (first is None or await first(action, topic)) and await ask(action, topic)
+
+        self._ask, self.asks_plugins = ask_both, True
+        self._decisions.clear()
+
     def may_publish(self, topic: str) -> bool:
         """Return whether the client may publish to a topic.
 
@@ -155,6 +165,7 @@ class TopicAccess:
 
     def close(self) -> None:
         """Cancel pending requests to the plugins, since the client has disconnected."""
+        self.on_decided = self.on_failure = lambda: None  # they refer to the connection, in a cycle
         if self._asking is not None:
             self._asking.cancel()
             self._asking = None

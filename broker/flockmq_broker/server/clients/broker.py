@@ -7,8 +7,9 @@ node (`Ingress`). If amqtt's authentication or topic-access plugins are configur
 Assumes: a running event loop, asyncio's or uvloop's. On failure: `start` raises `CannotListen` or `PluginError` and
 leaves nothing open. After the start, a client's fault disconnects only that client.
 
-Why amqtt's own broker does not serve the clients: see `connection.py`, `sessions/router.py` and `sessions/session.py`;
-`tests/broker/server/clients/test_against_amqtt.py` shows each defect.
+This server also serves the clients of amqtt's listeners (`amqtt_port/`). Why amqtt's own code does not: see
+`connection.py`, `sessions/router.py` and `sessions/session.py`; `tests/broker/server/clients/test_against_amqtt.py`
+shows each defect.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import ValueReplaced
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.server.admission.plugins import Plugins
-    from flockmq_broker.server.clients.in_process.guests import Guests
+    from flockmq_broker.server.clients.amqtt_interface import ClientHooks, PortHooks
     from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Trie
@@ -64,6 +65,8 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
+AMQTT_VALUES: Final = "amqtt value "
+"""The prefix under which the delivery log stores the private values of amqtt's port."""
 _TCP: Final = "TCP"
 _WEBSOCKET: Final = "WebSocket"
 _TLS: Final = "TLS"
@@ -73,15 +76,18 @@ _USERS_SETTLE_S: Final = 0.05
 half-written file would be disconnected. An estimate."""
 
 
-class _Listener(Protocol):
+class Listener(Protocol):
     """The common interface of asyncio's server, that of `websockets`, and `TlsListener`."""
 
     @property
-    def sockets(self) -> Iterable[socket.socket]: ...
+    def sockets(self) -> Iterable[socket.socket]:
+        """The listening sockets."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Stop accepting connections."""
 
-    async def wait_closed(self) -> None: ...
+    async def wait_closed(self) -> None:
+        """Return when the listener is closed."""
 
 
 class EmbeddedBroker:
@@ -132,10 +138,17 @@ class EmbeddedBroker:
             self._addresses[_WEBSOCKET] = (host, websocket_port)
         if tls is not None:
             self._addresses[_TLS] = (tls.host, tls.port)
-        self._listeners: dict[str, _Listener] = {}
+        self._listeners: dict[str, Listener] = {}
         self._links = links
-        self.guests: Guests | None = None
-        """The clients of another broker in this process, which are shown with this one's."""
+        self.amqtt: PortHooks | None = None
+        """amqtt's port, which starts and closes with this broker."""
+        self.has_guards = users is not None or bool(plugins or proxies)
+        """Whether users, plugins or proxies decide about plain clients."""
+        self._amqtt_values = {
+            name.removeprefix(AMQTT_VALUES): value
+            for name, value in (() if log is None else log.values.items())
+            if name.startswith(AMQTT_VALUES)
+        }
         self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
@@ -154,7 +167,7 @@ class EmbeddedBroker:
         self.counters: Counters = self._router.counters
         counters = self.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
-        self._proxies = Proxies(proxies, self._connections, is_required=proxy_header_required)
+        self.proxies = Proxies(proxies, self._connections, is_required=proxy_header_required)
         self._trust = tls.trust if tls is not None else None
         self._seals = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
@@ -215,6 +228,11 @@ class EmbeddedBroker:
         reader = self._router.log_reader(ReaderKind.PAST, "", kept, keep_s)
         self._router.backlogs.kept = KeptPast(self.log, reader, kept)
 
+    def take_amqtt_values(self) -> dict[str, bytes]:
+        """Return the stored private values of amqtt's port by topic, once."""
+        values, self._amqtt_values = self._amqtt_values, {}
+        return values
+
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""
         self._router.on_subscribed = callback
@@ -271,6 +289,8 @@ class EmbeddedBroker:
         if not result.unfinished:
             self._router.publisher.own.clear()
             self._router.publisher.unrouted.clear()
+            if self._router.narrows and self._router.crossing is not None:
+                self._router.crossing.own.clear()
         self._router.writes.flush(result)
         if self._will_copies.due:
             self._will_copies.send()
@@ -322,9 +342,10 @@ class EmbeddedBroker:
     def statistics(self) -> BrokerStatistics:
         """Return the current gauges, and a copy of the counters."""
         sessions = self._router.sessions
+        at_amqtt = 0 if self.amqtt is None else self.amqtt.count_connections()
         return BrokerStatistics(
-            connections=len(self._connections.open),
-            clients=count_connected(sessions.values(), self.guests),
+            connections=len(self._connections.open) + at_amqtt,
+            clients=count_connected(sessions.values()),
             sessions=len(sessions),
             subscriptions=self.filters.count - self._router.reader_filters,
             log=self._router.backlogs.statistics(sessions.values(), self._router.migration),
@@ -332,7 +353,7 @@ class EmbeddedBroker:
             users=None if self._users is None else len(self._users),
             users_problem="" if self._users is None else self._users.problem,
             crowd=describe_common_prefix(sessions)
-            if len(sessions) >= self._router.limits.sessions_max
+            if len(sessions) - self._router.connected_at_amqtt >= self._router.limits.sessions_max
             else "",
             filter_crowd=subscriptions.describe_full_trie(self._router),
         )
@@ -355,7 +376,8 @@ class EmbeddedBroker:
     @property
     def ports(self) -> frozenset[int]:
         """All ports on which the broker listens. Available after `start`."""
-        return frozenset(map(self._listening_port, self._listeners))
+        at_amqtt = () if self.amqtt is None else self.amqtt.ports.values()
+        return frozenset((*map(self._listening_port, self._listeners), *at_amqtt))
 
     def _listening_port(self, listener: str) -> int:
         if listener not in self._listeners:
@@ -397,6 +419,8 @@ class EmbeddedBroker:
         self._router.expiry.start(self._router.sessions.values())
         self._router.sys_topics.start()
         self._rights.check_identities()  # users may have been removed while the device was off
+        if self.amqtt is not None:
+            await self.amqtt.start()
 
     async def shutdown(self) -> None:
         """Close the listeners, then every connection. The clients' wills are left to the next start.
@@ -407,10 +431,12 @@ class EmbeddedBroker:
             return
         for listener in self._listeners.values():
             listener.close()
-        self._proxies.close()
+        self.proxies.close()
         self._router.wills.close()
         self._will_copies.close()
         self._router.shares.close()
+        if self.amqtt is not None:
+            await self.amqtt.close()
         await self._connections.close_all("the broker is shutting down")
         self._router.expiry.close()
         self._router.backlogs.close()
@@ -429,7 +455,7 @@ class EmbeddedBroker:
             await listener.wait_closed()
         self._listeners.clear()
 
-    async def _listen(self, name: str, host: str, port: int) -> _Listener:
+    async def _listen(self, name: str, host: str, port: int) -> Listener:
         address: dict[str, Any] = {"host": host or None, "port": port}
         try:
             if name == _TLS and self._trust is not None:
@@ -440,7 +466,7 @@ class EmbeddedBroker:
                     self._trust.server,
                     self._connections,
                     self._new_tls_connection,
-                    self._proxies,
+                    self.proxies,
                 )
                 tls.listen(host, port)
                 self.serve_keys = tls.serve_keys
@@ -453,11 +479,11 @@ class EmbeddedBroker:
                 from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms
 
                 return await listen_for_websockets(
-                    self._connections, self._proxies, self._new_connection, address
+                    self._connections, self.proxies, self._new_connection, address
                 )
             loop = asyncio.get_running_loop()
             return await loop.create_server(
-                lambda: self._proxies.before(self._new_connection()), reuse_address=True, **address
+                lambda: self.proxies.before(self._new_connection()), reuse_address=True, **address
             )
         except OSError as error:
             if "sock" in address:
@@ -468,6 +494,10 @@ class EmbeddedBroker:
 
     def _new_connection(self) -> Connection:
         return Connection(self._connections, self._router, self._authenticator, self._links)
+
+    def connection_at(self, connections: ConnectionTable, client: ClientHooks) -> Connection:
+        """Return a new connection for one of amqtt's listeners."""
+        return Connection(connections, self._router, self._authenticator, self._links, client)
 
     def _new_tls_connection(self) -> Connection:
         connection = self._new_connection()

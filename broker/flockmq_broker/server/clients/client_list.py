@@ -10,7 +10,6 @@ from flockmq_broker.server.links.link import claimed_device
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
-    from flockmq_broker.server.clients.in_process.guests import Guests
     from flockmq_broker.server.clients.sessions.session import Session
 
 __all__ = ["ClientRow", "TopicPreview", "count_connected", "list_clients", "writers_of"]
@@ -32,7 +31,7 @@ class ClientRow(NamedTuple):
     name: str
     """The client id."""
     who: str
-    """The client's certificate identity or user; empty for a program on this device."""
+    """The client's certificate identity or user; empty for a program at flockmq's port of this device."""
     is_connected: bool
     publishes: TopicPreview
     """The topics on which the client has recently published."""
@@ -41,12 +40,12 @@ class ClientRow(NamedTuple):
     """The number of messages that wait for the client."""
 
 
-def list_clients(sessions: Iterable[Session], guests: Guests | None) -> list[ClientRow]:
+def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
     """Return the clients, connected ones first."""
     rows = [
         ClientRow(
             session.sent_id,
-            session.client.described(""),
+            _who(session),
             session.output is not None,
             _preview(session.writable_topics),
             _preview(session.subscriptions),
@@ -54,31 +53,22 @@ def list_clients(sessions: Iterable[Session], guests: Guests | None) -> list[Cli
         )
         for session in _clients(sessions)
     ]
-    rows += [
-        ClientRow(
-            each.name,
-            each.who,
-            each.is_connected,
-            _preview(each.topics),
-            _preview(each.filters),
-            each.waiting,
-        )
-        for each in (guests.describe() if guests else ())
-    ]
     return sorted(rows, key=lambda row: (not row.is_connected, row.name))
 
 
-def count_connected(sessions: Iterable[Session], guests: Guests | None) -> int:
+def count_connected(sessions: Iterable[Session]) -> int:
     """Return the number of connected clients."""
-    own = sum(each.output is not None for each in _clients(sessions))
-    return own + (guests.count_connected() if guests else 0)
+    return sum(each.output is not None for each in _clients(sessions))
 
 
-def writers_of(sessions: Iterable[Session], guests: Guests | None, topic: str) -> list[str]:
+def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:
     """Return the clients that have published on a topic lately."""
-    names = [each.sent_id for each in _clients(sessions) if topic in each.writable_topics]
-    names += [each.name for each in (guests.describe() if guests else ()) if topic in each.topics]
-    return sorted(names)
+    return sorted(each.sent_id for each in _clients(sessions) if topic in each.writable_topics)
+
+
+def _who(session: Session) -> str:
+    who, login = session.client.described(""), session.client.amqtt
+    return who if login is None else f"{who or login.username or 'a client'} at amqtt's port"
 
 
 def _clients(sessions: Iterable[Session]) -> Iterator[Session]:

@@ -19,7 +19,7 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
 from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.base.token_bucket import TokenBuckets
-from flockmq_broker.mqtt.limits import CONNECT_BYTES_MAX
+from flockmq_broker.mqtt.limits import CONNECT_BYTES_MAX, MESSAGE_BYTES_MAX
 from flockmq_broker.mqtt.packets import PacketParser
 from flockmq_broker.mqtt.reason_codes import QUOTA_EXCEEDED, UNSPECIFIED_ERROR
 from flockmq_broker.server.limits import LINK_SLICE_S, READ_BYTES, Limits
@@ -182,6 +182,11 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._is_neighbour = False
         """Whether the peer is another device. Devices have Nagle's algorithm switched off."""
         self._parser = PacketParser(CONNECT_BYTES_MAX)
+        self._on_packet: Callable[[int, int, bytes], None] | None = None
+        """Observes each packet that is read."""
+        self._on_written: Callable[[bytes], None] | None = None
+        """Observes all that is written."""
+        self._longest_write_bytes = 0
         self._incomplete_bytes = 0
         self._transport: asyncio.Transport | None = None
         self._descriptor = -1
@@ -294,6 +299,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         number = 0
         try:
             for number, (kind, flags, body) in enumerate(self._parser.packets(data), 1):
+                if self._on_packet is not None:
+                    self._on_packet(kind, flags, body)
                 self._handle(kind, flags, body)
                 if self._is_paused or self._is_closed:
                     break
@@ -369,7 +376,15 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             transport.write(data)
         self._acks_are_delayed = self._has_written = True
         self._counters.bytes_out += len(data) + len(last)
+        if self._on_written is not None:
+            self._on_written(data + last)
         if transport.get_write_buffer_size() > self._limits.unsent_bytes_max:
+            if self._limits.message_bytes_max > MESSAGE_BYTES_MAX:
+                # Two of its large messages may wait besides: one at QoS 0, and one in flight.
+                self._longest_write_bytes = max(self._longest_write_bytes, len(data) + len(last))
+                allowed_bytes = self._limits.unsent_bytes_max + 2 * self._longest_write_bytes
+                if transport.get_write_buffer_size() <= allowed_bytes:
+                    return
             self._counters.slow_consumers += 1
             self._counters.last_slow_consumer = f"{self.name}: it does not read what it is sent"
             logger.warning("disconnecting %s, which does not read what it is sent", self.name)
@@ -482,7 +497,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._release()
         if self._timer is not None:
             self._timer.cancel()
-        self._transport = None
+        self._transport = self._timer = None
 
     # Deadlines.
 

@@ -1,7 +1,7 @@
 """MQTT over WebSocket: wraps a WebSocket as an asyncio transport, so that `ByteStream` serves it like TCP.
 
 Until the client is admitted, a message may be as long as a CONNECT. Text messages break the protocol (MQTT 3.1.1
-section 6) and close the connection.
+section 6) and close the connection, except at amqtt's port.
 
 Assumes: the `websockets` release that amqtt requires. Why not amqtt's adapters: they turn text into packets, and queue
 without a limit for a slow browser.
@@ -95,6 +95,8 @@ async def listen_for_websockets(
     proxies: Proxies,
     make_stream: Callable[[], ByteStream],
     address: dict[str, Any],
+    *,
+    accepts_text: bool = False,
 ) -> Server:
     """Open a listener. `address` is for `asyncio.loop.create_server`: a host and a port, or a socket.
 
@@ -115,7 +117,7 @@ async def listen_for_websockets(
         finally:
             stream.connection_lost(None)
 
-    listener_connection = connection_class(connections)
+    listener_connection = connection_class(connections, accepts_text=accepts_text)
 
     def create_connection(*arguments: Any, **options: Any) -> asyncio.BaseProtocol:
         return proxies.before(listener_connection(*arguments, **options))

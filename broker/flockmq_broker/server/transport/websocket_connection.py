@@ -21,9 +21,10 @@ from flockmq_broker.server.transport.sockets import own_address, peer_address, r
 
 
 class WebSocketConnection(ServerConnection):
-    """A connection from its first byte on. `connections` is set by `connection_class`."""
+    """A connection from its first byte on. The class attributes are set by `connection_class`."""
 
     connections: ConnectionTable
+    accepts_text: bool
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -76,7 +77,7 @@ class WebSocketConnection(ServerConnection):
             return
         data = b"".join(self._received)
         self._received.clear()
-        if self._has_text:
+        if self._has_text and not self.accepts_text:
             self._stream.close("a text message")
         else:
             self._stream.data_received(data)
@@ -99,12 +100,16 @@ class WebSocketConnection(ServerConnection):
         if self._is_refused:
             return
         try:
-            if exc is not None and (rest := read_rest(self.transport)):
+            is_plain = self.transport.get_extra_info("sslcontext") is None
+            if exc is not None and is_plain and (rest := read_rest(self.transport)):
                 self.data_received(rest)
         finally:
             super().connection_lost(exc)
 
 
-def connection_class(connections: ConnectionTable) -> type[WebSocketConnection]:
+def connection_class(
+    connections: ConnectionTable, *, accepts_text: bool
+) -> type[WebSocketConnection]:
     """Return the connection class for a listener."""
-    return type("ListenerConnection", (WebSocketConnection,), {"connections": connections})
+    attributes = {"connections": connections, "accepts_text": accepts_text}
+    return type("ListenerConnection", (WebSocketConnection,), attributes)

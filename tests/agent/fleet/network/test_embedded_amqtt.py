@@ -66,6 +66,9 @@ def test_port_is_public_only_where_the_own_port_admits_anybody():
     broker = {"host": "192.0.2.7", "plain_listen": True}
     assert addresses(amqtt={"port": 1883}, broker=broker)[0] == "192.0.2.7"
     assert addresses(amqtt={"port": 1883}, broker=broker, users={})[0] == "127.0.0.1"
+    assert (
+        addresses(amqtt={"port": 1883, "guarded": True}, broker=broker, users={})[0] == "192.0.2.7"
+    )
     assert addresses(amqtt={}, broker=broker)[0] == "127.0.0.1"
 
 
@@ -84,9 +87,11 @@ def test_unusable_port_is_explained(amqtt, says):
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize("plugin", [ANONYMOUS, f"{__name__}.Password"])
-async def test_neighbour_that_dials_amqtt_is_told_the_right_port(tmp_path, plugin):
-    async with device_with(tmp_path, text=configured({plugin: {}})) as a:
+@pytest.mark.parametrize(
+    ("plugin", "table"), [(ANONYMOUS, {"in": [{"filter": "t"}]}), (f"{__name__}.Password", {})]
+)
+async def test_neighbour_that_dials_a_limited_port_is_told_the_right_one(tmp_path, plugin, table):
+    async with device_with(tmp_path, text=configured({plugin: {}}), amqtt=table) as a:
         wrong = [{"name": "a", "host": "127.0.0.1", "port": port_of(a)}]
         async with device_with(tmp_path, "b", neighbour=wrong) as b:
             advice = f"port, which carries no links; use port {a.port} for a"

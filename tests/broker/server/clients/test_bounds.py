@@ -9,8 +9,10 @@ import pytest
 
 from flockmq_broker.base.token_bucket import TokenBuckets
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
 from flockmq_broker.server.clients.sessions.trie import Trie
 from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.statistics import Counters
 from tests.broker.server.clients.harness import client, connect_packet, running, socket_to
 from tests.support.waiting import DEADLINE_S, until
 
@@ -22,6 +24,16 @@ def test_every_limit_has_a_test() -> None:
     text = "".join(path.read_text() for path in HERE.rglob("test_*.py"))
     bounds = [field.name for field in fields(Limits) if "max" in field.name or "per" in field.name]
     assert [name for name in bounds if f"{name}=" not in text] == []
+
+
+def test_one_message_above_the_limit_of_the_qos_0_queue_may_wait() -> None:
+    counters, limits = Counters(), Limits(message_bytes_max=1 << 28)
+    queue = Qos0Queue(limits, counters)
+    for frame in bytes(5 << 20), b"small":
+        queue.add(frame, 0)
+    assert (len(queue), counters.shed) == (2, 0)
+    queue.add(bytes(5 << 20), 0)
+    assert (len(queue), counters.shed) == (2, 1)
 
 
 def test_address_may_connect_in_a_burst_and_then_at_a_rate() -> None:

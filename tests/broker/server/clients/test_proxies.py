@@ -110,7 +110,7 @@ async def connected(node, listener, fleet, port, *pieces):
             sent = b"".join(pieces[:number])
             await until(
                 lambda sent=sent: (
-                    not sent or [each.received for each in node.broker._proxies.pending] == [sent]
+                    not sent or [each.received for each in node.broker.proxies.pending] == [sent]
                 ),
                 "the broker to read the earlier pieces",
             )
@@ -267,7 +267,7 @@ async def test_tls_listener_closes_a_connection_with_a_bad_header(
             await writer.wait_closed()
         counters = node.broker.counters
         assert (counters.malformed, counters.timed_out) == (malformed, timed_out)
-        assert not node.broker._proxies.pending
+        assert not node.broker.proxies.pending
 
 
 @pytest.mark.slow

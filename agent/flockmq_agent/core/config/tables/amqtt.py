@@ -37,7 +37,7 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     """Messages from the mesh to amqtt's clients; default: all."""
     username: str | None = None
     """Only what amqtt's plugins let this user subscribe to enters the fleet, and only what it may publish reaches
-    amqtt. Default: the rights of an anonymous client, if the plugins admit one."""
+    amqtt. By default only `in` and `out` limit that."""
     password_file: str | None = None
     """File with that user's password, for plugins that derive rights from it; mode 0600."""
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
@@ -46,7 +46,10 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     port: Annotated[int, Meta(ge=0, le=65_535)] | None = None
     """amqtt's port if there is no `config_file`; by default 1884 on 127.0.0.1. With 1883, flockmq's own port moves to
     1884, unless `[broker]` names one. A port that is written out is opened on `host` of `[broker]`, but only on
-    127.0.0.1 if `[users]`, `plugins` or `proxies` guard that address."""
+    127.0.0.1 if `[users]`, `plugins` or `proxies` guard that address and `guarded` is false."""
+    guarded: bool = False
+    """Whether `[users]`, and `plugins` and `proxies` of `[broker]`, apply at amqtt's listeners too. Otherwise only
+    amqtt's own plugins judge a login there. A certificate of the fleet counts in either case."""
 
     def problem(self) -> str:
         """Check the port, and filters and login like those of a bridge. Return the first error, or an empty string."""

@@ -1,4 +1,4 @@
-"""Bounds the log of amqtt's thread. amqtt warns about each message of a hung client, often with a traceback."""
+"""Bounds the log of amqtt's thread. A plugin may warn about each client or message, often with a traceback."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flockmq_broker.api.runtime import TokenBucket, root_reason
 
 __all__ = ["LogLimit"]
 
-_LOGGERS: Final = ("amqtt", "asyncio", "websockets", "flockmq.agent.fleet.network.embedded_amqtt")
+_LOGGERS: Final = ("amqtt", "asyncio", "flockmq.broker.server.clients.amqtt_port")
 _BURST: Final = 20
 _LINES_S: Final = 0.1
 """After a burst, the thread logs at most 3 MB a day."""
@@ -31,12 +31,11 @@ class LogLimit(logging.Filter):
         self._loggers: set[logging.Logger] = set()
 
     def attach(self) -> None:
-        """Filter the loggers that exist by now, and those that amqtt creates for its first client."""
+        """Filter the loggers that exist by now."""
         names = [
             each for each in list(logging.root.manager.loggerDict) if each.startswith(_LOGGERS)
         ]
-        later = "amqtt.broker", "amqtt.mqtt.protocol.handler", "websockets.server"
-        self._loggers |= set(map(logging.getLogger, (*names, *later)))
+        self._loggers |= set(map(logging.getLogger, names))
         for each in self._loggers:
             each.addFilter(self)
 

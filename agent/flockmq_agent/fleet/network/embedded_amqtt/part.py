@@ -1,15 +1,14 @@
-"""`AmqttPart`: runs amqtt's own broker as a port of the device.
+"""`AmqttPart`: runs amqtt's own broker as a port of the device, and reports its problems.
 
-amqtt has a thread of its own, since its plugins may block. `broker.py` joins it to the node, whose side is
-`flockmq_broker/server/clients/in_process/`. amqtt opens before the node starts and closes after it has stopped, so
-that its sessions miss no message, and its clients get the commands' last fallbacks.
+amqtt has a thread of its own, since its plugins may block. Its clients are served by the device's one MQTT server
+(`flockmq_broker/server/clients/amqtt_port/`). amqtt opens before the node starts and closes after it has stopped, so
+that its plugins miss no event.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from amqtt.errors import BrokerError
@@ -17,25 +16,23 @@ from amqtt.errors import BrokerError
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.text.names import short_hash
+from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_agent.core.config.tables.amqtt import EVERYTHING
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.fleet.network.embedded_amqtt.broker import FleetBroker
-from flockmq_agent.fleet.network.embedded_amqtt.crossing import TopicFilters, admits_strangers
 from flockmq_agent.fleet.network.embedded_amqtt.logs import LogLimit
-from flockmq_agent.fleet.network.embedded_amqtt.node_link import NodeLink
-from flockmq_agent.fleet.network.embedded_amqtt.roster import Roster
-from flockmq_agent.fleet.network.embedded_amqtt.session_table import ABSENT_MAX
-from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
-from flockmq_broker.api.node import InProcessClient, PortNotice
-from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason, start_task
+from flockmq_agent.fleet.network.embedded_amqtt.settings import bypasses_guards, read_settings
+from flockmq_broker.api.node import AmqttPort, CrossingFilter, CrossingRules
+from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason
 from flockmq_broker.api.security import Anonymous
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.brokers import Crossings
     from flockmq_agent.core.parts.base import PartTasks
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import AmqttBroker, Node
     from flockmq_broker.api.security import UsersAt
 
 __all__ = ["AmqttPart"]
@@ -45,9 +42,14 @@ logger = get_logger(__name__)
 START_S: Final = 60.0
 STOP_S: Final = 5.0
 """How long plugins may take to start, as with a database on a Pi, and to stop. Both are estimates."""
-_FLUSH_S: Final = 0.5
-"""How long the last messages may take to reach amqtt's clients. They normally need a millisecond."""
-_FLUSH_POLL_S: Final = 0.005
+_LOGIN_RETRY_S: Final = 10.0
+"""Interval at which a refused password is tried again. A plugin's database may have been away."""
+
+
+def _filters(entries: Crossings) -> list[CrossingFilter] | None:
+    if entries is EVERYTHING:
+        return None
+    return [CrossingFilter(each.filter, each.qos, each.retain, each.keep_s) for each in entries]
 
 
 class AmqttPart(Part):
@@ -62,40 +64,48 @@ class AmqttPart(Part):
         self._table = table = config.amqtt
         self._device = config.device
         self._users = users
-        self._own_broker = node.clients
         self._settings = read_settings(table, config)
-        self._filters = TopicFilters(table, is_public=bool(self._settings.public))
-        keep_s = max((each.keep_s for each in table.outward), default=0.0)
-        name = f"amqtt-{short_hash(config.device)}"  # as its backlog is stored
-        self._client = InProcessClient(
-            node.clients, name, self._filters.outward, table.messages_s, keep_s
+        self._bypasses_guards = bypasses_guards(table, config)
+        self._own_host = config.broker.host
+        rules = CrossingRules(
+            _filters(table.inward),
+            _filters(table.outward),
+            is_public=bool(self._settings.public),
+            has_user=table.username is not None,
+        )
+        self._port = AmqttPort(
+            node.clients,
+            rules,
+            f"amqtt-{short_hash(config.device)}",
+            messages_s=table.messages_s,
+            is_guarded=table.guarded,
+            has_moved_server=table.port is not None,
         )
         self._thread = LoopThread("amqtt")
-        self._broker: FleetBroker | None = None
-        self._routing: asyncio.Task[None] | None = None
+        self._broker: AmqttBroker | None = None
         self._log_limit: LogLimit | None = None
-        self._admits_strangers = False
-        self.ports: dict[str, int] = {}
+        self._admits_strangers = self._is_user_refused = False
+        self.ports = self._port.ports
         """The port of each listener, once amqtt is open."""
 
     async def open(self) -> None:
-        """Load the plugins, and listen. Raises ConfigError."""
+        """Load the plugins, and bind the listeners. Raises ConfigError."""
         if self._broker is not None:
             return
         await self._thread.start()
         try:
             async with asyncio.timeout(START_S):
-                self._broker = await self._thread.call(self._open(NodeLink(self._client)))
+                broker = await self._thread.call(self._open(asyncio.get_running_loop()))
+                self._port.attach(broker, admits_strangers=self._admits_strangers)
+                await self._log_in()
+                self._broker = broker
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             reason = error if isinstance(error, ConfigError) else root_reason(error)
             raise ConfigError(f"{self._settings.source}: amqtt cannot start: {reason}") from None
         finally:
             if self._broker is None:
+                await self._port.close()
                 self._end_thread()
-        self._own_broker.guests = Roster(self._broker, self._thread)
-        for each in self._table.outward:
-            if each.retain or self._broker.has_message_plugin:  # these need no subscriber
-                self._client.add_filter(each.filter)
         for name, port in self.ports.items():
             host = self._settings.addresses[name][0]
             logger.info("%s: amqtt listens on %s:%d", self._device, host, port)
@@ -105,64 +115,65 @@ class AmqttPart(Part):
         broker, self._broker = self._broker, None
         if broker is None:
             return
-        self._own_broker.guests = None
+        await self._port.close()  # the node has done so, unless it never started
         try:
             async with asyncio.timeout(STOP_S):
-                await self._thread.call(self._close(broker))
+                await self._thread.call(broker.shutdown())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             logger.warning("amqtt did not stop cleanly: %s", root_reason(error))
         self._end_thread()
 
     def runs(self) -> PartTasks:
-        """Exchange messages with amqtt."""
-        return {"amqtt": self._run}
+        """Try the password of the device's user until the plugins accept it."""
+        return {"amqtt": self._retry_login} if self._settings.passwords else {}
 
-    async def _run(self) -> None:
-        if self._broker is not None:
-            own = self._own_broker
-            # Only `port` can have moved flockmq's port. With a file, clients may be meant for amqtt's plugins.
-            plain_port = 0 if self._table.port is None else own.port
-            self._broker.own_ports = PortNotice(own.link_port, plain_port)
-        await self._client.run()
+    async def _log_in(self) -> None:
+        if (name := self._table.username) is not None:
+            self._is_user_refused = not await self._port.log_in(name, self._settings.passwords)
 
-    async def stop(self) -> None:
-        """Take no more of amqtt's messages. It delivers the node's until `close`."""
-        self._client.stop()
+    async def _retry_login(self) -> None:
+        while self._is_user_refused:
+            await asyncio.sleep(_LOGIN_RETRY_S)
+            await self._log_in()
 
     def problems(self) -> Iterable[ProblemFinding]:
-        """Return the problems of amqtt."""
+        """Return the problems of amqtt. The server reports those of its clients."""
         broker, source = self._broker, self._settings.source
         if broker is None:
             return
-        if self._admits_strangers and self._users_limit_strangers():
-            ports = ", ".join(map(str, self.ports.values()))
+        ports = ", ".join(map(str, self.ports.values()))
+        if self._bypasses_guards and self._admits_strangers and self._users_limit_strangers():
             yield ProblemFinding(
                 "amqtt_open", "amqtt's port bypasses [users]",
                 f"anybody who reaches port {ports} has the rights of a program on this device",
-                "give amqtt a config_file with plugins that require a login, or remove [amqtt]",
+                "write guarded = true in [amqtt]",
             )  # fmt: skip
-        if broker.user.is_refused:
+        if (
+            self._bypasses_guards
+            and self._table.port is not None
+            and not is_loopback(self._own_host)
+        ):
+            yield ProblemFinding(
+                "amqtt_loopback", f"other machines cannot reach amqtt's port {ports}",
+                "it listens only on 127.0.0.1, since it does not check logins as flockmq's port does",
+                "write guarded = true in [amqtt]", NOTE,
+            )  # fmt: skip
+        if self._is_user_refused:
             yield ProblemFinding(
                 "amqtt_login", "nothing crosses between amqtt and the fleet",
                 f"the plugins in {source} refuse the password of {self._table.username}",
                 "correct username and password_file in [amqtt], or remove both",
             )  # fmt: skip
-        if lost := broker.routing.lost:
+        if dropped := broker.events.dropped:
             yield ProblemFinding(
-                "amqtt_lost", "amqtt has dropped messages",
-                f"{lost} in all, most recently {broker.routing.last_loss}",
-                broker.routing.advice, NOTE, times=lost,
+                "amqtt_events", "amqtt's plugins have missed events",
+                f"{dropped} in all, since a plugin blocks or is too slow",
+                f"check the plugins in {source}", NOTE, times=dropped,
             )  # fmt: skip
-        if evicted := broker.table.evicted:
-            yield ProblemFinding(
-                "amqtt_sessions", "amqtt has ended sessions of absent clients",
-                f"{evicted} in all, since it keeps at most {ABSENT_MAX}",
-                "give clients with changing ids a clean session", NOTE, times=evicted,
-            )  # fmt: skip
-        if failures := broker.rights.failures:
+        if failures := broker.failures:
             yield ProblemFinding(
                 "amqtt_plugin", "amqtt drops messages and subscriptions, since a topic plugin fails",
-                broker.rights.last_failure, f"check the plugins in {source}", times=failures,
+                broker.last_failure, f"check the plugins in {source}", times=failures,
             )  # fmt: skip
 
     def _users_limit_strangers(self) -> bool:
@@ -180,33 +191,30 @@ class AmqttPart(Part):
 
     # In amqtt's thread.
 
-    async def _open(self, node: NodeLink) -> FleetBroker:
+    async def _open(self, node_loop: asyncio.AbstractEventLoop) -> AmqttBroker:
         settings, self._log_limit = self._settings, LogLimit()
-        broker = FleetBroker(settings, node, self._filters, self._table.username)
+        broker = self._port.make_broker(settings.broker, node_loop)
         self._log_limit.attach()
-        self._admits_strangers = await admits_strangers(broker.plugins_manager)
-        if settings.public and self._admits_strangers:
+        self._admits_strangers = await broker.admits_strangers()
+        asks_for_login = self._table.guarded and self._refuses_strangers()
+        if settings.public and self._admits_strangers and not asks_for_login:
             raise ConfigError(
                 f"listener {settings.public[0]} can be reached from other machines, and the plugins admit anybody; "
                 "require a password or a certificate, or write plain_listen = true in [broker] if the network is closed"
             )
-        # Plugins may subscribe while they start, which needs this task.
-        self._routing = start_task(broker.routing.deliver_forever(), "amqtt's routing")
         self._log_limit.is_muted = True
         try:
             await broker.start()
         except BrokerError as error:
-            problem = self._listener_problem(broker, error.__cause__)
-            await broker.close_connections()
-            raise problem or error from None
+            raise self._listener_problem(error.__cause__) or error from None
         self._log_limit.is_muted = False
-        await broker.user.identify()
-        self.ports = broker.ports()
-        broker.is_open.set()
         return broker
 
-    def _listener_problem(self, broker: FleetBroker, cause: object) -> ConfigError | None:
-        closed = [each for each in self._settings.addresses if each not in broker.ports()]
+    def _refuses_strangers(self) -> bool:
+        return self._users is not None and self._users.anonymous is Anonymous.REFUSED
+
+    def _listener_problem(self, cause: object) -> ConfigError | None:
+        closed = [each for each in self._settings.addresses if each not in self.ports]
         if not closed or not isinstance(cause, OSError):
             return None
         host, port = self._settings.addresses[closed[0]]
@@ -217,15 +225,3 @@ class AmqttPart(Part):
                 f"with {key}"
             )
         return ConfigError(f"listener {closed[0]} cannot use {host}:{port}: {error_text(cause)}")
-
-    async def _close(self, broker: FleetBroker) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_FLUSH_S):
-                quiet = 0  # one look could miss a batch that is between the threads
-                while quiet < 2:
-                    await asyncio.sleep(_FLUSH_POLL_S)
-                    quiet = quiet + 1 if self._client.is_idle and not broker.has_unsent else 0
-        await broker.close_connections()
-        await broker.shutdown()
-        if self._routing is not None:
-            self._routing.cancel()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.amqtt import AmqttConfig
 
-__all__ = ["Settings", "read_settings"]
+__all__ = ["Settings", "bypasses_guards", "read_settings"]
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of amqtt's configuration, which may have the ACL of a thousand users."""
@@ -82,11 +82,16 @@ def read_settings(table: AmqttConfig, config: Config) -> Settings:
     return settings
 
 
+def bypasses_guards(table: AmqttConfig, config: Config) -> bool:
+    """Return whether users, plugins or proxies guard flockmq's port, but not amqtt's."""
+    own = config.broker
+    return not table.guarded and bool(config.users is not None or own.plugins or own.proxies)
+
+
 def _default(table: AmqttConfig, config: Config) -> dict[str, Any]:
     """Return a configuration that admits anybody, and therefore listens only where flockmq's port does so too."""
     own = config.broker
-    is_guarded = config.users is not None or own.plugins or own.proxies
-    host = "127.0.0.1" if table.port is None or is_guarded else own.host
+    host = "127.0.0.1" if table.port is None or bypasses_guards(table, config) else own.host
     host = "" if host == "::" else host  # on `::`, asyncio would refuse IPv4
     port = PORT if table.port is None else table.port
     return {

@@ -93,6 +93,11 @@ class InFlightWindow:
         self.last_id = 0
 
     @property
+    def count(self) -> int:
+        """The number of messages in flight."""
+        return len(self._frames)
+
+    @property
     def has_room(self) -> bool:
         """Whether another message may be sent. An empty window has room for a message of any size."""
         return (

@@ -2,6 +2,7 @@
 
 from collections import deque
 
+from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import has_expired, reduce_frame_expiry
 from flockmq_broker.server.limits import Limits
@@ -16,15 +17,21 @@ class Qos0Queue:
         self._counters = counters
         self._messages: deque[tuple[bytes, int]] = deque()  # (packet, expiry flags)
         self.size_bytes = 0
+        self._large_bytes = 0
+        """Further room for one message that is larger than the whole queue, as amqtt's clients may send."""
 
     def __len__(self) -> int:
         return len(self._messages)
 
     def add(self, frame: bytes, expires: int) -> None:
         """Add a message. `expires` are its flags from `expires_flags`."""
+        if not self._messages:
+            self._large_bytes = 0
+        if len(frame) + OVERHEAD_BYTES > self._limits.qos0_queue_bytes_max > MESSAGE_BYTES_MAX:
+            self._large_bytes = max(self._large_bytes, len(frame))
         self._messages.append((frame, expires))
         self.size_bytes += len(frame) + OVERHEAD_BYTES
-        while self.size_bytes > self._limits.qos0_queue_bytes_max:
+        while self.size_bytes > self._limits.qos0_queue_bytes_max + self._large_bytes:
             self._pop()
             self._counters.shed += 1
 

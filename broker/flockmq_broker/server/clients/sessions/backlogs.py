@@ -82,6 +82,8 @@ class Backlogs:
     ) -> None:
         self.kept: KeptPast | None = None
         """The past messages; None if none are kept."""
+        self.hides: Callable[[Session, str], bool] = lambda *_: False
+        """Returns whether a session must not get the fleet's messages on a topic."""
         self._log = log
         self._ingress = ingress
         self._match = match
@@ -169,7 +171,9 @@ class Backlogs:
             entry = (
                 None if self._ingress.is_exclusive(topic) else self._ingress.retained_entry(topic)
             )
-            if entry is not None and not entry.qos and self.is_subscribed(session, topic):
+            if entry is None or entry.qos or self.hides(session, topic):
+                continue
+            if self.is_subscribed(session, topic):
                 field, granted, options = self._subscription(session, topic)
                 properties = self._ingress.retained_properties(topic)
                 value = RoutedMessage(field, entry.payload, 0, retained=True, passed_on=properties)

@@ -5,6 +5,8 @@ device. Plugins of the broker have the rights of a program on the device. Refusa
 codes.
 """
 
+from typing import TYPE_CHECKING
+
 from flockmq_broker.base.errors import NotBelieved
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED, SUCCESS, TOPIC_NAME_INVALID
@@ -23,6 +25,9 @@ from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.device_topics import RELEASE_TOPIC
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
 
 logger = get_logger(__name__)
 
@@ -63,6 +68,7 @@ class ClientPublisher:
         self._counters = counters
         self._sessions = sessions
         self._secured = secured
+        self.crossing: CrossingHooks | None = None  # takes the messages of amqtt's clients
         # The session that is publishing right now, if it may skip its own messages (No Local, or a bridge).
         self._publishing: Session | None = None
         # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet. The node
@@ -104,9 +110,14 @@ class ClientPublisher:
             properties = with_sender(properties, _publisher(session))
         self._publishing = session if session is not None and session.skips_own else None
         try:
-            clock = self._ingress.client_publish(
-                topic, payload, qos, retained=retained, properties=properties, since_ns=since_ns
-            )
+            if self.crossing is None or session is None or session.client.amqtt is None:
+                clock = self._ingress.client_publish(
+                    topic, payload, qos, retained=retained, properties=properties, since_ns=since_ns
+                )
+            else:
+                clock = self.crossing.publish(
+                    session, topic, payload, qos, retained, properties, since_ns
+                )
             if clock:
                 self.unrouted.add(session)
                 if self._publishing is not None:
@@ -143,8 +154,11 @@ class ClientPublisher:
         reports_state = (
             session is not None and session.is_bridge and topic.startswith(BRIDGE_STATES)
         )
-        if not reports_state and (
-            topic[:1] == "$" or first_level(topic) == LINKS or topic == CLIENTS_TOPIC
+        is_of_links = first_level(topic) == LINKS
+        # Among amqtt's clients these are ordinary topics, which never enter the fleet.
+        is_private = is_of_links and session is not None and session.client.amqtt is not None
+        if not (reports_state or is_private) and (
+            topic[:1] == "$" or is_of_links or topic == CLIENTS_TOPIC
         ):
             self._counters.ignored += 1
             return False
@@ -155,8 +169,8 @@ class ClientPublisher:
             return False
         marked = bool(properties) and read_mark(properties) is not None
         for who in (None,) if session is None else session.client.identities(self._device):
-            if reports_state:
-                allowed = self._has(who, Right.LOCAL)
+            if reports_state or is_private:
+                allowed = self._has(who, Right.OTHER if is_private else Right.LOCAL)
             else:
                 allowed = client_may_publish(topic, self._device, who, secured=self._secured)
             if not allowed or (marked and not self._has(who, Right.ALERTS)):

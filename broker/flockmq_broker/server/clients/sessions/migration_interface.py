@@ -27,10 +27,7 @@ def is_transferable(topic: str) -> bool:
 
 
 class MessageTap(ABC):
-    """A subscriber that collects messages on behalf of a session on another device, or of another broker."""
-
-    takes_all = False
-    """Whether it also gets the messages that cannot migrate, such as those at QoS 0."""
+    """A subscriber that collects messages on behalf of a session on another device, or of amqtt's plugins."""
 
     @abstractmethod
     def take(self, entry: LogEntry) -> LogReader | None:

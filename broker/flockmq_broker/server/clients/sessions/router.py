@@ -13,6 +13,7 @@ does not replace the QoS. A client without credentials can close another client'
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Any
 
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.base.logs import get_logger
@@ -29,6 +30,7 @@ from flockmq_broker.mqtt.packets import (
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq_broker.security.identity.member import Holder
 from flockmq_broker.server.admission.topic_access import TopicAccess
+from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
@@ -51,7 +53,7 @@ from flockmq_broker.server.clients.sessions.records import SessionRecords
 from flockmq_broker.server.clients.sessions.retained_replay import replay_retained
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
-from flockmq_broker.server.clients.sessions.trie import Trie
+from flockmq_broker.server.clients.sessions.trie import Targets, Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
 from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource, ShareNotice
@@ -157,10 +159,19 @@ class Router:
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
         self.migration: MigrationHooks | None = None  # None: sessions do not migrate
+        self.crossing: CrossingHooks | None = None  # None: the device has no amqtt
+        self.narrows = False  # whether the crossing selects the subscribers of each message
+        self.connected_at_amqtt = 0  # these sessions do not count towards `sessions_max`
+        self.on_removed: Callable[[Session], None] = lambda _: None  # called with each session
+
+    def use_crossing(self, crossing: CrossingHooks) -> None:
+        """Apply the rules of amqtt's port to its clients."""
+        self.crossing = self.publisher.crossing = self.wills.crossing = crossing
+        self.backlogs.hides = crossing.hides
 
     # Messages.
 
-    def route(
+    def route(  # noqa: PLR0915 - every message passes here, and calls would cost it time
         self,
         topic: str,
         payload: bytes,
@@ -173,15 +184,20 @@ class Router:
         via: int = 0,
         is_history: bool = False,
         stamp: Stamp | None = None,
+        to: "Targets[Any] | None" = None,
     ) -> None:
         """Deliver a live message to the sessions that subscribed.
 
         RETAIN is 0 (3.3.1.3), except for bridges: they receive the flag as it was published, and none of their own
         messages. MQTT 5 subscriptions can request the same. For `named`, see `Trie.match`. `via` identifies the bridge
         through which the message came in. Work queues get no history, since those jobs were done on other devices.
-        The `stamp` is for the sessions' `DeliveryTracker`.
+        The `stamp` is for the sessions' `DeliveryTracker`. `to` replaces the topic's subscribers.
         """
         targets, field = self.trie.match(topic, named)
+        if to is not None:
+            targets = to
+        elif self.narrows and targets and self.crossing is not None:
+            targets = self.crossing.select(targets, topic, payload, qos, retained, source)
         if not targets:
             if topic == CLIENTS_TOPIC:
                 self._on_notice(payload, source or ("", 0, False))
@@ -291,14 +307,12 @@ class Router:
         """Append a message to the delivery log for `readers`.
 
         A QoS 1 or 2 message with a `source` is first offered to `taps`, which collect messages for the sessions of
-        other devices, and may add readers. A tap that `takes_all` is offered every message.
+        other devices, and may add readers.
         """
         if source is None:
             self.ingress.request_flush()
-        if taps:
-            can_migrate = source is not None and entry.qos > 0 and is_transferable(entry.topic)
-            offered = [tap.take(entry) for tap in taps if can_migrate or tap.takes_all]
-            readers = [*readers, *filter(None, offered)]
+        elif taps and entry.qos and is_transferable(entry.topic):
+            readers = [*readers, *filter(None, [tap.take(entry) for tap in taps])]
         if readers:
             self.log.append(readers, entry)
 
@@ -360,6 +374,12 @@ class Router:
         if not isinstance(session, ProgramMember) and not session.early_write_queued:
             self.writes.queue_early_write(session)
         self.ingress.request_flush()
+
+    def replay(self, session: Session, topic_filter: str, options: int) -> None:
+        """Queue the retained messages that a subscription with these options gets."""
+        replay_retained(
+            self.ingress, self.sys_topics, self.crossing, session, topic_filter, options
+        )
 
     def flush_session(self, session: Session) -> None:
         """Write a session at the end of this turn, and read more of its backlog."""
@@ -430,7 +450,7 @@ class Router:
         if session.replaying:  # the replay of retained messages was interrupted by a restart
             for topic_filter, granted in session.subscriptions.items():
                 if not topic_filter.startswith(PREFIX):
-                    replay_retained(self.ingress, self.sys_topics, session, topic_filter, granted)
+                    self.replay(session, topic_filter, granted)
         self.writes.touch(session)
         return session, present
 
@@ -465,7 +485,7 @@ class Router:
         self.records.on_left(session)
         if self.migration is not None:
             self.migration.on_left(session)
-        if len(self.sessions) > self.limits.sessions_max:
+        if len(self.sessions) - self.connected_at_amqtt > self.limits.sessions_max:
             absent = least_used(self.sessions.values(), session)
             logger.warning(
                 "removing the session of %s, the least used of %d, with %d queued messages",
@@ -493,6 +513,7 @@ class Router:
             if self.migration is not None:
                 self.migration.on_removed(session)
         session.is_removed = True
+        self.on_removed(session)
         self.backlogs.forget(session)
         filters = []
         for topic_filter in session.subscriptions:

@@ -32,6 +32,7 @@ from flockmq_broker.mqtt.client_packets import (
     QOS_MASK,
     ConnectOptions,
 )
+from flockmq_broker.mqtt.limits import MIB
 from flockmq_broker.mqtt.packets import (
     FLAG_RETAIN,
     PUBCOMP,
@@ -623,8 +624,11 @@ class Session:
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that are queued or in flight at QoS 1 and 2."""
-        return self.queue.size_bytes + self.window.size_bytes
+        """Bytes that are queued or in flight at QoS 1 and 2, without a large message that is on its way."""
+        in_flight_bytes = self.window.size_bytes
+        if self.output is not None:  # only messages between amqtt's clients can exceed this
+            in_flight_bytes = min(in_flight_bytes, self._limits.inflight_bytes_max + 2 * MIB)
+        return self.queue.size_bytes + in_flight_bytes
 
     def cut_off(self, reason: str) -> None:
         """Disconnect a slow consumer. A persistent session stays."""

@@ -22,7 +22,6 @@ from flockmq_broker.server.clients.sessions.past_subscriptions import (
     PastReplay,
     live_filter,
 )
-from flockmq_broker.server.clients.sessions.retained_replay import replay_retained
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
 from flockmq_broker.storage.delivery_log.losses import LossCause
@@ -58,6 +57,11 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
     unless the client has asked for fewer. The options are those of MQTT 5; in MQTT 3.1.1 there is only the QoS.
     For filters that begin in the past, see `past_subscriptions.py`.
     """
+    crossing = None if session.client.amqtt is None else router.crossing
+    if crossing is not None and (problem := crossing.filter_problem(topic_filter)):
+        router.counters.subscriptions_refused += 1
+        _remark(router, session, f"{topic_filter[:80]!r} is refused: {problem}")
+        return SUBACK_REFUSED
     past: PastReplay | None = None
     if asks_for_past(matched_filter(topic_filter)):
         try:
@@ -70,13 +74,9 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
             _remark(router, session, f"{topic_filter[:80]!r} is incomplete: {past.gaps}")
         topic_filter = past.topic_filter
     matched = matched_filter(topic_filter)
-    if (
-        not is_valid_filter(matched)
-        or first_level(matched) == LINKS
-        or (
-            topic_filter not in session.subscriptions
-            and not _find_room(router, session, topic_filter)
-        )
+    is_usable = crossing is not None or (is_valid_filter(matched) and first_level(matched) != LINKS)
+    if not is_usable or (
+        topic_filter not in session.subscriptions and not _find_room(router, session, topic_filter)
     ):
         router.counters.subscriptions_refused += 1
         return SUBACK_REFUSED
@@ -111,12 +111,12 @@ def _send_initial(router: Router, session: Session, topic_filter: str, options: 
 
     def send_sample(has_newer: bool) -> None:  # noqa: FBT001 - the node calls it by position
         if not has_newer and session.output is not None and topic_filter in session.subscriptions:
-            replay_retained(router.ingress, router.sys_topics, session, topic_filter, options)
+            router.replay(session, topic_filter, options)
             router.writes.touch(session)
             router.ingress.request_flush()
 
     if not router.ingress.defer_initial(topic_filter, send_sample):
-        replay_retained(router.ingress, router.sys_topics, session, topic_filter, options)
+        router.replay(session, topic_filter, options)
 
 
 def unsubscribe(router: Router, session: Session, topic_filter: str) -> bool:

@@ -23,7 +23,7 @@ import asyncio
 import time
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import NotBelieved, Refused
 from flockmq_broker.base.logs import get_logger
@@ -50,6 +50,9 @@ from flockmq_broker.storage.store.session_journal import (
     StoredSession,
 )
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.amqtt_interface import CrossingHooks
 
 logger = get_logger(__name__)
 
@@ -96,6 +99,8 @@ class Wills:
         """The callback for the answers in each notice that reports clients as connected."""
         self.on_resumed: Callable[[str, str], None] = lambda *_: None
         """The callback for the former device and the name of each session that has continued from its replica."""
+        self.crossing: CrossingHooks | None = None
+        """Applies the rules of amqtt's port to the wills of its clients."""
         self.has_met_others = False
         """Whether this device has had a link since its start."""
         self._replaced_values = ReplacedValues(ingress, self._is_connected)
@@ -298,14 +303,17 @@ class Wills:
             self._finish(held)
             return
         try:
-            self._ingress.client_publish(
-                will.topic,
-                will.payload,
-                will.qos,
-                retained=will.retained,
-                properties=will.properties,
-                will=held.number,
-            )
+            if self.crossing is not None and self.crossing.has_will(held):
+                self.crossing.publish_will(held)
+            else:
+                self._ingress.client_publish(
+                    will.topic,
+                    will.payload,
+                    will.qos,
+                    retained=will.retained,
+                    properties=will.properties,
+                    will=held.number,
+                )
         except Refused:
             if not last:
                 asyncio.get_running_loop().call_later(_RETRY_S, self._publish_unanswered, [held])

@@ -223,6 +223,8 @@ class WillReplicator:
         messages = []
         changes = WillChanges(everything, [], settled[:KEYS_MAX])
         size_bytes = 0
+        if (crossing := self._wills.crossing) is not None:
+            wills = [each for each in wills if not crossing.keeps_will(each)]
         for copy in map(self._copy, wills):
             if _size_bytes(copy) > MESSAGE_BYTES_MAX or classify(copy.topic).route is Route.LOCAL:
                 continue

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.backlog_head import HeadMessage, backlog_head
@@ -142,7 +143,11 @@ class SessionTransfer:
             entries = [
                 each for each in entries if each.stamp and is_in_gaps(each.stamp, terms.gaps)
             ]
-        transferable = [each for each in entries if is_transferable(each.topic)]
+        transferable = [  # messages between amqtt's clients may be too large for the mesh
+            each
+            for each in entries
+            if is_transferable(each.topic) and len(each.payload) <= MESSAGE_BYTES_MAX
+        ]
         return BacklogPage(
             transferable, is_last, max(0, self._unread) * is_last, len(entries) - len(transferable)
         )

@@ -22,7 +22,6 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     device_with,
     port_of,
     pose,
-    problems_of,
     publish,
     repeating,
     scan,
@@ -33,7 +32,6 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
 
-TABLE = "flockmq_agent.fleet.network.embedded_amqtt.session_table"
 WORKER = {"client_id": "worker", "clean": False}
 WILL = "t", b"will", 0, False
 
@@ -98,37 +96,17 @@ async def test_returning_motor_gets_the_fallback_that_it_has_missed(tmp_path):
             await until(lambda: motor.payloads("speed") == [CRAWL], "the fallback", 0.02)
 
 
-@pytest.mark.parametrize("limit", ["session_expiry_interval", "ABSENT_MAX", "_QUEUED_BYTES_MAX"])
-async def test_message_that_a_limit_of_sessions_drops_is_reported(tmp_path, monkeypatch, limit):
-    text = configured()
-    if limit.islower():
-        text += f"{limit}: 1\n"
-    else:
-        monkeypatch.setattr(f"{TABLE}.{limit}", 1)
+async def test_session_expiry_interval_ends_a_session_and_its_loss_is_reported(tmp_path):
+    text = configured() + "session_expiry_interval: 1\n"
     async with device_with(tmp_path, text=text) as device:
         async with client_at(device, "t", reads=False, **WORKER) as worker:
             await device.publish("t", b"job", qos=1)
             await worker.publish()
-        async with client_at(device, client_id="later", clean=False):
-            pass
-        await until(lambda: "for worker, as" in str(device.report()["problems"]), "the problem")
-        assert ("amqtt_sessions" in problems_of(device)) is (limit == "ABSENT_MAX")
-
-
-async def test_messages_of_a_clean_session_that_the_broker_ends_are_reported(tmp_path):
-    async with device_with(tmp_path) as device, client_at(device, "t", reads=False, keep_alive_s=1):
-        await device.publish("t", b"job", qos=1)
-        await until(lambda: "amqtt_lost" in problems_of(device), "the problem")
-
-
-async def test_stopping_device_acknowledges_nothing_that_it_does_not_take(tmp_path):
-    async with device_with(tmp_path) as device, client_at(device) as sender:
-        sender.send(publish("t", b"1", 1))
-        await until(lambda: sender.acknowledged, "the acknowledgement")
-        await device._amqtt.stop()
-        sender.send(publish("t", b"2", 1))
-        await asyncio.sleep(1)
-        assert sender.acknowledged == 1
+        await asyncio.sleep(3)
+        (loss,) = device.node.clients.log.losses
+        assert (loss.name, loss.messages) == ("worker", 1)
+        async with client_at(device, **WORKER) as worker:
+            assert not worker.is_resumed
 
 
 @pytest.mark.parametrize("listener", ["default", "tls"])
@@ -140,7 +118,7 @@ async def test_packets_before_a_reset_are_handled(tmp_path, listener):
     async with device_with(tmp_path, text=text) as device, client_at(device, "t") as watcher:
         login = {"port": port_of(device, listener), "tls": tls, "will": WILL, "client_id": "x"}
         async with client_at(device, "news", reads=False, **login) as sender:
-            transport = device._amqtt._broker.table.owners["x"]._transport
+            transport = device.node.clients.sessions["x"].output.transport
             (transport._ssl_protocol._transport if tls else transport).pause_reading()
             sender.send(*(publish("t", b"%d" % n) for n in range(50)), packets.DISCONNECT_PACKET)
             no_linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)

@@ -4,13 +4,15 @@ import asyncio
 import logging
 import threading
 import time
+from collections import Counter
 from itertools import pairwise
+from typing import ClassVar
 
 import pytest
-from amqtt.plugins.base import BasePlugin
+from amqtt.plugins.base import BasePlugin, BaseTopicPlugin
 
 from flockmq_broker.mqtt import packets
-from flockmq_broker.server.clients.in_process.messages import BUFFER_BYTES, Message, MessageBuffer
+from flockmq_broker.server.limits import Limits
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
     FULL,
@@ -19,7 +21,6 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     configured,
     device_with,
     pose,
-    problems_of,
     publish,
     repeating,
     scan,
@@ -31,15 +32,23 @@ PICTURE = bytes(200_000)
 
 class Blocker(BasePlugin):
     entered, released = threading.Event(), threading.Event()
+    seen: ClassVar = Counter()
 
     async def on_broker_message_received(self, *, client_id, message):
+        self.seen[message.topic] += 1
         if message.topic == "block":
             self.entered.set()
             self.released.wait(DEADLINE_S)
 
 
+class Failing(BaseTopicPlugin):
+    async def topic_filtering(self, *, session=None, topic=None, action=None):
+        raise OSError(topic)
+
+
 def queued_bytes(device):
-    return sum(each.outbox.size_bytes for each in device._amqtt._broker.table.clients.values())
+    sessions = device.node.clients.sessions.values()
+    return sum(each.queued_bytes + each._qos0_queue.size_bytes for each in sessions)
 
 
 @pytest.mark.virtual_time
@@ -79,7 +88,7 @@ async def test_hung_subscriber_takes_bounded_memory_and_delays_no_command(tmp_pa
             most = max(most, queued_bytes(device))
         longest_s = max(after - before for before, after in pairwise(times_s))
         assert longest_s < 0.13, "a robot gets ten commands a second, on virtual time"
-        assert 0.9 * BUFFER_BYTES < most < 2.6 * BUFFER_BYTES
+        assert 0.9 * Limits().qos0_queue_bytes_max < most < 1.5 * Limits().queue_bytes_max
         assert len(asyncio.all_tasks()) < 200
 
 
@@ -100,22 +109,17 @@ async def test_slow_subscriber_loses_nothing_of_a_burst(tmp_path, is_own_port):
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-async def test_losses_of_a_subscriber_that_does_not_read_are_a_problem(tmp_path):
-    async with device_with(tmp_path) as device, client_at(device, "t", reads=False):
-        for _ in range(35):
-            await device.publish("t", 5 * PICTURE, qos=1)
-        await until(lambda: "amqtt_lost" in problems_of(device), "the problem")
-
-
-def test_full_buffer_keeps_the_newest_command():
-    buffer = MessageBuffer()
-    for payload in FULL, b"0":
-        buffer.add(Message("speed", payload, 0, is_command=True))
-    for _ in range(100):
-        buffer.add(Message("picture", PICTURE, 0))
-    first, *pictures = iter(buffer.pop, None)
-    assert first.payload == b"0"
-    assert len(pictures) <= BUFFER_BYTES // len(PICTURE) + 1
+async def test_subscriber_that_is_far_behind_loses_nothing_and_delays_nobody(tmp_path):
+    async with (
+        device_with(tmp_path) as device,
+        client_at(device, "picture", reads=False) as recorder,
+        client_at(device, "obstacle") as robot,
+    ):
+        for n in range(35):
+            await device.publish("picture", b"%2d" % n + 5 * PICTURE, qos=1)
+        await device.publish("obstacle", b"1", qos=1)
+        await until(lambda: robot.got, "the obstacle", 0.1)
+        assert [int(each[:2]) for each in await recorder.take(35)] == list(range(35))
 
 
 @pytest.mark.virtual_time
@@ -132,8 +136,9 @@ async def test_oversized_or_invalid_publish_closes_its_client(tmp_path, sent):
 
 @pytest.mark.virtual_time
 async def test_log_is_bounded_and_has_no_tracebacks(tmp_path, caplog):
-    async with device_with(tmp_path) as device, client_at(device) as client:
-        client.send(*(publish(f"${n}", b"") for n in range(1, 200)))
+    text = configured({ANONYMOUS: {}, f"{__name__}.Failing": {}})
+    async with device_with(tmp_path, text=text) as device, client_at(device) as client:
+        client.send(*(publish(f"fails/{n}", b"") for n in range(1, 200)))
         await asyncio.sleep(1)
     warnings = [each for each in caplog.records if each.levelno >= logging.WARNING]
     assert 0 < len(warnings) <= 21
@@ -141,26 +146,23 @@ async def test_log_is_bounded_and_has_no_tracebacks(tmp_path, caplog):
 
 
 @pytest.mark.slow
-async def test_blocking_plugin_does_not_block_the_device_and_ages_waiting_scans(tmp_path):
+async def test_blocking_plugin_stalls_nobody_until_its_queue_is_full_and_misses_nothing(tmp_path):
     text = configured({ANONYMOUS: {}, f"{__name__}.Blocker": {}})
     async with (
         device_with(tmp_path, text=text, **ROBOT) as device,
-        client_at(device, "speed", port=device.port) as motor,
-        client_at(device, "last", port=device.port) as watcher,
+        client_at(device, "speed") as motor,
+        client_at(device, "fleet") as watcher,
         client_at(device) as eye,
     ):
         eye.send(publish("block", b""))
         await until(Blocker.entered.is_set, "the plugin")
-        for _ in range(5):
-            eye.send(pose("a"), scan(), publish("padding", PICTURE))
-            await asyncio.sleep(0.05)
-        eye.send(publish("last", b""))
-        count = len(motor.got)
-        await until(lambda: len(motor.got) >= count + 3, "two seconds of commands")
-        Blocker.released.set()
-        await until(lambda: watcher.got, "the waiting messages")
-        count = len(motor.got)
-        await until(lambda: len(motor.got) > count, "a command")
-        assert FULL not in motor.payloads("speed")
         async with repeating(eye, lambda: pose("a") + scan()):
-            await until(lambda: FULL in motor.payloads("speed"), "full speed on fresh scans")
+            await until(lambda: FULL in motor.payloads("speed"), "full speed")
+        eye.send(*(publish("picture", PICTURE, 1, packet_id=n + 1) for n in range(60)))
+        await until(lambda: device._amqtt._broker.events.is_behind, "the full queue")
+        for _ in range(10):
+            await device.publish("fleet", b"", qos=1)
+        await until(lambda: len(watcher.got) == 10, "the fleet's messages")
+        assert eye.acknowledged < 60
+        Blocker.released.set()
+        await until(lambda: (Blocker.seen["picture"], Blocker.seen["fleet"]) == (60, 10), "all")

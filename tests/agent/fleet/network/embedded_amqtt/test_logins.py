@@ -104,7 +104,7 @@ async def test_other_user_inherits_no_rights_and_only_a_session_that_it_may_read
             await asyncio.sleep(3)
         assert guest.is_resumed == len(guest.got) == inherits
         assert not device.node.retained_value("secret")
-        assert ("amqtt_lost" in problems_of(device)) is (topic == "secret")
+        assert bool(device.node.clients.log.losses) is (topic == "secret")
 
 
 async def test_one_of_simultaneous_logins_keeps_the_session(tmp_path):
@@ -124,7 +124,7 @@ async def test_one_of_simultaneous_logins_keeps_the_session(tmp_path):
 
 async def test_connection_without_a_login_makes_room_for_a_client(tmp_path, monkeypatch):
     monkeypatch.setattr(
-        "flockmq_agent.fleet.network.embedded_amqtt.broker._connections_max", lambda: 1
+        "flockmq_broker.server.clients.amqtt_port.listeners._connections_max", lambda: 1
     )
     async with device_with(tmp_path) as device:
         reader, writer = await asyncio.open_connection("127.0.0.1", port_of(device))

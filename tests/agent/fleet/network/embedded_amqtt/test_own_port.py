@@ -1,4 +1,4 @@
-"""Neighbours, programs and commands that arrive at amqtt, but need flockmq's own port."""
+"""Neighbours, programs and commands are served at amqtt's port, or else sent to flockmq's own."""
 
 import pytest
 
@@ -15,8 +15,23 @@ from tests.support.waiting import until
 HOST = "127.0.0.1"
 
 
-def device_with_port(folder):
-    return Device({"device": "a", "state": folder, "broker": {"port": 0}, "amqtt": {"port": 0}})
+LIMITED = {"out": [{"filter": "t"}]}
+
+
+def device_with_port(folder, **table):
+    amqtt = {"port": 0, **table}
+    return Device({"device": "a", "state": folder, "broker": {"port": 0}, "amqtt": amqtt})
+
+
+@pytest.mark.virtual_time
+async def test_neighbour_links_at_amqtts_port(tmp_path):
+    async with device_with(tmp_path) as a, client_at(a, "t") as watcher:
+        near = [{"name": "a", "host": HOST, "port": port_of(a)}]
+        async with device_with(tmp_path, "b", neighbour=near) as b:
+            await b.linked("a")
+            await b.publish("t", b"1", qos=1)
+            await until(lambda: watcher.payloads("t") == [b"1"], "the message")
+            assert a.report()["clients"] <= 1
 
 
 @pytest.mark.virtual_time
@@ -32,8 +47,9 @@ async def test_neighbour_with_tls_is_told_the_tls_port(tmp_path):
             await until(lambda: advice in str(b.report()["problems"]), "the advice")
 
 
-async def test_program_links_to_the_own_port(tmp_path):
-    async with device_with_port(tmp_path) as device, client_at(device, "t") as watcher:
+@pytest.mark.parametrize("table", [{}, LIMITED])
+async def test_program_links_at_either_port(tmp_path, table):
+    async with device_with_port(tmp_path, **table) as device, client_at(device, "t") as watcher:
         address = f"{HOST}:{port_of(device)}"
         program = await join(address, name="program", identity=None, plain=False, timeout_s=30)
         await program.publish("t", b"1", 1, retain=False)
@@ -41,8 +57,15 @@ async def test_program_links_to_the_own_port(tmp_path):
         await until(lambda: watcher.payloads("t") == [b"1"], "the message")
 
 
-async def test_command_moves_only_from_the_default_port(tmp_path, monkeypatch):
+async def test_command_stays_at_a_port_without_limits(tmp_path):
     async with device_with_port(tmp_path) as device:
+        target = connect.Target(HOST, port_of(device))
+        async with connect.connect(target, mqtt5_for="this test") as client:
+            assert await client.send("$forbidden", b"", 1, retained=False) >= packets.SUBACK_REFUSED
+
+
+async def test_command_moves_from_a_limited_default_port(tmp_path, monkeypatch):
+    async with device_with_port(tmp_path, **LIMITED) as device:
         target = connect.Target(HOST, port_of(device))
         with pytest.raises(NotAcceptedError, match="MQTT 5"):
             async with connect.connect(target, mqtt5_for="this test"):
@@ -58,5 +81,5 @@ async def test_nobody_moves_from_a_configured_or_forwarded_listener(tmp_path, mo
         assert await port_notice.ask_ports(HOST, device.port, 30) is None
     tunnelled = port_notice.port_query_id(1, HOST)
     monkeypatch.setattr(port_notice, "port_query_id", lambda *_: tunnelled)
-    async with device_with_port(tmp_path / "a") as device:
+    async with device_with_port(tmp_path / "a", **LIMITED) as device:
         assert await port_notice.ask_ports(HOST, port_of(device), 30) == (device.port, 0)

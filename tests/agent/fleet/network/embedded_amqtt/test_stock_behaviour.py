@@ -7,8 +7,8 @@ import resource
 import pytest
 from amqtt.plugins.base import BasePlugin
 
-from flockmq_agent.fleet.network.embedded_amqtt import broker
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.clients.amqtt_port import listeners
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
     client_at,
@@ -116,4 +116,4 @@ def test_node_takes_its_files_from_above_the_soft_limit(monkeypatch, hard, clien
     limits = {resource.RLIMIT_NOFILE: (1024, hard)}
     monkeypatch.setattr(resource, "getrlimit", limits.get)
     monkeypatch.setattr(resource, "setrlimit", limits.__setitem__)
-    assert broker._connections_max.__wrapped__() == clients
+    assert listeners._connections_max.__wrapped__() == clients

@@ -72,12 +72,9 @@ async def _amqtt_port(state: Path) -> AsyncIterator[tuple[int, int]]:
     part = AmqttPart(load_config({"device": "self", "amqtt": {"config_file": file}}), node, None)
     await part.open()
     await node.start()
-    running = asyncio.create_task(part.runs()["amqtt"]())
     try:
         yield part.ports["default"], part.ports["ws"]
     finally:
-        running.cancel()
-        await part.stop()
         await node.stop()
         await part.close()
 

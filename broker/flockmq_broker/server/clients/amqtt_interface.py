@@ -1,0 +1,132 @@
+"""The calls of the server to amqtt's port (`amqtt_port/`), which only a device with `[amqtt]` imports."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from flockmq_broker.mqtt.client_packets import Connect
+    from flockmq_broker.server.admission.admitted_client import AdmittedClient
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.sessions.trie import Targets
+    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.server.clients.wills.will import HeldWill
+
+__all__ = ["ClientHooks", "CrossingHooks", "InitialValue", "PortHooks"]
+
+
+class InitialValue(NamedTuple):
+    """A message with which a subscription begins."""
+
+    topic: str
+    payload: bytes
+    qos: int
+    properties: bytes | None = None
+    """Its MQTT 5 properties; None if the node has them."""
+
+
+class PortHooks(Protocol):
+    """The port as a whole: see `AmqttPort`."""
+
+    ports: dict[str, int]
+
+    def count_connections(self) -> int:
+        """Return the number of open connections."""
+
+    async def start(self) -> None:
+        """Accept clients."""
+
+    async def close(self) -> None:
+        """Close all listeners and connections."""
+
+
+class ClientHooks(Protocol):
+    """One connection at the port: see `AmqttClient`."""
+
+    hears_packets: bool
+
+    def read_connect(self, flags: int, body: bytes, transport: asyncio.Transport) -> Connect:
+        """Parse the CONNECT."""
+
+    async def admit(self, connect: Connect) -> AdmittedClient:
+        """Authenticate the client."""
+
+    def on_opened(self, session: Session, *, is_resumed: bool) -> None:
+        """Note that the client has got its session."""
+
+    def on_closed(self) -> None:
+        """Note the end of the connection."""
+
+    def refuses_link(self, topic_filter: str) -> bool:
+        """Return whether a filter asks for a link that the listener does not carry."""
+
+    def on_filter(self, topic_filter: str, qos: int | None) -> None:
+        """Note that the client has subscribed, or with None, unsubscribed."""
+
+    def before_publish(self, session: Session, topic: str) -> None:
+        """Raise `AccessUndecidedError` if a publish must wait for `prepare_publish`."""
+
+    async def prepare_publish(self, topic: str) -> None:
+        """Wait for the plugins."""
+
+    def on_published(
+        self, topic: str, payload: bytes, flags: int, packet_id: int, code: int
+    ) -> None:
+        """Note that a publish was handled."""
+
+    def on_packet(self, kind: int, flags: int, body: bytes) -> None:
+        """Note that a packet has arrived."""
+
+    def on_written(self, data: bytes) -> None:
+        """Note that packets are sent."""
+
+
+class CrossingHooks(Protocol):
+    """The port's rules for messages, subscriptions and wills: see `Crossing`."""
+
+    own: dict[int, bool]
+
+    def publish(
+        self,
+        session: Session | None,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        retained: bool,  # noqa: FBT001 - by position, for speed
+        properties: bytes,
+        since_ns: int,
+    ) -> int:
+        """Publish a message of one of the port's clients."""
+
+    def select(
+        self,
+        targets: Targets[Any],
+        topic: str,
+        payload: bytes,
+        qos: int,
+        retained: bool,  # noqa: FBT001 - by position, for speed
+        source: MessageSource | None,
+    ) -> Targets[Any]:
+        """Narrow the subscribers of a routed message."""
+
+    def hides(self, session: Session, topic: str) -> bool:
+        """Return whether the fleet's messages on a topic do not reach a session."""
+
+    def filter_problem(self, topic_filter: str) -> str:
+        """Return why the port's clients cannot use a filter; empty if they can."""
+
+    def initial_values(
+        self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
+    ) -> list[InitialValue]:
+        """Return the values that a subscription at the port begins with."""
+
+    def has_will(self, held: HeldWill) -> bool:
+        """Return whether the rules apply to a will."""
+
+    def keeps_will(self, held: HeldWill) -> bool:
+        """Return whether a will must not be replicated."""
+
+    def publish_will(self, held: HeldWill) -> None:
+        """Publish a will to which the rules apply."""

@@ -1,0 +1,268 @@
+"""`AmqttBroker`: amqtt's own broker, which reads its configuration and runs its plugins in a thread of its own.
+
+It creates each listener's address and TLS context, and its plugins admit each client. The connections themselves belong
+to the device's server (`listeners.py`), which also does what plugins ask for (`plugin_requests.py`).
+
+Assumes: the pinned release of amqtt, whose methods are overridden here and in `plugin_session.py`. On failure: if one
+of them is missing, amqtt's own delivery would run unnoticed, so `PluginError` ends the start. A plugin that raises an
+exception allows nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import amqtt
+from amqtt.broker import Broker
+from amqtt.contexts import Action, ListenerType
+from amqtt.mqtt.packet import MQTTFixedHeader
+from amqtt.session import Session as AmqttSession
+
+from flockmq_broker.base.errors import PluginError
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.values.redaction import root_reason
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.client_packets import ACCEPTED, Connect
+from flockmq_broker.server.admission.topic_access import SUBSCRIBE
+from flockmq_broker.server.clients.amqtt_port.plugin_events import CLIENT_ID, PluginEvents
+from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
+from flockmq_broker.server.limits import READ_BYTES
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+
+    from amqtt.adapters import ReaderAdapter, WriterAdapter
+    from amqtt.contexts import BrokerConfig
+
+    from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
+    from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
+
+__all__ = ["AmqttBroker"]
+
+logger = get_logger(__name__)
+
+T = TypeVar("T")
+
+_REQUIRED: Final = {
+    Broker: (
+        "_create_server_instance", "_client_connected", "_session_monitor", "_authenticate",
+        "internal_message_broadcast", "retain_message", "add_subscription", "create_offline_session",
+    ),
+    AmqttSession: ("_init_states",),
+}  # fmt: skip
+"""The methods that are overridden, and the private ones that are called."""
+_OWN_ADDRESS: Final = ("127.0.0.1", 0)
+
+
+def _login(client_id: str, name: str | None, password: str | None) -> PluginSession:
+    secret = None if password is None else password.encode()
+    connect = Connect(ACCEPTED, client_id, username=name, password=secret)
+    return PluginSession(connect, _OWN_ADDRESS, None)
+
+
+class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
+    """amqtt's broker. Create it in amqtt's thread; the node calls its coroutines through `call`."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        listeners: Listeners,
+        requests: PluginRequests,
+        node_loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        for kind, names in _REQUIRED.items():
+            if missing := [each for each in names if not hasattr(kind, each)]:
+                raise PluginError(
+                    f"amqtt {amqtt.__version__} lacks {kind.__name__}.{missing[0]}; install the version that "
+                    "flockmq requires"
+                )
+        super().__init__(config)
+        self.events = PluginEvents(self)
+        manager = self.plugins_manager
+        self.checks_topics = bool(manager.is_topic_filtering_enabled()) and any(
+            hasattr(each, "topic_filtering") for each in manager.plugins
+        )
+        self.failures = 0
+        """How often a topic plugin has raised an exception."""
+        self.last_failure = ""
+        self._listeners = listeners
+        self._requests = requests
+        self._node_loop = node_loop
+        self._own_loop = asyncio.get_running_loop()
+        self._firing: asyncio.Task[None] | None = None
+
+    def call(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+        """Run a coroutine in amqtt's thread."""
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._own_loop))
+
+    def _in_node(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._node_loop))
+
+    async def _request(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        await self._in_node(self._requests.run(partial(step, *arguments)))
+
+    async def start(self) -> None:
+        """Bind the listeners and start the plugins, and pass on what these have restored."""
+        await super().start()
+        self._firing = start_task(self.events.fire_forever(), "amqtt's events")
+        for topic, value in list(self.retained_messages.items()):
+            await self._request(
+                self._requests.restore_value, topic, bytes(value.data), value.qos or 0
+            )
+        for login, _ in list(self.sessions.values()):
+            await self._request(self._requests.restore, login, self._take_restored(login.client_id))
+
+    async def shutdown(self) -> None:
+        """Fire the remaining events, and stop the plugins."""
+        try:
+            await self.events.catch_up(0)
+        finally:
+            if self._firing is not None:
+                self._firing.cancel()
+        await super().shutdown()
+
+    async def _session_monitor(self) -> None:
+        """Do nothing, since the server ends sessions."""
+
+    # Listeners.
+
+    async def _create_server_instance(
+        self,
+        listener_name: str,
+        listener_type: ListenerType,
+        address: str | None,
+        port: int,
+        ssl_context: ssl.SSLContext | None,
+    ) -> None:
+        """Bind the addresses that amqtt would bind, and hand the sockets to the server."""
+        server = await self._own_loop.create_server(
+            asyncio.Protocol, address, port, reuse_address=True, start_serving=False
+        )
+        try:
+            sockets = [each.dup() for each in server.sockets]
+        finally:
+            server.close()
+        is_websocket = listener_type == ListenerType.WS
+        self._listeners.add(listener_name, sockets, ssl_context, is_websocket=is_websocket)
+
+    async def _client_connected(
+        self, listener_name: str, reader: ReaderAdapter, writer: WriterAdapter
+    ) -> None:
+        """Join the streams of an external listener, which a plugin runs, to the server by a socket pair."""
+        here, there = socket.socketpair()
+        peer, tls = writer.get_peer_info() or ("an unknown address", 0), writer.get_ssl_info()
+        await self._in_node(self._listeners.serve(there, listener_name, peer, tls))
+        from_server, to_server = await asyncio.open_connection(sock=here)
+
+        async def pass_requests() -> None:
+            with suppress(Exception):  # the streams of a plugin may raise anything at their end
+                while (header := await MQTTFixedHeader.from_stream(reader)) is not None:
+                    size = header.remaining_length
+                    to_server.write(header.to_bytes() + (await reader.read(size) if size else b""))
+                    await to_server.drain()
+            with suppress(OSError):
+                to_server.write_eof()
+
+        requests = asyncio.create_task(pass_requests())
+        try:
+            with suppress(Exception):
+                while data := await from_server.read(READ_BYTES):
+                    writer.write(data)
+                    await writer.drain()
+                await writer.close()
+        finally:
+            requests.cancel()
+            to_server.close()
+
+    # Questions to the plugins.
+
+    async def admit(self, login: PluginSession, listener: str) -> Restored | None:
+        """Return None if the plugins refuse a client, or else what they have queued for it. They may raise anything."""
+        if not await self._authenticate(login, self.listeners_config[listener]):
+            return None
+        return self._take_restored(login.client_id)
+
+    async def admits_strangers(self) -> bool:
+        """Return whether the plugins accept a client without a login, or with an invented one."""
+        for secret in (None, secrets.token_hex(8)):
+            if await self._accepts(_login("flockmq-check", secret, secret)):
+                return True
+        return False
+
+    async def identify(self, name: str, passwords: Sequence[str]) -> tuple[PluginSession, bool]:
+        """Log the device's user in. Return its session, which may have got rights, and whether it is refused."""
+        for password in passwords or (None,):
+            if is_accepted := await self._accepts(login := _login(CLIENT_ID, name, password)):
+                break
+        return login, bool(passwords) and not is_accepted
+
+    async def _accepts(self, login: PluginSession) -> bool:
+        try:
+            return bool(await self._authenticate(login, self.listeners_config["default"]))
+        except Exception as error:  # noqa: BLE001 - a plugin that needs its database does check logins
+            logger.debug("amqtt's plugins cannot judge a login yet: %s", root_reason(error))
+            return False
+
+    async def may(self, login: PluginSession, action: str, topic: str) -> bool:
+        """Return whether all topic plugins let a session publish on, subscribe to or receive a topic."""
+        try:
+            answers = await self.plugins_manager.map_plugin_topic(
+                session=login, topic=topic, action=Action(action)
+            )
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            self.failures += 1
+            self.last_failure = root_reason(error)
+            logger.warning("a plugin of amqtt has failed: %s", self.last_failure)
+            return False
+        return all(answers.values())
+
+    def _take_restored(self, client_id: str) -> Restored:
+        if (stored := self.sessions.get(client_id)) is None:
+            return []
+        queue = stored[0].retained_messages
+        messages = [queue.get_nowait() for _ in range(queue.qsize())]
+        return [(each.topic, bytes(each.data), each.qos or 0) for each in messages]
+
+    # Requests of the plugins.
+
+    async def internal_message_broadcast(
+        self, topic: str, data: bytes, qos: int | None = None
+    ) -> None:
+        """Publish a plugin's message, like one of amqtt's clients."""
+        await self._request(self._requests.publish, topic, bytes(data), 1 if qos is None else qos)
+
+    async def retain_message(
+        self,
+        source_session: AmqttSession | None,
+        topic_name: str,
+        data: bytes | None,
+        qos: int | None = None,
+    ) -> None:
+        """Retain a plugin's value for amqtt's clients."""
+        await super().retain_message(source_session, topic_name, data, qos)
+        await self._request(self._requests.retain, topic_name, bytes(data or b""), qos or 0)
+
+    def create_offline_session(self, client_id: str) -> tuple[None, PluginSession]:
+        """Create a plugin's session for an absent client. The server's follows with its first filter or message."""
+        login = _login(client_id, None, None)
+        login.clean_session, login.is_of_plugin = None, True
+        login.set_connected(is_connected=False)
+        return None, login
+
+    async def add_subscription(self, subscription: tuple[str, int], session: PluginSession) -> int:
+        """Subscribe a session for a plugin. Return the code that a SUBACK would have."""
+        topic_filter, qos = subscription[0], min(subscription[1], 2)
+        if self._requests.crossing.filter_problem(topic_filter) or (
+            self.checks_topics and not await self.may(session, SUBSCRIBE, topic_filter)
+        ):
+            return packets.SUBACK_REFUSED
+        self.events.set_filter(session, topic_filter, qos)
+        await self._request(self._requests.subscribe, session, topic_filter, qos)
+        return qos

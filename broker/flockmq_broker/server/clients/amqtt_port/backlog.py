@@ -1,0 +1,117 @@
+"""`Backlog`: the fleet's messages that wait in the delivery log before they cross to amqtt's clients.
+
+They wait for the rate limit `messages_s`, or for the plugins' first decision about their topic. They never wait for a
+client: each session has its own queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.token_bucket import TokenBucket
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules, Rule
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.reader import LogReader
+
+__all__ = ["Backlog", "read_forever"]
+
+_AT_ONCE: Final = 256
+"""Messages that are taken from the log in one turn: a millisecond or two."""
+_TOPICS_MAX: Final = 65_536
+"""Topics that are known to have waiting messages. On further ones, QoS 0 may overtake those."""
+
+
+async def read_forever(router: Router, reader: LogReader) -> AsyncIterator[LogEntry]:
+    """Yield a reader's entries. Each is marked as done when the next is requested."""
+    while True:
+        if not reader.waiting:
+            await reader.wait(reader.end)
+        for entry in (await reader.read(reader.position, _AT_ONCE)).entries:
+            yield entry
+            reader.advance([entry])
+            router.ingress.request_flush()
+        await asyncio.sleep(0)
+
+
+class Backlog:
+    """The waiting messages of one port. Create it before the node starts.
+
+    Args:
+        router: The server's router, which has the log.
+        rules: The port's rules.
+        name: The name under which the backlog is stored and reported.
+        messages_s: The rate limit; None if there is none.
+    """
+
+    def __init__(
+        self, router: Router, rules: CrossingRules, name: str, messages_s: float | None
+    ) -> None:
+        self._router = router
+        self._rules = rules
+        self._messages_s = messages_s or 0.0
+        self._rate = TokenBucket(max(1.0, self._messages_s), self._messages_s)
+        keep_s = max((each.keep_s for each in rules.outward), default=0.0)
+        # Release 0.6.0 joined amqtt by a bridge, and stored its readers under these names.
+        self._reader = router.log_reader(ReaderKind.BRIDGE, name, (), 0.0)
+        self._kept_reader = router.log_reader(ReaderKind.BRIDGE, f"{name} (keep)", (), keep_s)
+        self.readers = self._reader, self._kept_reader
+        self._logged: Counter[tuple[str, bool]] = Counter()
+        """Waiting messages by topic and retain flag."""
+
+    def __bool__(self) -> bool:
+        return bool(self._reader.waiting or self._kept_reader.waiting)
+
+    def has_value(self, topic: str) -> bool:
+        """Return whether a retained value waits. A new subscriber gets it later, behind its predecessors."""
+        return (topic, True) in self._logged and bool(self)
+
+    def admit(self, topic: str, qos: int, rule: Rule | None, *, retained: bool) -> LogReader | bool:
+        """Return whether a message crosses now or is dropped, or else the reader for which it must be logged.
+
+        `rule` is None while the plugins decide about the topic.
+        """
+        if self._logged and not self:  # the log has lost some
+            self._logged.clear()
+        reader = self._kept_reader if rule is not None and rule.is_kept else self._reader
+        must_follow = (topic, retained) in self._logged and (retained or not self._messages_s)
+        if rule is not None and not must_follow:
+            if not (rule.is_kept or (qos and rule.outward_qos)):
+                return self._take_token()
+            if not reader.waiting and self._take_token():
+                return True
+        if must_follow or len(self._logged) < _TOPICS_MAX:
+            self._logged[topic, retained] += 1
+        return reader
+
+    async def drain(self, reader: LogReader, deliver: Callable[[LogEntry, Rule], None]) -> None:
+        """Deliver a reader's messages as the rate limit allows, until cancelled."""
+        async for entry in read_forever(self._router, reader):
+            rule = await self._rules.decide(entry.topic)
+            if rule.outward_qos is not None and not entry.has_expired:
+                may_wait = rule.is_kept or entry.qos or entry.retained
+                while not (has_token := self._take_token()) and may_wait:  # noqa: ASYNC110 - tokens come with time
+                    await asyncio.sleep((1 - self._rate.tokens) / self._messages_s)
+                if has_token and self._router.may_wait(entry.topic):
+                    deliver(entry, rule)
+            key = entry.topic, entry.retained
+            self._logged[key] -= 1
+            if self._logged[key] <= 0:
+                del self._logged[key]
+
+    def _take_token(self) -> bool:
+        if not self._messages_s:
+            return True
+        self._rate.refill(time.monotonic())
+        if self._rate.tokens < 1:
+            return False
+        self._rate.spend(1)
+        return True

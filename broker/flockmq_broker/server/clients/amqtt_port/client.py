@@ -1,0 +1,327 @@
+"""`AmqttClient`: what differs for one connection at amqtt's port. `Connection` serves it, and calls this class.
+
+Decides, in this order, who is admitted:
+
+1. A certificate of the fleet identifies the client as at flockmq's port, whatever the plugins say.
+2. At a guarded port, the device's own users and plugins judge the login (`admission/authentication.py`).
+3. amqtt's authentication plugins must accept it.
+
+Links are served where the port equals flockmq's own. Elsewhere, links and flockmq's commands are told that port.
+
+On failure: `ClientRefusedError`, counted like a refusal at flockmq's port. The stored session is then untouched.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from amqtt.session import IncomingApplicationMessage
+
+from flockmq_broker.base.errors import MalformedPacket, NotAdmitted
+from flockmq_broker.base.values.redaction import root_reason
+from flockmq_broker.mqtt import packets, tolerant
+from flockmq_broker.mqtt.client_packets import ACCEPTED, REFUSED_PROTOCOL, Connect
+from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S
+from flockmq_broker.server.admission.admitted_client import AdmittedClient
+from flockmq_broker.server.admission.password_logins import ClientRefusedError
+from flockmq_broker.server.admission.topic_access import (
+    PUBLISH,
+    RECEIVE,
+    SUBSCRIBE,
+    AccessUndecidedError,
+    TopicAccess,
+)
+from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, server_id
+from flockmq_broker.server.clients.amqtt_port.rules import DECISION_S
+from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
+from flockmq_broker.server.links.link import claimed_device, is_link_request
+from flockmq_broker.server.links.port_notice import PORT_QUERY_PREFIX, port_query_id
+from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
+from flockmq_broker.server.transport.sockets import own_address, peer_address
+from flockmq_broker.storage.delivery_log.losses import LossCause
+from flockmq_broker.topics.topic_names import forbidden_character
+
+if TYPE_CHECKING:
+    import ssl
+
+    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.server.admission.admitted_client import AmqttLogin
+    from flockmq_broker.server.admission.authentication import ClientAuthenticator
+    from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
+    from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
+    from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.links.port_notice import PortNotice
+
+__all__ = ["AmqttClient", "PortContext"]
+
+_TLS_START: Final = (6, 3)
+"""The flags and the length of the CONNECT that a TLS handshake looks like."""
+_NO_TLS: Final = b"no TLS\n"
+"""Any answer in plain text tells a TLS client that the port is wrong. A bare close could also mean overload."""
+
+
+@dataclass
+class PortContext:
+    """What the connections of one port share."""
+
+    router: Router
+    authenticator: ClientAuthenticator
+    trust: Trust | None
+    broker: AmqttBroker
+    crossing: Crossing
+    requests: PluginRequests
+    login: AmqttLogin
+    """The login of a client without a user name."""
+    equals_own_port: bool
+    """Whether a client whom amqtt's plugins admit gets what it would get at flockmq's port."""
+    slots: dict[str, asyncio.Semaphore]
+    """By listener with `max_connections`. As in stock amqtt, further clients wait."""
+    notice: PortNotice
+
+
+class AmqttClient:
+    """One connection at a listener.
+
+    Args:
+        port: The port.
+        listener: The listener's name in amqtt's configuration.
+        tls: The TLS session, if the listener is external.
+    """
+
+    _login: PluginSession
+    _transport: asyncio.Transport
+
+    def __init__(self, port: PortContext, listener: str, tls: ssl.SSLObject | None) -> None:
+        self._port = port
+        self._broker = port.broker
+        self._events = port.broker.events
+        self.hears_packets = self._events.hears_packets
+        self._listener = listener
+        self._tls = tls
+        self._is_mqtt5 = False
+        self._named: PluginSession | None = None
+        """The login, once there is one."""
+        self._slot: asyncio.Semaphore | None = None
+        self._session: Session | None = None
+        self._decisions_end: asyncio.TimerHandle | None = None
+
+    # The login.
+
+    def read_connect(self, flags: int, body: bytes, transport: asyncio.Transport) -> Connect:
+        """Parse the CONNECT, and return it as the server is to use it. Raises `MalformedPacket`."""
+        if (flags, len(body)) == _TLS_START:
+            transport.write(_NO_TLS)
+            raise MalformedPacket("a TLS handshake, but this listener has no ssl")
+        connect = tolerant.read_connect(flags, body)
+        self._transport, self._is_mqtt5 = transport, connect.options is not None
+        if connect.refusal != ACCEPTED:
+            return connect
+        if connect.keep_alive_s:
+            delay_s = self._broker.config.timeout_disconnect_delay or 0
+            keep_alive_s = min(max(1, connect.keep_alive_s + delay_s), 0xFFFF)
+        else:
+            keep_alive_s = 0
+        self._tls = self._tls or transport.get_extra_info("ssl_object")
+        peer = transport.get_extra_info("peername") or (peer_address(transport), 0)
+        is_link = self._is_link(connect)
+        connect = connect._replace(keep_alive_s=keep_alive_s)
+        self._login = self._named = PluginSession(connect, peer, self._tls)
+        self._login.client_id = connect.client_id or f"amqtt/{secrets.token_hex(8)}"
+        if self.hears_packets:
+            self._events.on_connect_packet(self._login)
+        return connect if is_link else connect._replace(client_id=server_id(connect.client_id))
+
+    def _is_link(self, connect: Connect) -> bool:
+        """Return whether a CONNECT is exactly that of a neighbour, and this listener can carry its link."""
+        port = self._port
+        return (
+            claimed_device(connect.client_id) is not None
+            and connect == Connect(ACCEPTED, connect.client_id, keep_alive_s=KEEP_ALIVE_S)
+            and not forbidden_character(connect.client_id)
+            and port.equals_own_port
+            and not self._broker.checks_topics
+            and (port.trust is None or self._tls is not None)
+        )
+
+    async def admit(self, connect: Connect) -> AdmittedClient:
+        """Authenticate the client, and return its identity. Raises `ClientRefusedError`."""
+        port, login = self._port, self._login
+        if login.client_id.startswith(PORT_QUERY_PREFIX):
+            self._tell_ports()
+            raise ClientRefusedError
+        if (
+            self._is_mqtt5
+            and login.client_id.startswith(COMMANDS_PREFIX)
+            and port.notice.plain_port
+        ):
+            raise ClientRefusedError(REFUSED_PROTOCOL)  # the command then asks for the notice
+        if (slot := port.slots.get(self._listener)) is not None:
+            await slot.acquire()
+            self._slot = slot
+        client = await self._identify(connect)
+        try:
+            restored = await self._broker.call(self._broker.admit(login, self._listener))
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            raise self._refuse(f"a plugin of amqtt failed: {root_reason(error)}") from None
+        if restored is None:
+            if claimed_device(login.client_id) is not None and login.username is None:
+                self._tell_ports()
+            raise self._refuse("a plugin of amqtt refuses it")
+        if claimed_device(connect.client_id) is not None:
+            return client
+        client = client._replace(amqtt=port.login._replace(username=connect.username or ""))
+        if self._broker.checks_topics:
+            access = client.access or TopicAccess(None, port.router.limits)
+            access.also_ask(self._may)
+            client = client._replace(access=access)
+            if connect.will is not None:  # cached for the later check of the will
+                await access.decide(PUBLISH, connect.will.topic)
+        if connect.will is not None:
+            await port.crossing.rules.decide(connect.will.topic)
+        stored = port.router.sessions.get(client.session_name(connect.client_id))
+        if stored is not None and not connect.clean:
+            port.requests.queue_first(stored, restored)
+            await self._check_heir(stored)
+        return client
+
+    async def _identify(self, connect: Connect) -> AdmittedClient:
+        port, holder = self._port, None
+        if port.trust is not None and self._tls is not None:
+            try:
+                holder = port.trust.admit_if_member(self._tls, self._login.remote_address)
+            except NotAdmitted:
+                raise ClientRefusedError from None
+        if claimed_device(connect.client_id) is not None:
+            if port.trust is not None and holder is None:
+                raise self._refuse("a link without a certificate of the fleet")
+            return await port.authenticator.admit(connect, self._transport)
+        if port.login.is_guarded:
+            return await port.authenticator.admit_holder(holder, connect, self._transport)
+        return AdmittedClient(holder, client_id=connect.client_id)
+
+    def _refuse(self, reason: str) -> ClientRefusedError:
+        return self._port.authenticator.refuse(reason, self._login.remote_address)
+
+    def _tell_ports(self) -> None:
+        """Send the port notice. Behind a tunnel, the plain port might lead to another device, and is left out."""
+        notice, login = self._port.notice, self._login
+        if login.client_id != port_query_id(login.remote_port, own_address(self._transport)):
+            notice = notice._replace(plain_port=0)
+        if not self._transport.is_closing():
+            self._transport.write(notice.encode())
+
+    async def _check_heir(self, stored: Session) -> None:
+        """End the session of another user, and report its messages as lost, unless this one may read all of it."""
+        router, earlier = self._port.router, self._port.requests.logins.get(stored.client_id)
+        if earlier is None or earlier.is_of_plugin or not self._broker.checks_topics:
+            return
+        if earlier.identity == self._login.identity:
+            return
+        topics = stored.window.topics() | {each[1][2:].decode() for each in stored.queue.messages}
+        questions = [(SUBSCRIBE, matched_filter(each)) for each in stored.subscriptions]
+        for question in (*questions, *((RECEIVE, each) for each in topics)):
+            if not await self._may(*question):
+                if stored.output is not None:
+                    stored.output.on_taken_over()
+                if not stored.is_removed:
+                    router.evict(stored, LossCause.NO_RIGHTS)
+                return
+
+    async def _may(self, action: str, topic: str) -> bool:
+        is_allowed = await self._broker.call(self._broker.may(self._login, action, topic))
+        if self._decisions_end is None and self._session is not None:
+            loop = asyncio.get_running_loop()
+            self._decisions_end = loop.call_later(DECISION_S, self._forget_decisions)
+        return is_allowed
+
+    def _forget_decisions(self) -> None:
+        self._decisions_end = None
+        if self._session is not None and self._session.access is not None:
+            self._session.access.forget_decisions()
+
+    # The session.
+
+    def on_opened(self, session: Session, *, is_resumed: bool) -> None:
+        """Note that the client has got its session and its CONNACK."""
+        if session.client.amqtt is None:  # a link
+            return
+        port, router = self._port, self._port.router
+        self._session, port.requests.logins[session.client_id] = session, self._login
+        router.connected_at_amqtt += 1
+        if (expiry_s := self._broker.config.session_expiry_interval) is not None:
+            router.expiry.client_connected(session, min(session.expiry_s, max(1, expiry_s)))
+        if is_resumed:
+            for each in list(session.subscriptions):
+                if each.startswith("$") and port.crossing.filter_problem(each):  # `out` has changed
+                    subscriptions.unsubscribe(router, session, each)
+            for topic in list(router.ingress.leased_topics()):  # it may have missed a fallback
+                if router.backlogs.is_subscribed(session, topic):
+                    router.replay(session, topic, 0)
+        if session.access is not None:
+            self._forget_decisions()
+        self._events.on_connected(self._login, session, is_resumed=is_resumed)
+
+    def on_closed(self) -> None:
+        """Release everything. Idempotent."""
+        slot, session, self._slot, self._session = self._slot, self._session, None, None
+        if slot is not None:
+            slot.release()
+        if self._decisions_end is not None:
+            self._decisions_end.cancel()
+        if session is not None:
+            self._port.router.connected_at_amqtt -= 1
+            self._events.on_disconnected(self._login)
+
+    def refuses_link(self, topic_filter: str) -> bool:
+        """Return whether a filter asks for a link that this listener does not carry. If so, name the right port."""
+        if self._session is None or not is_link_request(self._login.client_id, topic_filter):
+            return False
+        self._tell_ports()
+        return True
+
+    def on_filter(self, topic_filter: str, qos: int | None) -> None:
+        """Note that the client has subscribed, or with None, unsubscribed."""
+        if self._session is not None:
+            self._events.on_filter(self._login, topic_filter, qos)
+
+    # Messages and packets.
+
+    def before_publish(self, session: Session, topic: str) -> None:
+        """Raise `AccessUndecidedError` if a publish must wait for the plugins."""
+        if self._events.is_behind:
+            raise AccessUndecidedError
+        is_cached = session.access is not None and topic in session.writable_topics
+        if is_cached and session.access is not None and not session.access.may_publish(topic):
+            session.writable_topics.remove(topic)
+
+    async def prepare_publish(self, topic: str) -> None:
+        """Wait until the plugins have time for a message, and have decided whether its topic crosses."""
+        if self._events.is_behind:
+            await self._events.catch_up()
+        await self._port.crossing.rules.decide(topic)
+
+    def on_published(
+        self, topic: str, payload: bytes, flags: int, packet_id: int, code: int
+    ) -> None:
+        """Note that a publish was handled, with this reason code."""
+        if self._events.hears_messages:
+            qos, retained = flags >> 1 & 3, bool(flags & packets.FLAG_RETAIN)
+            number = packet_id if qos else None
+            message = IncomingApplicationMessage(number, topic, qos, payload, retained)
+            self._events.on_message(self._login.client_id, message, is_allowed=not code)
+
+    def on_packet(self, kind: int, flags: int, body: bytes) -> None:
+        """Note that a packet has arrived. Call it only if the client `hears_packets`."""
+        if self._session is not None:
+            self._events.on_packet(self._login, kind, flags, body, mqtt5=self._is_mqtt5)
+
+    def on_written(self, data: bytes) -> None:
+        """Note that packets are sent. Call it only if the client `hears_packets`."""
+        if self._session is not None or data[:1] == bytes((packets.CONNACK << 4,)):
+            self._events.on_written(self._named, data, mqtt5=self._is_mqtt5)

@@ -1,0 +1,439 @@
+"""`Crossing`: applies the port's rules to the router, which has the sessions of both ports.
+
+amqtt's sessions are *inside*, all other subscribers *outside*. A message of amqtt's clients that crosses both ways goes
+to the node like any other. One that does not enter the fleet, or is too large for it, is *private*: it is routed to the
+inside alone. So is a copy of one that enters, but would not return as it was published. Of the fleet's messages,
+`select` keeps those from the inside that may not reach it, or not yet.
+
+With the default rules and no plugin that listens to messages, the router does not call `select` at all.
+
+Assumes: the publisher's rights were checked. On failure: `publish` raises what `Ingress.client_publish` raises, and
+`AccessUndecidedError`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.wire.expiry import without_lease
+from flockmq_broker.mqtt.client_packets import QOS_MASK
+from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, TOPIC_BYTES_MAX
+from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter, is_well_formed
+from flockmq_broker.security.acl.permissions import is_control_topic, needs_signature
+from flockmq_broker.server.admission.admitted_client import APART_SUFFIX
+from flockmq_broker.server.admission.topic_access import AccessUndecidedError
+from flockmq_broker.server.clients.amqtt_interface import InitialValue
+from flockmq_broker.server.clients.amqtt_port.backlog import read_forever
+from flockmq_broker.server.clients.amqtt_port.private_values import Value
+from flockmq_broker.server.clients.sessions.client_publisher import BRIDGE_STATES
+from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
+from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.sessions.trie import LINKS
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
+from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.topics.device_records import has_records, is_record
+from flockmq_broker.topics.topic_names import forbidden_character
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
+    from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
+    from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
+    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules, Rule
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.trie import Targets
+    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.server.clients.wills.will import HeldWill
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.reader import LogReader
+
+__all__ = ["Crossing"]
+
+Subscribers: TypeAlias = "Targets[Session | SharedSubscription | LogReader | MessageTap]"
+
+_FIRST_SUBSCRIBER_S: Final = 60.0
+"""How long a backlog from before the start waits for the first client to return. An estimate."""
+
+
+def is_inside(subscriber: object) -> bool:
+    """Return whether a subscriber is a session of amqtt's port. After a restart, only its name can tell."""
+    return isinstance(subscriber, Session) and (
+        subscriber.client.amqtt is not None or subscriber.client_id.endswith(APART_SUFFIX)
+    )
+
+
+class Crossing(MessageTap):
+    """The border between one port's clients and the fleet. As a subscriber, it stands for the plugins."""
+
+    def __init__(
+        self, router: Router, rules: CrossingRules, backlog: Backlog, values: PrivateValues
+    ) -> None:
+        self.rules = rules
+        self.own: dict[int, bool] = {}
+        """By clock: this turn's messages from the inside, and whether the node delivers them there."""
+        self._router = router
+        self._ingress = router.ingress
+        self._backlog = backlog
+        self.values = values
+        self._events: PluginEvents | None = None
+        """Set if a plugin listens to messages or retained values."""
+        self._show_value: Callable[[str, bytes, int], None] = lambda *_: None
+        self._events_reader: LogReader | None = None
+        """The fleet's messages for which the plugins have had no time yet."""
+        self._returning: bool | None = None
+        """As in `own`, for the message that is being published."""
+        self._has_subscriber = asyncio.Event()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def start(self, events: PluginEvents, name: str) -> None:
+        """Begin to apply the rules, before any message is routed."""
+        router, self._show_value = self._router, events.on_private_value
+        if events.hears_messages:
+            self._events = events
+            reader = router.log.open(ReaderKind.BRIDGE, f"{name} (plugins)", stored=False)
+            self._events_reader = reader
+            self._spawn(self._tell_plugins(events, reader))
+        before = router.trie.count
+        for each in self.rules.outward:
+            if each.retain or events.wants_all_messages:  # these need no subscriber
+                router.trie.add(each.filter, self, 2)
+                router.on_subscribed(each.filter)
+        router.reader_filters += router.trie.count - before
+        if self._events or self._backlog or not self.rules.is_open:
+            router.narrows = True
+        self._spawn(self._drain(is_stored=bool(self._backlog)))
+
+    def close(self) -> None:
+        """Cancel all tasks."""
+        self.rules.close()
+        for task in self._tasks:
+            task.cancel()
+
+    def take(self, entry: LogEntry) -> None:
+        """Do nothing: `select` removes this subscriber from each message."""
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        self._tasks.add(task := start_task(work, "amqtt's port"))
+        task.add_done_callback(self._tasks.discard)
+
+    # Messages from the inside.
+
+    def publish(
+        self,
+        session: Session | None,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        retained: bool,  # noqa: FBT001 - by position, for speed
+        properties: bytes,
+        since_ns: int,
+        will: int = 0,
+    ) -> int:
+        """Publish a message from the inside, like `Ingress.client_publish`."""
+        rule = self.rules.rule(topic)
+        is_large = len(payload) > MESSAGE_BYTES_MAX or len(topic) > TOPIC_BYTES_MAX
+        if rule.inward_qos is None or is_large:
+            self._check_private(topic, payload, rule)
+            if rule.inward_qos is not None:
+                self._keep_from_fleet(session, topic, qos, retained=retained)
+            self.deliver(topic, payload, qos, retained=retained, properties=properties)
+            return 0
+        returns = rule.outward_qos is not None and qos <= rule.inward_qos
+        self._returning = returns
+        try:
+            clock = self._ingress.client_publish(
+                topic,
+                payload,
+                min(qos, rule.inward_qos),
+                retained=retained,
+                properties=properties,
+                will=will,
+                since_ns=since_ns,
+            )
+        finally:
+            self._returning = None
+        if self._router.narrows:
+            self.own[clock] = returns
+        if not returns:
+            self.deliver(
+                topic, payload, qos, retained=retained, properties=properties, queues=False
+            )
+        elif retained:
+            self._forget_value(topic)
+            if self._events is not None:
+                self._events.on_retained(None, topic, payload, qos)
+        return clock
+
+    def _check_private(self, topic: str, payload: bytes, rule: Rule) -> None:
+        """Raise `NotBelieved` if subscribers would take a private message for one that the node has checked."""
+        if rule.outward_qos is not None and self._ingress.is_exclusive(topic):
+            raise NotBelieved("only a device's command may write this topic")
+        is_devices = has_records(topic) and is_record(topic, payload)
+        if is_devices or needs_signature(topic) or is_control_topic(topic):
+            raise NotBelieved("the fleet must check it, but it does not enter the fleet")
+
+    def _keep_from_fleet(
+        self, session: Session | None, topic: str, qos: int, *, retained: bool
+    ) -> None:
+        """Count a message that is too large for the fleet, and delete the fleet's value that it outdates."""
+        if retained and any(self._ingress.retained_matching(topic)):
+            self._router.narrows, self._returning = True, False
+            try:
+                clock = self._ingress.client_publish(topic, b"", min(qos, 1), retained=True)
+                self.own[clock] = False
+            finally:
+                self._returning = None
+        problem = f"a message on {topic[:80]!r} that is too large for the fleet; only amqtt's clients get it"
+        self._router.publisher.count_invalid(session, problem)
+
+    def deliver(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        properties: bytes = b"",
+        queues: bool = True,
+    ) -> None:
+        """Deliver a private message. Shared subscriptions without outside members get it if it `queues`."""
+        properties = properties and without_lease(properties)
+        if retained:
+            self.retain(topic, payload, qos, properties, stores=True)
+            self._show_value(topic, payload if topic in self.values else b"", qos)
+        self._leave_statistics(topic)
+        targets = tuple(
+            each
+            for each in self._router.trie.match(topic)[0]
+            if is_inside(target := each[0])
+            or (
+                queues
+                and isinstance(target, SharedSubscription)
+                and all(map(is_inside, target.sessions))
+            )
+        )
+        self._announce_waiting(targets, topic, payload, qos)
+        self._router.route(
+            topic, payload, qos, retained=retained, properties=properties, to=targets
+        )
+        self._ingress.request_flush()
+
+    def retain(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        properties: bytes = b"",
+        *,
+        stores: bool = False,
+        is_old: bool = False,
+    ) -> None:
+        """Retain a private value, without delivering it. Unless it `is_old`, it supersedes the fleet's."""
+        self._leave_statistics(topic)
+        entry = self._ingress.retained_entry(topic)
+        clock = 0 if is_old else max(self._ingress.clock(), 0 if entry is None else entry.clock)
+        value = Value(payload, qos, clock, properties)
+        if not self.values.put(topic, value, stores=stores):
+            problem = f"a value on {topic[:80]!r} that amqtt's port has no room to retain"
+            self._router.publisher.count_invalid(None, problem)
+
+    def _forget_value(self, topic: str) -> None:
+        """Delete a private value, since the fleet has a newer one."""
+        if topic in self.values:
+            self.values.discard(topic)
+            self._show_value(topic, b"", 0)
+
+    def _leave_statistics(self, topic: str) -> None:
+        if topic.startswith(f"{STATISTICS}/") and not topic.startswith(BRIDGE_STATES):
+            self.rules.hide_statistics()
+            self._router.narrows = True
+
+    # Wills.
+
+    def has_will(self, held: HeldWill) -> bool:
+        """Return whether the rules apply to a will, which may have outlasted its session."""
+        is_apart = held.session.endswith(APART_SUFFIX) or first_level(held.will.topic) == LINKS
+        return is_apart and not held.neighbour
+
+    def keeps_will(self, held: HeldWill) -> bool:
+        """Return whether a will must not be known to the neighbours, who would publish it in the fleet."""
+        try:
+            return self.has_will(held) and self.rules.rule(held.will.topic).inward_qos is None
+        except AccessUndecidedError:
+            return True
+
+    def publish_will(self, held: HeldWill) -> None:
+        """Publish a will for which `has_will` is true. Raises `Refused` if it must be retried."""
+        topic, payload, qos, retained, properties, _ = held.will
+        try:
+            self.publish(None, topic, payload, qos, retained, properties, 0, held.number)
+        except AccessUndecidedError:
+            raise Refused("amqtt's plugins have not answered yet") from None
+
+    # Messages from the node.
+
+    def select(
+        self,
+        targets: Subscribers,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        retained: bool,  # noqa: FBT001 - the router calls it by position
+        source: MessageSource | None,
+    ) -> Subscribers:
+        """Return those of a routed message's subscribers that get it now, and the readers for which it is logged."""
+        inside = tuple(each for each in targets if is_inside(each[0]))
+        outside = tuple(each for each in targets if not (is_inside(each[0]) or each[0] is self))
+        if len(outside) == len(targets):
+            return targets
+        returns = self._returning
+        if returns is None and source is not None and source[0] == self._router.device:
+            returns = self.own.get(source[1])
+        if returns is not None:
+            self._announce_waiting(inside if returns else (), topic, payload, qos)
+            return outside + inside if returns else outside
+        rule = self._known_rule(topic)
+        if rule is not None and rule.outward_qos is None:
+            return outside
+        is_exempt = rule is not None and (self._ingress.is_leased(topic) or topic[0] == "$")
+        admitted = is_exempt or self._backlog.admit(topic, qos, rule, retained=retained)
+        if not isinstance(admitted, bool):
+            return (*outside, (admitted, 0, ()))
+        if not admitted or rule is None:
+            return outside
+        return outside + self._cross(inside, topic, payload, qos, rule, retained=retained)
+
+    def _known_rule(self, topic: str) -> Rule | None:
+        try:
+            return self.rules.rule(topic)
+        except AccessUndecidedError:
+            return None
+
+    def _cross(
+        self,
+        inside: Subscribers,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        rule: Rule,
+        *,
+        retained: bool,
+    ) -> Subscribers:
+        """Show one of the fleet's messages to the plugins, and return its subscribers with the QoS that they get."""
+        qos_max = rule.outward_qos or 0
+        if qos > qos_max:
+            inside = tuple(
+                (target, min(granted, qos_max), _lowered(options, qos_max))
+                for target, granted, options in inside
+            )
+            qos = qos_max
+        if rule.is_retained and not self._ingress.is_leased(topic):
+            self.retain(topic, payload, qos)
+            self._show_value(topic, payload if topic in self.values else b"", qos)
+        elif retained:
+            self._forget_value(topic)
+        events, reader = self._events, self._events_reader
+        if events is None or reader is None or topic[0] == "$":
+            return inside
+        self._announce_waiting(inside, topic, payload, qos)
+        if qos and (events.is_behind or reader.waiting):
+            return (*inside, (reader, 0, ()))
+        if not events.is_behind:
+            events.on_fleet_message(topic, payload, qos, retained=retained and not rule.is_retained)
+        return inside
+
+    def _announce_waiting(self, targets: Subscribers, topic: str, payload: bytes, qos: int) -> None:
+        """Tell the plugins of a message that is queued for absent clients."""
+        if not qos or self._events is None:
+            return
+        for target, granted, _ in targets:
+            if granted and isinstance(target, Session) and target.output is None:
+                self._events.on_retained(target, topic, payload, min(qos, granted))
+
+    async def _drain(self, *, is_stored: bool) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_FIRST_SUBSCRIBER_S if is_stored else 0):
+                await self._has_subscriber.wait()
+        for reader in self._backlog.readers:
+            self._spawn(self._backlog.drain(reader, self._deliver_logged))
+
+    def _deliver_logged(self, entry: LogEntry, rule: Rule) -> None:
+        topic, payload, qos, retained = entry.topic, entry.payload, entry.qos, entry.retained
+        inside = tuple(each for each in self._router.trie.match(topic)[0] if is_inside(each[0]))
+        targets = self._cross(inside, topic, payload, qos, rule, retained=retained)
+        self._router.route(
+            topic, payload, qos, retained=retained, properties=entry.properties, to=targets
+        )
+
+    async def _tell_plugins(self, events: PluginEvents, reader: LogReader) -> None:
+        async for entry in read_forever(self._router, reader):
+            await events.catch_up()
+            events.on_fleet_message(entry.topic, entry.payload, entry.qos, retained=entry.retained)
+
+    # Subscriptions.
+
+    def hides(self, session: Session, topic: str) -> bool:
+        """Return whether the fleet's messages on a topic do not reach a session, or not yet."""
+        if not is_inside(session):
+            return False
+        rule = self._known_rule(topic)
+        return rule is None or rule.outward_qos is None
+
+    def filter_problem(self, topic_filter: str) -> str:
+        """Return why amqtt's clients cannot use a filter; empty if they can."""
+        matched = matched_filter(live_filter(topic_filter))
+        if not is_well_formed(matched) or forbidden_character(matched):
+            return "it is invalid"
+        if matched != topic_filter and not (
+            is_valid_filter(matched) and (self.rules.is_open or self.rules.passes_all(matched))
+        ):
+            return "not all of its topics cross to amqtt's clients; see out and username in [amqtt]"
+        return ""
+
+    def initial_values(
+        self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
+    ) -> list[InitialValue]:
+        """Return the values that a subscription of the inside begins with, given those of the fleet."""
+        self._has_subscriber.set()
+        found: dict[str, InitialValue] = {}
+        undecided: set[str] = set()
+        for value in values:
+            if (rule := self._known_rule(value.topic)) is None:
+                undecided.add(value.topic)
+            elif rule.outward_qos is not None and not self._backlog.has_value(value.topic):
+                found[value.topic] = value._replace(qos=min(value.qos, rule.outward_qos))
+        for topic, own in self.values.matching(topic_filter, self._ingress.clock()):
+            if topic not in undecided and not self._is_superseded(session, topic, own):
+                found[topic] = InitialValue(topic, own.payload, own.qos, own.properties)
+        if undecided:
+            self._spawn(
+                self._replay_when_decided(session, topic_filter, options, sorted(undecided))
+            )
+        return list(found.values())
+
+    def _is_superseded(self, session: Session, topic: str, value: Value) -> bool:
+        entry = self._ingress.retained_entry(topic)
+        is_newer = entry is not None and entry.clock > value.clock
+        return (is_newer or self._ingress.is_leased(topic)) and not self.hides(session, topic)
+
+    async def _replay_when_decided(
+        self, session: Session, topic_filter: str, options: int, topics: list[str]
+    ) -> None:
+        for topic in topics:
+            await self.rules.decide(topic)
+            if session.output is None or topic_filter not in session.subscriptions:
+                return
+            self._router.replay(session, topic, options)
+            self._router.flush_session(session)
+
+
+def _lowered(options: tuple[int, ...], qos_max: int) -> tuple[int, ...]:
+    return tuple(each & ~QOS_MASK | min(each & QOS_MASK, qos_max) for each in options)

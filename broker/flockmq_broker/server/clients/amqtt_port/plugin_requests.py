@@ -1,0 +1,143 @@
+"""`PluginRequests`: does in the node's event loop what amqtt's plugins ask for: publish, retain and subscribe.
+
+Decides: requests take effect in their order. Those that come while the plugins start wait for the node's start, and
+those after its stop are ignored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, TypeAlias
+
+from flockmq_broker.base.errors import Refused, TooLong
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mqtt.client_packets import RETAIN_HANDLING_SHIFT, SEND_NO_RETAINED
+from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.server.clients.amqtt_port.plugin_session import server_id
+from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.topics.topic_names import is_publishable
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from flockmq_broker.server.admission.admitted_client import AdmittedClient
+    from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
+    from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
+    from flockmq_broker.server.clients.sessions.router import Router
+
+__all__ = ["PluginRequests", "Restored"]
+
+Restored: TypeAlias = list[tuple[str, bytes, int]]
+"""Topic, payload and QoS of the messages that a plugin has put into a session's queue."""
+
+
+class PluginRequests:
+    """The requests of one port's plugins. Create it before the node starts."""
+
+    def __init__(self, router: Router, crossing: Crossing) -> None:
+        self.crossing = crossing
+        self.logins: dict[str, PluginSession] = {}
+        """By the name of a session: how the plugins know it."""
+        self._router = router
+        self._stored = set(router.sessions)
+        self._publisher = Session("a plugin of amqtt", router.limits, router.counters, None)
+        self._turns = asyncio.Lock()
+        self._requests: set[asyncio.Task[None]] = set()
+        self._has_started = asyncio.Event()
+        self._is_closed = False
+
+    def start(self, client: AdmittedClient) -> None:
+        """Begin to act, with the identity of an anonymous client of the port."""
+        self._publisher.client = client
+        self._has_started.set()
+
+    def close(self) -> None:
+        """Cancel the waiting requests."""
+        self._is_closed = True
+        for request in self._requests:
+            request.cancel()
+
+    async def run(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Run one of the methods below, in the order of the calls. Before the start, return without waiting for it."""
+        if self._is_closed:
+            return
+        request = start_task(self._run_in_turn(step), "a request of amqtt's plugins")
+        self._requests.add(request)
+        request.add_done_callback(self._requests.discard)
+        if self._has_started.is_set():
+            await asyncio.wait([request])
+
+    async def _run_in_turn(self, step: Callable[[], Awaitable[None]]) -> None:
+        async with self._turns:
+            await self._has_started.wait()
+            await step()
+            self._router.ingress.request_flush()
+
+    async def publish(self, topic: str, payload: bytes, qos: int) -> None:
+        """Publish a plugin's message. Above QoS 0, wait while the node is full."""
+        router = self._router
+        if qos not in {0, 1, 2} or not is_publishable(topic):
+            router.publisher.count_invalid(self._publisher, f"QoS {qos} on {topic[:80]!r}")
+            return
+        if topic.startswith("$"):
+            self.crossing.deliver(topic, payload, qos, retained=False)
+            return
+        publish = partial(router.publisher.publish, self._publisher, topic, payload, qos)
+        while True:
+            await self.crossing.rules.decide(topic)
+            try:
+                publish(retained=False)
+            except Refused as error:
+                if qos and not isinstance(error, TooLong):
+                    await asyncio.sleep(router.limits.refused_retry_s)
+                    continue
+                router.counters.refused += 1
+            return
+
+    async def retain(self, topic: str, payload: bytes, qos: int) -> None:
+        """Retain a plugin's value for amqtt's clients."""
+        if is_publishable(topic):
+            self.crossing.retain(topic, payload, qos)
+
+    async def restore_value(self, topic: str, payload: bytes, qos: int) -> None:
+        """Retain a value from a plugin's own store. It yields to any that the device has."""
+        if is_publishable(topic) and topic not in self.crossing.values:
+            self.crossing.retain(topic, payload, qos, is_old=True)
+
+    async def subscribe(self, login: PluginSession, topic_filter: str, qos: int) -> None:
+        """Subscribe a session for a plugin."""
+        session = self._session_of(login)
+        if session.subscriptions.get(topic_filter) != qos:
+            handling = SEND_NO_RETAINED << RETAIN_HANDLING_SHIFT if session.output is None else 0
+            subscriptions.subscribe(self._router, session, topic_filter, qos | handling)
+            self._router.flush_session(session)
+
+    async def restore(self, login: PluginSession, messages: Restored) -> None:
+        """Adopt a session that a plugin has restored. Its messages are repeats if the server has stored it, too."""
+        session = self._session_of(login)
+        if session.client_id not in self._stored:
+            self.queue_first(session, messages)
+
+    def queue_first(self, session: Session, messages: Restored) -> None:
+        """Put a plugin's messages at the front of a session's queue."""
+        for topic, payload, qos in reversed(messages):
+            if is_publishable(topic) and self._router.may_wait(topic):
+                flags = (2 if qos == 2 else 1) << 1  # the queue has no QoS 0
+                session.queue.add(flags, string_field(topic), payload, front=True)
+
+    def _session_of(self, login: PluginSession) -> Session:
+        """Return the server's session of a login. That of an absent client is created if necessary."""
+        if login.served is not None and not login.served.is_removed:
+            return login.served
+        router, client, client_id = self._router, self._publisher.client, server_id(login.client_id)
+        name = client.session_name(client_id)
+        if (session := router.sessions.get(name)) is None:
+            session = router.create_session(name, clean=False)
+            router.records.on_resumed(session)  # a plugin names its sessions on purpose
+            router.expiry.client_left(session)
+        if session.output is None:
+            session.client, session.sent_id = client, client_id
+            login.served, self.logins[name] = session, login
+        return session

@@ -1,0 +1,150 @@
+"""`AmqttPort`: joins amqtt's broker to the device's server.
+
+| amqtt's thread                                    | the node's event loop                                    |
+|---------------------------------------------------|----------------------------------------------------------|
+| `amqtt_broker.py` binds the configured listeners  | `listeners.py` accepts their connections                 |
+| the plugins judge logins and topics               | `client.py` asks them; `Connection` serves the client    |
+| `plugin_events.py` fires the plugins' events      | `crossing.py` applies `in` and `out` (`rules.py`)        |
+| the plugins publish, retain and subscribe         | `plugin_requests.py` passes that to the router           |
+
+Decides: a client id means the same session at both ports, so a client may move between them. But if plugins or rules
+make this port differ, its sessions are *apart*: they have names of their own, and stay on this device.
+
+Assumes: it is created before the node starts, and `make_broker` and `attach` are called before that, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from flockmq_broker.server.admission.admitted_client import AdmittedClient, AmqttLogin
+from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
+from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
+from flockmq_broker.server.clients.amqtt_port.client import AmqttClient, PortContext
+from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
+from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
+from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests
+from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
+from flockmq_broker.server.clients.broker import AMQTT_VALUES
+from flockmq_broker.server.links.port_notice import PortNotice
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Sequence
+
+    from amqtt.contexts import BrokerConfig
+
+    from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules
+    from flockmq_broker.server.clients.broker import EmbeddedBroker
+    from flockmq_broker.server.clients.connection import Connection
+    from flockmq_broker.server.clients.sessions.session import Session
+
+__all__ = ["AmqttPort"]
+
+
+class AmqttPort:
+    """amqtt's port of one server.
+
+    Args:
+        server: The device's server, which starts and closes the port.
+        rules: What crosses between the port's clients and the fleet.
+        name: The name under which its backlog is stored.
+        messages_s: The most messages a second that cross from the fleet; None for no limit.
+        is_guarded: Whether the server's users, plugins and proxies apply to the port's clients.
+        has_moved_server: Whether the port may have taken the server's usual port number.
+    """
+
+    _context: PortContext
+
+    def __init__(
+        self,
+        server: EmbeddedBroker,
+        rules: CrossingRules,
+        name: str,
+        *,
+        messages_s: float | None,
+        is_guarded: bool,
+        has_moved_server: bool,
+    ) -> None:
+        router = server.router
+        rules.is_open = rules.is_open and messages_s is None
+        values = PrivateValues(router.log.entries, AMQTT_VALUES, server.take_amqtt_values())
+        self._crossing = Crossing(router, rules, Backlog(router, rules, name, messages_s), values)
+        self._requests = PluginRequests(router, self._crossing)
+        self._listeners = Listeners(router, server.proxies if is_guarded else None, self._connect)
+        self.ports = self._listeners.ports
+        """The port of each listener that is bound."""
+        self._server = server
+        self._name = name
+        self._is_guarded = is_guarded
+        self._has_moved_server = has_moved_server
+
+    def make_broker(
+        self, config: BrokerConfig, node_loop: asyncio.AbstractEventLoop
+    ) -> AmqttBroker:
+        """Create amqtt's broker, and load its plugins. Call it in amqtt's thread."""
+        return AmqttBroker(config, self._listeners, self._requests, node_loop)
+
+    def attach(self, broker: AmqttBroker, *, admits_strangers: bool) -> None:
+        """Let the server serve amqtt's listeners, once amqtt has started."""
+        server, router, crossing = self._server, self._server.router, self._crossing
+        equals_own_port = crossing.rules.is_open and (self._is_guarded or not server.has_guards)
+        is_apart = broker.checks_topics or not (admits_strangers and equals_own_port)
+        slots = {
+            name: asyncio.Semaphore(listener.max_connections)
+            for name, listener in broker.listeners_config.items()
+            if listener.max_connections > 0
+        }
+        self._context = PortContext(
+            router,
+            server.admission.authenticator,
+            server.admission.trust,
+            broker,
+            crossing,
+            self._requests,
+            AmqttLogin("", is_apart=is_apart, is_guarded=self._is_guarded),
+            equals_own_port,
+            slots,
+            PortNotice(0),
+        )
+        server.amqtt, router.on_removed = self, self._on_removed
+        router.use_crossing(crossing)
+        crossing.start(broker.events, self._name)
+
+    async def log_in(self, name: str, passwords: Sequence[str]) -> bool:
+        """Log the device's user in, whose rights then limit what crosses. Return False if the plugins refuse it."""
+        broker = self._context.broker
+        login, is_refused = await broker.call(broker.identify(name, passwords))
+
+        async def may(action: str, topic: str) -> bool:
+            return await broker.call(broker.may(login, action, topic))
+
+        self._crossing.rules.set_user(may if broker.checks_topics else None, is_refused=is_refused)
+        return not is_refused
+
+    async def start(self) -> None:
+        """Accept clients. The server calls this when it has started."""
+        context, server = self._context, self._server
+        sends_away = self._has_moved_server and not context.equals_own_port
+        context.notice = PortNotice(server.link_port, server.port if sends_away else 0)
+        self._requests.start(AdmittedClient(amqtt=context.login))
+        await self._listeners.start()
+
+    async def close(self) -> None:
+        """Close all listeners and connections, and ignore the plugins' further requests. Idempotent."""
+        self._crossing.close()
+        self._requests.close()
+        await self._listeners.close()
+
+    def count_connections(self) -> int:
+        """Return the number of open connections."""
+        return len(self._listeners.connections.open)
+
+    def _connect(self, listener: str, tls: ssl.SSLObject | None) -> Connection:
+        client = AmqttClient(self._context, listener, tls)
+        return self._server.connection_at(self._listeners.connections, client)
+
+    def _on_removed(self, session: Session) -> None:
+        if (login := self._requests.logins.pop(session.client_id, None)) is not None:
+            self._context.broker.events.on_removed(login)

@@ -1,0 +1,200 @@
+"""Decides which topics cross between amqtt's clients and the fleet: by `in` and `out`, and by the device's user.
+
+If the device has a user name, the topic plugins are asked as if it were a client with the id `flockmq`, which
+subscribes to the filters of `in` and publishes what `out` matches. That is how release 0.6.0 limited it.
+
+The topics below `local/` can release a robot. So they cross only by a filter that names them, or by the default filters
+if no listener is public.
+
+Assumes: the node's event loop. On failure: `AccessUndecidedError` until the plugins have answered about a topic.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.topic_cache import remember
+from flockmq_broker.mqtt.topic_filters import covers, first_level, overlap
+from flockmq_broker.server.admission.topic_access import (
+    PUBLISH,
+    RECEIVE,
+    SUBSCRIBE,
+    AccessUndecidedError,
+)
+from flockmq_broker.server.clients.sessions.trie import LINKS
+from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
+from flockmq_broker.topics.topic_names import topic_matcher
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Awaitable, Callable, Sequence
+
+__all__ = ["DECISION_S", "CrossingFilter", "CrossingRules", "Rule"]
+
+DECISION_S: Final = 1.0
+"""How long a decision of the topic plugins is used before they are asked again, since rights may change."""
+_LOCAL: Final = "local/"
+_DECISIONS_MAX: Final = 65_536
+"""Topics whose decisions are kept, more than can be retained. Beyond it, the older half is forgotten."""
+
+
+class CrossingFilter(NamedTuple):
+    """An entry of `in` or `out`."""
+
+    filter: str
+    qos: int
+    """The highest QoS."""
+    retain: bool = False
+    keep_s: float = 0.0
+
+
+class Rule(NamedTuple):
+    """How the messages on one topic cross."""
+
+    inward_qos: int | None = None
+    """The highest QoS at which they enter the fleet; None if they do not."""
+    outward_qos: int | None = None
+    """The highest QoS at which the fleet's messages reach amqtt's clients; None if they do not."""
+    is_kept: bool = False
+    """Whether those wait at any QoS behind a rate limit."""
+    is_retained: bool = False
+    """Whether those are all retained for amqtt's clients."""
+
+
+_EVERYTHING: Final = (CrossingFilter("#", 2),)
+_CLOSED: Final = Rule()
+
+
+class CrossingRules:
+    """The rules of one port.
+
+    Args:
+        inward: The entries of `in`; None for the default.
+        outward: The entries of `out`; None for the default.
+        is_public: Whether machines of an open network can reach a listener.
+        has_user: Whether the device has a user name at the plugins.
+    """
+
+    def __init__(
+        self,
+        inward: Sequence[CrossingFilter] | None,
+        outward: Sequence[CrossingFilter] | None,
+        *,
+        is_public: bool,
+        has_user: bool,
+    ) -> None:
+        self.is_open = inward is None and outward is None and not (is_public or has_user)
+        """Whether all topics of the fleet cross in both directions."""
+        self.outward = _EVERYTHING if outward is None else outward
+        self._inward = _EVERYTHING if inward is None else inward
+        self._is_public = is_public
+        self._has_statistics = True
+        self._is_refused = False
+        self._user_may: Callable[[str, str], Awaitable[bool]] | None = None
+        self._rules: dict[str, Rule] = {}
+        self._decisions: dict[str, tuple[Rule, float]] = {}
+        """By topic: the rule within the user's rights, and when it was decided."""
+        self._stale: set[str] = set()
+        self._refreshing: asyncio.Task[None] | None = None
+
+    def set_user(
+        self, may: Callable[[str, str], Awaitable[bool]] | None, *, is_refused: bool
+    ) -> None:
+        """Limit all rules to the user's rights; None if no plugin checks topics. A refused user has no rights."""
+        self._user_may, self._is_refused = may, is_refused
+        self._rules.clear()
+
+    def hide_statistics(self) -> None:
+        """Leave `$SYS` to a plugin, whose topics have the same names as the server's but other formats."""
+        if self._has_statistics:
+            self._has_statistics = False
+            self._rules.clear()
+
+    def rule(self, topic: str) -> Rule:
+        """Return the rule for a topic. An outdated decision is used while it is renewed.
+
+        Raises:
+            AccessUndecidedError: The plugins are being asked; `decide` waits for an answer.
+        """
+        rule = self._rules.get(topic) or remember(self._rules, topic, self._by_filters(topic))
+        if self._user_may is None or rule is _CLOSED or topic[0] == "$":
+            return rule
+        known = self._decisions.get(topic)
+        if known is None or time.monotonic() > known[1] + DECISION_S:
+            if len(self._stale) < _DECISIONS_MAX:
+                self._stale.add(topic)
+            self._refreshing = self._refreshing or start_task(self._refresh(), "amqtt's rights")
+        if known is None:
+            raise AccessUndecidedError
+        return known[0]
+
+    async def decide(self, topic: str) -> Rule:
+        """Return the rule for a topic, asking the plugins if necessary."""
+        try:
+            return self.rule(topic)
+        except AccessUndecidedError:
+            return await self._ask(topic)
+
+    def passes_all(self, topic_filter: str) -> bool:
+        """Return whether amqtt's clients may get all of the fleet's messages that match a filter."""
+        if self._user_may is not None or self._is_refused:
+            return False
+        has_local = overlap(topic_filter, f"{_LOCAL}#")
+        return any(
+            covers(each.filter, topic_filter) and (not has_local or self._has_local(each))
+            for each in self.outward
+        )
+
+    def close(self) -> None:
+        """Stop asking the plugins."""
+        if self._refreshing is not None:
+            self._refreshing.cancel()
+
+    def _has_local(self, entry: CrossingFilter) -> bool:
+        return entry.filter.startswith(_LOCAL) or (entry is _EVERYTHING[0] and not self._is_public)
+
+    def _matching(self, entries: Sequence[CrossingFilter], topic: str) -> list[CrossingFilter]:
+        is_local = topic.startswith(_LOCAL)
+        return [
+            each
+            for each in entries
+            if topic_matcher(each.filter)(topic) and (not is_local or self._has_local(each))
+        ]
+
+    def _by_filters(self, topic: str) -> Rule:
+        root = first_level(topic)
+        if root == STATISTICS:
+            return Rule(2, 2 if self._has_statistics else None)
+        inward, outward = self._matching(self._inward, topic), self._matching(self.outward, topic)
+        if self._is_refused or root == LINKS or root.startswith("$") or not (inward or outward):
+            return _CLOSED
+        return Rule(
+            max((each.qos for each in inward), default=None),
+            max((each.qos for each in outward), default=None),
+            is_kept=any(each.keep_s for each in outward),
+            is_retained=not inward and any(each.retain for each in outward),
+        )
+
+    async def _ask(self, topic: str) -> Rule:
+        may, rule = self._user_may, self._by_filters(topic)
+        assert may is not None, "only plugins leave a rule undecided"
+        entering = [
+            each.qos
+            for each in self._matching(self._inward, topic)
+            if await may(SUBSCRIBE, each.filter) and await may(RECEIVE, topic)
+        ]
+        if rule.outward_qos is not None and not await may(PUBLISH, topic):
+            rule = _CLOSED
+        rule = rule._replace(inward_qos=max(entering, default=None))
+        if len(self._decisions) >= _DECISIONS_MAX:
+            self._decisions = dict(list(self._decisions.items())[_DECISIONS_MAX // 2 :])
+        self._decisions[topic] = rule, time.monotonic()
+        self._stale.discard(topic)
+        return rule
+
+    async def _refresh(self) -> None:
+        while self._stale:
+            await self._ask(self._stale.pop())
+        self._refreshing = None
