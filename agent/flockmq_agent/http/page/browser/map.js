@@ -146,7 +146,7 @@ export class FloorMap {
     this.list("placed", [...devices].sort(byName).sort((a, b) => fleet.commands.has(b) - fleet.commands.has(a)), (name) => {
       const sees = floor.seen.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
       const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
-      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes ? `sees ${sees}` : floor.places.has(name) ? "does not observe" : "not on this map" }) };
+      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `sees ${sees}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
     this.countKinds();
