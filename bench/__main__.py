@@ -44,6 +44,7 @@ NAMES: Final = (
     "rules",
     "mqtt5",
     "amqtt",
+    "swarm",
     "tags",
     "attacks",
     "infer",

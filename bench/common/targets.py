@@ -1,8 +1,8 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `loop` and `amqtt`, and the times of `models`, are goals; `docs/benchmarks.md`
-has their figures. All others guard a property against regressions: nothing is lost, a cost is bounded, or one load does
-not disturb another.
+Those of `radio`, `warehouse`, `board`, `loop`, `swarm` and `amqtt`, and the times of `models`, are goals;
+`docs/benchmarks.md` has their figures. All others guard a property against regressions: nothing is lost, a cost is
+bounded, or one load does not disturb another.
 Plain speed has no such target, since it depends on the machine. `--against` shows whether a change has cost any.
 """
 
@@ -61,6 +61,12 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "p50_vs_hand_written": RatioTarget(
             "sighting to command: median over that of the faster hand-written program", 1.6
         ),
+    },
+    "swarm": {
+        "p50_ms": RatioTarget(
+            "an agent's obstacle to the result at the neighbour's agent: median", 5
+        ),
+        "p99_ms": RatioTarget("the same, 99th percentile", 12),
     },
     "fleet": {
         "delivered": RatioTarget("share of messages delivered", 1, at_least=True),

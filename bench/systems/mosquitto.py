@@ -37,8 +37,8 @@ restart_timeout 1
 """
 
 
-async def start_brokers(processes: Processes, way: str) -> list[int]:
-    """Start three brokers, bridged in the direction and with the QoS of `way`; return their ports when a probe passes.
+async def start_brokers(processes: Processes, way: str, names: str = "abc") -> list[int]:
+    """Start a row of brokers, bridged in the direction and at the QoS of `way`; return the ports when a probe passes.
 
     Raises:
         BenchFailed: No probe passes.
@@ -46,7 +46,7 @@ async def start_brokers(processes: Processes, way: str) -> list[int]:
     path = program("mosquitto")
     assert path is not None
     ports: list[int] = []
-    for name in ("c", "b", "a"):
+    for name in reversed(names):
         port = free_port()
         config = processes.directory(f"mosquitto-{name}") / "mosquitto.conf"
         config.write_text(
