@@ -16,5 +16,6 @@ def test_every_command_belongs_to_a_tested_section():
 
 
 def test_model_table_is_that_of_the_example():
-    (table,) = (each.text for each in blocks("README.md") if each.language == "toml")
+    shown = blocks("README.md", "A model of your own")
+    (table,) = (each.text for each in shown if each.language == "toml")
     assert table in (ROOT / "deploy" / "example" / "device.toml").read_text()

@@ -1,0 +1,122 @@
+# Five rovers, each with a device and an agent. "Your own swarm" in flockmq's guide has the steps.
+#
+#     r1 ───── r3 ───── r4         Only r3 is in both networks, `west` and `east`.
+#       ╲     ╱  ╲     ╱
+#         r2       r5              On this machine, rover N has its amqtt at port 190N, and its page at port 810N.
+
+name: swarm
+
+x-container: &container
+  image: flockmq                # `docker compose build` in flockmq's clone makes it
+  pull_policy: never
+  volumes: [&folder ".:/swarm:ro", &sockets "sockets:/run/amqtt"]
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  logging: {driver: json-file, options: {max-size: 5m, max-file: "2"}}
+  restart: unless-stopped
+
+# A device: amqtt, the links, the reducer and the inference loop. Its command is its name, and the neighbours that it dials.
+x-device: &device
+  <<: *container
+  working_dir: /tmp
+  environment: {PYTHONPATH: /swarm}
+  entrypoint:
+    - sh
+    - -ec
+    - |
+      { echo "device = '$$0'"; cat /swarm/rover.toml; } > device.toml
+      for name; do printf "\n[[neighbour]]\nname = '%s'\nhost = '%s'\n" $$name $$name >> device.toml; done
+      exec share-amqtt /run/amqtt/$$0 1883 flockmq run
+  depends_on: {identities: {condition: service_completed_successfully}}
+  dns_opt: ["timeout:1", "attempts:1"]   # or looking up a rover that is out of reach takes ten seconds
+
+# An agent reaches its device's amqtt through a Unix socket. Any image with an MQTT client will do, if it runs as this user.
+x-agent: &agent
+  <<: *container
+  user: "10001"
+  network_mode: none
+  entrypoint: [python3, /swarm/agent.py]
+  healthcheck: {disable: true}
+
+services:
+  r1: {<<: *device, command: [r1, r2, r3], networks: [west], volumes: [*folder, *sockets, "r1:/var/lib/flockmq"]}
+  r2: {<<: *device, command: [r2], networks: [west], volumes: [*folder, *sockets, "r2:/var/lib/flockmq"]}
+  r3: {<<: *device, command: [r3, r2, r4, r5], networks: [west, east], volumes: [*folder, *sockets, "r3:/var/lib/flockmq"]}
+  r4: {<<: *device, command: [r4, r5], networks: [east], volumes: [*folder, *sockets, "r4:/var/lib/flockmq"]}
+  r5: {<<: *device, command: [r5], networks: [east], volumes: [*folder, *sockets, "r5:/var/lib/flockmq"]}
+
+  agent-1: {<<: *agent, command: [r1]}
+  agent-2: {<<: *agent, command: [r2]}
+  agent-3: {<<: *agent, command: [r3]}
+  agent-4: {<<: *agent, command: [r4]}
+  agent-5: {<<: *agent, command: [r5]}
+
+  # Packs drive-VERSION.tflite with its cases, signs it as the operator, and publishes it at r1. With --first, another
+  # start does not replace a newer version.
+  model:
+    <<: *container
+    networks: [west]
+    working_dir: /swarm
+    volumes: [*folder, "operator:/var/lib/flockmq"]
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        flockmq model pack "drive-$$0.tflite" --name drive --version "$$0" --task "a rover's speed" --cases cases.toml \
+          -o /tmp/package > /dev/null
+        flockmq model publish /tmp/package --host r1 --identity /var/lib/flockmq/identity "$$@"
+    command: ["1", "--first"]
+    depends_on: [r1]
+    healthcheck: {disable: true}
+    restart: on-failure
+
+  # Forwards ports of this machine's loopback to the rovers, whose own networks are closed.
+  relay:
+    <<: *container
+    networks: [west, east, published]
+    ports: ["127.0.0.1:${MQTT_PORTS-1901-1905}:1901-1905", "127.0.0.1:${PAGE_PORTS-8101-8105}:8101-8105"]
+    volumes: ["relay:/var/lib/flockmq", *sockets]
+    entrypoint: [relay]
+    command: >-
+      1901=/run/amqtt/r1 1902=/run/amqtt/r2 1903=/run/amqtt/r3 1904=/run/amqtt/r4 1905=/run/amqtt/r5
+      8101=r1:8080 8102=r2:8080 8103=r3:8080 8104=r4:8080 8105=r5:8080
+    depends_on: {identities: {condition: service_completed_successfully}}
+    healthcheck: {disable: true}
+
+  # Creates the certificate authority and all certificates. Later starts renew those that are due.
+  identities:
+    <<: *container
+    user: root
+    cap_add: [CHOWN, DAC_OVERRIDE]
+    network_mode: none
+    volumes:
+      - ca:/ca
+      - r1:/members/r1
+      - r2:/members/r2
+      - r3:/members/r3
+      - r4:/members/r4
+      - r5:/members/r5
+      - operator:/members/operator
+      - relay:/members/relay
+    entrypoint: [issue-identities, swarm]
+    healthcheck: {disable: true}
+    restart: on-failure
+
+networks:
+  west: {internal: true}
+  east: {internal: true}
+  published: {}                 # only for `relay`, because Docker publishes no port of an internal network
+
+volumes:
+  r1: {}
+  r2: {}
+  r3: {}
+  r4: {}
+  r5: {}
+  ca: {}
+  operator: {}
+  relay: {}
+  sockets:                      # whoever mounts it is a local program of every rover
+    driver_opts: {type: tmpfs, device: tmpfs, o: "size=64k,uid=10001,mode=700"}
