@@ -78,9 +78,12 @@ class Readers:
             if path.field.startswith("classes."):
                 self.classes.add(path.field.removeprefix("classes."))
 
-    def by_class(self) -> Iterator[tuple[str, str]]:
-        """Yield each reader that names a class, with that class."""
-        return ((each.who, each.class_name) for each in self._readers if each.class_name)
+    def by_class(self, outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, str]]:
+        """Yield each reader of one class of these outputs, whether by name or by position, with that class."""
+        for reader in self._readers:
+            place = _find(reader, outputs)
+            if place is not None and (reader.class_name or len(place.classes) == 1):
+                yield reader.who, reader.class_name or place.classes[0]
 
     def describe_silenced(self, before: Sequence[TensorInfo], after: Sequence[TensorInfo]) -> str:
         """Describe the first reader that a change of the model's outputs would silence; empty if there is none."""

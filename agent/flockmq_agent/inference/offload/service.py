@@ -156,7 +156,7 @@ class OffloadManager:
         yield from (miss.problem for miss in self.runner.lasting_misses())
         yield from stage_problems(self._config)
         if self._consultant is not None:
-            yield from self._consultant.problems(self._manifest())
+            yield from self._consultant.problems()
         if self._stage_inputs is not None:
             yield from self._stage_inputs.problems()
         for served in self._served:
@@ -194,14 +194,7 @@ class OffloadManager:
             features: The model's features, which may provide an uncertainty measure.
             picture: Returns the picture behind the input that was just filled, if it is one.
         """
-        self._consultant = consultant = Consultant(
-            ask,
-            self.runner,
-            self.helpers,
-            self._interfaces,
-            self.models.manifest,
-            Readers(self._config, self._main_name),
-        )
+        self._consultant = consultant = Consultant(ask, self.runner, self.helpers, self._interfaces)
         plan: OffloadPlan
         if ask.stages:
             plan = StagedPlan(self.runner, ask.stages)

@@ -11,7 +11,7 @@ A device publishes its verdict as soon as a manifest arrives, with that manifest
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
 
@@ -22,8 +22,9 @@ from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.core.parts.protocols import HasInputPaths
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.problem_list import problem_of
+from flockmq_agent.inference.offload.other_models.class_mapping import ClassMapping, class_mapping
 from flockmq_agent.inference.offload.published_models import PublishedModels
-from flockmq_agent.inference.readers import describe_lack, paths_in
+from flockmq_agent.inference.readers import Readers, describe_lack, paths_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
 
 __all__ = ["ReaderCheckPart"]
 
+_Advisers: TypeAlias = set[tuple[str, tuple[str, ...]]]
+"""Pairs of a model, and the teacher or the experts that some device asks beside it."""
+
 
 class ReaderCheckPart(Part):
     """The readers of a device that has a path into results, or that runs a model."""
@@ -43,7 +47,8 @@ class ReaderCheckPart(Part):
         self._world, self._emit = context.world, context.parts.emit
         self._published = PublishedModels(context.here)
         inference = context.parts.find(HasInputPaths)
-        inputs = inference.input_paths() if inference is not None else ()
+        self._config = context.config
+        self._inputs = inputs = list(inference.input_paths()) if inference is not None else []
         paths = [*paths_in(context.config), *((who, path, None) for who, path in inputs)]
         self._readers = [each for each in paths if each[1].kind == "inference"]
         self._checked: object = None
@@ -54,12 +59,15 @@ class ReaderCheckPart(Part):
         return {"model": lambda *_: self._emit(ResourcesChangedEvent())} if self._readers else {}
 
     def problems(self) -> list[ProblemFinding]:
-        if not self._readers:
+        if not (self._readers or self._config.command):
             return []
         manifests, advisers = self._manifests(), self._advisers()
         if (manifests, advisers) != self._checked:
             self._checked = manifests, advisers
-            self._findings = list(self._check(manifests, advisers))
+            self._findings = [
+                *self._check(manifests, advisers),
+                *self._check_advisers(manifests, advisers),
+            ]
         return self._findings
 
     def resources(self, resources: Resources) -> Resources:
@@ -69,7 +77,11 @@ class ReaderCheckPart(Part):
         listed = {each.about: each for each in resources.problems if each.kind == READER}
         own = [
             problem_of(each, listed[each.about].for_s if each.about in listed else 0)
-            for each in (found._replace(device=self._world.device) for found in self.problems())
+            for each in (
+                found._replace(device=self._world.device)
+                for found in self.problems()
+                if found.kind == READER
+            )
         ]
         others = [each for each in resources.problems if each.kind != READER]
         room = max(1, PROBLEMS_SENT_MAX - len(others))
@@ -87,17 +99,36 @@ class ReaderCheckPart(Part):
         found = {name: self._published.manifest(name) for name in self._published}
         return {name: each for name, each in found.items() if each is not None}
 
-    def _advisers(self) -> set[tuple[str, str]]:
-        """Return the pairs of a model and a teacher or expert that some device asks beside it."""
+    def _advisers(self) -> _Advisers:
         return {
-            (model, adviser)
+            pair
             for heard in self._world.snapshot().resources.values()
-            for model, advisers in heard.message.consults.items()
-            for adviser in advisers
+            for pair in heard.message.consults.items()
         }
 
+    def _check_advisers(
+        self, manifests: dict[str, Manifest], advisers: _Advisers
+    ) -> Iterator[ProblemFinding]:
+        """Yield a problem for each reader of a class that a model has, but not its teacher or any of its experts."""
+        for name, others in sorted(advisers):
+            mappings = _mappings(name, others, manifests)
+            if not others or len(mappings) < len(others):
+                continue
+            readers, listed = Readers(self._config, name), ", ".join(others)
+            for who, path in self._inputs:
+                readers.add(who, path)
+            for who, read in readers.by_class(manifests[name].results):
+                if all(read in each.lacking for each in mappings):
+                    yield ProblemFinding(
+                        "model",
+                        f"{who} reads the class {read} of model {name}, which {listed} "
+                        f"{'does' if len(others) == 1 else 'do'} not give",
+                        "its score is 0 whenever a teacher or an expert answers",
+                        "pack the models with the same name for it", about=f"{name}/{who}/{read}",
+                    )  # fmt: skip
+
     def _check(
-        self, manifests: dict[str, Manifest], advisers: set[tuple[str, str]]
+        self, manifests: dict[str, Manifest], advisers: _Advisers
     ) -> Iterator[ProblemFinding]:
         """Yield a problem for each reader that no model serves which its path matches."""
         for who, path, equals in self._readers:
@@ -105,10 +136,10 @@ class ReaderCheckPart(Part):
             for name in manifests.keys() if path.name == "+" else manifests.keys() & {path.name}:
                 further = [
                     each
-                    for other, manifest in manifests.items()
-                    if (name, other) in advisers
-                    for output in manifest.results
-                    for each in output.classes
+                    for model, others in advisers
+                    if model == name
+                    for mapping in _mappings(name, others, manifests)
+                    for _, each in mapping.further
                 ]
                 lacks[name] = describe_lack(path.field, equals, manifests[name].results, further)
             if lacks and all(lacks.values()):
@@ -121,3 +152,13 @@ class ReaderCheckPart(Part):
                     lacks[name], "correct it in device.toml, or publish a version that has it",
                     about=f"{path.name}/{who}/{path.field}",
                 )  # fmt: skip
+
+
+def _mappings(
+    name: str, others: tuple[str, ...], manifests: dict[str, Manifest]
+) -> list[ClassMapping]:
+    """Match a model's classes with those of each other model that is published with labels."""
+    own, *theirs = (
+        manifests[each].usage.classes if each in manifests else None for each in (name, *others)
+    )
+    return [class_mapping(own, each) for each in theirs if own is not None and each is not None]

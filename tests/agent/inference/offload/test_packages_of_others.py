@@ -7,6 +7,7 @@ from flockmq_agent.inference.engine.usage import Classes
 from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.inference.offload.other_models.class_mapping import class_mapping
 from flockmq_agent.inference.offload.other_models.comparison import (
+    describe_assumption,
     describe_gate_misfit,
     describe_input_misfit,
 )
@@ -61,6 +62,12 @@ def test_quantisation_matters_only_for_pixels():
     one, other = interface(None, "uint8", 1 / 128, 128), interface(None, "uint8", 1 / 255)
     assert describe_input_misfit(one, other, is_picture=True)
     assert not describe_input_misfit(one, other, is_picture=False)
+
+
+def test_unknown_scaling_is_noted_also_if_the_own_model_takes_bytes():
+    own = interface(None, "uint8", 1 / 128, 128)
+    assert "--mean" in describe_assumption(own, interface(), is_picture=True)
+    assert not describe_assumption(own, interface(), is_picture=False)
 
 
 def test_gate_has_a_weight_for_each_expert_in_their_order():

@@ -6,9 +6,11 @@ import numpy as np
 import pytest
 
 from flockmq_agent.inference.offload.other_models import question
+from flockmq_agent.inference.offload.scheduling import worker_selection
 from flockmq_agent.inference.offload.serving import served_model
 from flockmq_agent.inference.offload.wire.messages import InferenceAnswer, InferenceRequest
 from flockmq_agent.inference.offload.wire.tensors import WireTensorInfo, join, split
+from flockmq_agent.inference.reader_check.part import ReaderCheckPart
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.offload.classifiers import (
     CAMERA,
@@ -30,8 +32,8 @@ pytestmark = pytest.mark.slow
 ALWAYS = asking('teacher = "large"\nteacher_share = 1')
 
 
-def rule(name):
-    return f'[[rule]]\nname = "r"\nwhen = "inference/camera/m/classes.{name}"\nabove = 0.5\n'
+def rule(read, name="r"):
+    return f'[[rule]]\nname = "{name}"\nwhen = "inference/camera/m/classes.{read}"\nabove = 0.5\n'
 
 
 def requests_at(gateway):
@@ -127,11 +129,60 @@ async def test_inputs_that_are_no_pictures_are_compared(workbench):
         )
 
 
-async def test_class_that_a_rule_reads_and_the_teacher_lacks_is_a_problem(workbench):
-    models = [teacher(workbench, ["blue", "crimson", "green"])], student(workbench)
-    async with camera_and_gateway(workbench, CAMERA + ALWAYS + rule("red"), *models) as (camera, _):
+async def test_class_that_is_read_on_any_device_and_the_teacher_lacks_is_a_problem(workbench):
+    models = [teacher(workbench, ["Blue", "crimson", "green"])], student(workbench)
+    by_position = rule("red").replace("classes.red", "outputs.scores.0.0")
+    async with (
+        camera_and_gateway(workbench, CAMERA + ALWAYS + by_position, *models) as (camera, gateway),
+        workbench.device(rule("red") + rule("Blue", "s"), "siren", gateway) as siren,
+    ):
         assert (await classify(camera, "red"))["best"] == "crimson"
-        assert "rule r reads the class red, which the teacher large lacks" in camera.problems
+        lack = "rule r reads the class red of model m, which large does not give"
+        await until(lambda: lack in camera.problems, "the camera's problem")
+        readers = siren.device._parts.require(ReaderCheckPart)
+        await until(lambda: lack in str(readers.problems()), "the siren's problem")
+        # Results have the student's spelling.
+        assert "rule s reads classes.Blue, which model m does not give" in str(readers.problems())
+
+
+async def test_class_that_a_rule_reads_and_no_expert_has_is_a_problem(workbench):
+    scaled = "--deviation 255"
+    warm = workbench.version(classifier(24, [0, 1]), f"--name warm {scaled}", ["red", "green"])
+    cold = workbench.version(classifier(48, [1, 2]), f"--name cold {scaled}", ["green", "sky"])
+    experts = asking('gate = "gate"\nexperts = ["warm", "cold"]')
+    tables = CAMERA + experts + rule("blue") + rule("red", "s")
+    async with camera_and_gateway(workbench, tables, [warm, cold], student(workbench)) as (
+        camera,
+        _,
+    ):
+        await until(lambda: "class blue of model m, which warm, cold" in camera.problems, "it")
+        assert "rule s" not in camera.problems
+
+
+@pytest.mark.parametrize(
+    ("of_student", "of_teacher", "note"),
+    [
+        ("--softmax", "", "it gives logits, and this device's model probabilities; pack large with"),
+        ("", "--softmax", "it gives probabilities, and this device's model logits; pack m with"),
+        ("--softmax", "--softmax", ""),
+        ("", "", ""),
+    ],
+)  # fmt: skip
+async def test_logits_beside_probabilities_are_a_problem(workbench, of_student, of_teacher, note):
+    own = workbench.version(classifier(16, [0, 1, 2], -9), f"{SIGNED} {of_student}", list(COLOURS))
+    large = teacher(workbench, options=f"{SIGNED} {of_teacher}")
+    async with camera_and_gateway(workbench, CAMERA + ALWAYS, [large], own) as (camera, _):
+        assert (await classify(camera, "red"))["best"] == "red"
+        assert f"{note} --softmax" in camera.problems if note else not camera.problems
+
+
+async def test_size_of_the_students_tensor_does_not_count_against_a_teacher_of_pictures(
+    workbench, monkeypatch
+):
+    monkeypatch.setattr(worker_selection, "FIRST_BYTES_PER_MS", 0.01)
+    models = [teacher(workbench)], student(workbench)
+    async with camera_and_gateway(workbench, CAMERA + ALWAYS, *models) as (camera, _):
+        assert (await classify(camera, "red"))["best"] == "red"
 
 
 async def test_teacher_without_labels_answers_by_position_with_a_note(workbench):

@@ -1,11 +1,11 @@
 """Compares the packages of the device's own model and of another one. This module does no I/O.
 
-Each function returns a sentence about the other model, or an empty string.
+Each `describe_` function returns a sentence about the other model, or an empty string.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 import numpy as np
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.inference.models.manifest import Tensor
     from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 
 __all__ = [
@@ -22,11 +23,14 @@ __all__ = [
     "describe_gate_misfit",
     "describe_input_misfit",
     "describe_output_misfit",
+    "kind_of_scores",
 ]
 
 SCALING_TOLERANCE: Final = 2.0
 """Difference between two scalings, in pixel values, up to which they count as equal. Packages of one model family
 differ by one, since some round 127.5 to 128."""
+PROBABILITY_TOLERANCE: Final = 0.01
+"""Rounding error that a probability, or the sum of a float output's probabilities, may have. An estimate."""
 
 
 def describe_input_misfit(own: ModelInterface, other: ModelInterface, *, is_picture: bool) -> str:
@@ -66,13 +70,26 @@ def describe_gate_misfit(gate: ModelInterface, experts: Sequence[str]) -> str:
     return ""
 
 
-def describe_assumption(own: ModelInterface, other: ModelInterface) -> str:
+def describe_assumption(own: ModelInterface, other: ModelInterface, *, is_picture: bool) -> str:
     """Say what the own package states and the other one does not, so that it is assumed to be the same."""
-    if own.pixels and other.layout is None:
+    if (is_picture or own.pixels) and other.layout is None:
         return "its package has no --mean and --deviation, so it gets pixels scaled as for this device's model"
     if own.classes is not None and other.classes is None:
         return "its package has no --labels, so its classes are taken to be those of this device's model, in that order"
     return ""
+
+
+def kind_of_scores(values: FloatArray, output: Tensor) -> Literal["logits", "probabilities", ""]:
+    """Return what some or all values of a classifier's output are; empty if they could be either."""
+    if not values.size:
+        return ""
+    if values.min() < -PROBABILITY_TOLERANCE or values.max() > 1 + PROBABILITY_TOLERANCE:
+        return "logits"
+    is_partial = (
+        values.size < output.values
+    )  # a sample skips values only if there are over a thousand
+    tolerance = PROBABILITY_TOLERANCE + values.size * output.scale / 2
+    return "probabilities" if is_partial or abs(values.sum() - 1) <= tolerance else ""
 
 
 def _black_and_white(interface: ModelInterface) -> FloatArray | None:

@@ -5,27 +5,29 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
+import numpy as np
+
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
 from flockmq_agent.inference.offload.other_models.class_mapping import MappedScores, class_mapping
-from flockmq_agent.inference.offload.other_models.comparison import describe_assumption
+from flockmq_agent.inference.offload.other_models.comparison import (
+    describe_assumption,
+    kind_of_scores,
+)
 from flockmq_agent.inference.offload.other_models.question import Question, Role
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.engine.usage import Classes
-    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
     from flockmq_agent.inference.offload.runner import InferenceJob, JobResult, JobRunner
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorkerSelector
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
-    from flockmq_agent.inference.readers import Readers
 
 __all__ = ["Consultant", "OtherAnswer"]
 
@@ -47,8 +49,6 @@ class Consultant:
         runner: Sends the requests.
         selector: Knows the helpers.
         interfaces: Tells what a helper's version takes and gives.
-        published: Returns the manifest of a model's published version, if there is one.
-        readers: What reads the results on this device.
     """
 
     def __init__(
@@ -57,21 +57,18 @@ class Consultant:
         runner: JobRunner,
         selector: RemoteWorkerSelector,
         interfaces: HelperInterfaces,
-        published: Callable[[str], Manifest | None],
-        readers: Readers,
     ) -> None:
         self._ask = ask
         self._runner = runner
         self._selector = selector
         self._interfaces = interfaces
-        self._published = published
-        self._readers = readers
-        self._assumptions: dict[str, str] = {}
-        """By model: what its last answer was assumed to mean, since its package does not say it."""
+        self._doubts: dict[str, tuple[str, str]] = {}
+        """By model: why its last answer may have been misread, and the remedy."""
 
     async def ask_teacher(self, query: OffloadQuery, name: str) -> OtherAnswer:
         """Ask a teacher on another device, unless none is expected to answer in time."""
-        ranked, now_s = self._runner.ranked(name, query.size_bytes), time.monotonic()
+        size_bytes = query.size_bytes if query.picture is None else 0  # a JPEG file is small
+        ranked, now_s = self._runner.ranked(name, size_bytes), time.monotonic()
         left_ms = max(0.0, (query.due_s - now_s) * 1000)
         if not ranked or ranked[0].expected_ms > left_ms:
             self._selector.on_passed_over(name, ranked, left_ms, now_s)
@@ -91,24 +88,12 @@ class Consultant:
         _, job = self._question(query, name, "gate")
         return (await self._runner.run(job._replace(here=1))).values().ravel()
 
-    def problems(self, own: Manifest | None) -> Iterator[ProblemFinding]:
-        """Yield the readers of a class that the teacher lacks, and the models whose packages leave something open."""
-        teacher = self._ask.teacher
-        ours, theirs = _classes_of(own), _classes_of(self._published(teacher) if teacher else None)
-        lacking = class_mapping(ours, theirs).lacking if ours and theirs else ()
-        for who, name in self._readers.by_class():
-            if name in lacking:
-                yield ProblemFinding(
-                    "model", f"{who} reads the class {name}, which the teacher {teacher} lacks",
-                    "its score is 0 whenever the teacher answers",
-                    "pack both models with the same name for it", about=f"{who}/teacher",
-                )  # fmt: skip
-        for name, assumption in self._assumptions.items():
-            if assumption:
-                yield ProblemFinding(
-                    "model", f"the answers of {name} may be misread", assumption,
-                    f"pack {name} with that, and publish it", NOTE, about=f"{name}/package",
-                )  # fmt: skip
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield the models whose last answer may have been misread."""
+        for name, (why, remedy) in self._doubts.items():
+            if why:
+                what = f"the answers of {name} may be misread"
+                yield ProblemFinding("model", what, why, remedy, NOTE, about=f"{name}/package")
 
     def _question(
         self, query: OffloadQuery, name: str, role: Role
@@ -123,7 +108,7 @@ class Consultant:
     ) -> OtherAnswer:
         own, other, output = ModelInterface.of(query.manifest), question.asked, answered.values()
         assert other is not None, "it has answered"
-        self._assumptions[name] = describe_assumption(own, other)
+        self._doubts[name] = _doubt_about(name, other, output, query)
         if own.classes is None or other.classes is None:
             scores = MappedScores(output, {}, int(output.argmax()))
         else:
@@ -136,5 +121,20 @@ class Consultant:
         return OtherAnswer(result, scores.best)
 
 
-def _classes_of(manifest: Manifest | None) -> Classes | None:
-    return manifest.usage.classes if manifest is not None else None
+def _doubt_about(
+    name: str, other: ModelInterface, output: FloatArray, query: OffloadQuery
+) -> tuple[str, str]:
+    """Return why a model's answer may not mean what the own model's would, and the remedy; both empty if it does."""
+    own = ModelInterface.of(query.manifest)
+    if assumption := describe_assumption(own, other, is_picture=query.picture is not None):
+        return assumption, f"pack {name} with that, and publish it"
+    if own.classes is not None:
+        # A rule's limit, such as `above = 0.5`, and the mean of several experts need one kind of scores.
+        ours = kind_of_scores(np.array(query.manifest.sample.expected, np.float32), own.output)
+        theirs = kind_of_scores(output, other.output)
+        if ours and theirs and ours != theirs:
+            return (
+                f"it gives {theirs}, and this device's model {ours}",
+                f"pack {name if theirs == 'logits' else query.manifest.name} with --softmax, and publish it",
+            )
+    return "", ""
