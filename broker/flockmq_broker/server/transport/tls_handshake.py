@@ -20,6 +20,7 @@ from typing import Final, cast
 
 from flockmq_broker.server.limits import READ_BYTES
 from flockmq_broker.server.transport.byte_stream import ByteStream
+from flockmq_broker.server.transport.handshake_thread import ThreadedHandshake
 from flockmq_broker.server.transport.proxies import Peer, with_peer
 from flockmq_broker.server.transport.sockets import read_rest
 
@@ -51,11 +52,12 @@ class _TlsWrapper(asyncio.BufferedProtocol):
     everything.
     """
 
-    __slots__ = ("_tls", "_transport", "buffer_updated", "get_buffer", "secured")
+    __slots__ = ("_tls", "_transport", "buffer_updated", "get_buffer", "handshake", "secured")
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._tls: asyncio.BufferedProtocol = self
+        self.handshake = ThreadedHandshake(transport)
         self.secured: asyncio.Transport | None = None  # set after the handshake
 
     def begin(self, early: bytes) -> None:
@@ -75,7 +77,8 @@ class _TlsWrapper(asyncio.BufferedProtocol):
             data = data[size:]
 
     def eof_received(self) -> bool:
-        asyncio.get_running_loop().call_soon(self._end)  # the handshake may just have ended
+        self.handshake.has_eof = True
+        asyncio.get_running_loop().call_soon(self._end)
         return True
 
     def _end(self) -> None:
@@ -89,7 +92,9 @@ class _TlsWrapper(asyncio.BufferedProtocol):
 
     def _has_unread(self) -> bool:
         secured = self.secured
-        if secured is None or secured.is_closing():
+        if secured is None:
+            return not self.handshake.waits_for_peer
+        if secured.is_closing():
             return False
         encrypted_bytes: int = secured.get_read_buffer_size()  # type: ignore[attr-defined]  # TLS only
         decrypted_bytes: int = secured.get_extra_info("ssl_object").pending()
@@ -102,6 +107,7 @@ class _TlsWrapper(asyncio.BufferedProtocol):
         self._tls.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.handshake.abandon()
         try:
             if exc is not None:
                 self._feed(read_rest(self._transport))
@@ -148,13 +154,13 @@ async def server_handshake(
 
 async def client_handshake(
     transport: asyncio.Transport, context: ssl.SSLContext, protocol: asyncio.Protocol
-) -> None:
+) -> asyncio.Transport:
     """Secure a connection that was just dialled, and give it to a protocol. No host name is checked.
 
     Raises:
         OSError: The handshake has failed, and the connection is closed.
     """
-    await _secure(transport, b"", context, None, lambda _: protocol, server_side=False)
+    return await _secure(transport, b"", context, None, lambda _: protocol, server_side=False)
 
 
 async def _secure(
@@ -166,7 +172,7 @@ async def _secure(
     *,
     server_side: bool,
     peer: Peer | None = None,
-) -> None:
+) -> asyncio.Transport:
     loop = asyncio.get_running_loop()
     if transport.is_closing():
         raise ConnectionResetError
@@ -175,10 +181,7 @@ async def _secure(
         # Runs after `start_tls` has installed the TLS protocol, and before that protocol receives data.
         loop.call_soon(wrapper.begin, early)
         first = _EarlyData()
-        secured = await loop.start_tls(
-            transport, first, context, server_side=server_side, ssl_handshake_timeout=timeout_s
-        )
-        assert secured is not None, "the handshake has succeeded"
+        secured = await wrapper.handshake.run(first, context, timeout_s, server_side=server_side)
         wrapper.secured = secured
         protocol = make_protocol(secured.get_extra_info("ssl_object").selected_alpn_protocol())
         secured.set_protocol(protocol)
@@ -188,3 +191,4 @@ async def _secure(
     except BaseException:
         transport.abort()
         raise
+    return secured

@@ -11,6 +11,7 @@ import asyncio
 import time
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 import msgspec
 
@@ -35,6 +36,10 @@ CHECK_S: Final = 1.0
 """How often a channel and its certificate are checked, and the first pause between two attempts."""
 RETRY_S_MAX: Final = 30.0
 """The longest pause between two attempts. Each costs both devices a handshake: some 10 ms on a Pi."""
+KEYS_AFTER_S: Final = (0.5, 2.0)
+"""How long after an origin's answer its keys are fetched. An origin that has just become reachable has a backlog, which
+goes first, and the old keys may work again meanwhile. Each pair of devices has its own time within this range, so that
+their handshakes do not coincide."""
 ASK_S: Final = 3.0
 """Time-out of the question where an origin is. The value is an estimate."""
 
@@ -89,8 +94,13 @@ class _Feed:
             return (
                 "it offers no datagrams; it is away, is a program, or runs release 0.5.0 or earlier"
             )
-        if offer.why_not or self.works():
-            return offer.why_not or self.why_not
+        if offer.why_not:
+            return offer.why_not
+        soonest_s, latest_s = KEYS_AFTER_S
+        share = crc32(f"{self._node.device}/{self._origin}".encode()) / 2**32
+        await asyncio.sleep(soonest_s + share * (latest_s - soonest_s))
+        if self.works():
+            return self.why_not
         if dialled := self._node.links.dialled_at(self._origin):  # this also passes a port mapping
             places.insert(0, (dialled.host, dialled.port))
         why_not = "it has no direct link, and so names no address"

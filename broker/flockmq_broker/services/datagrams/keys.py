@@ -19,6 +19,7 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mesh.datagrams.channel import Channel
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.trust import KEYS_ALPN
+from flockmq_broker.server.transport.tls_handshake import client_handshake
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -90,14 +91,13 @@ async def fetch_keys(
     """
     reader = asyncio.StreamReader()
     async with asyncio.timeout(EXCHANGE_S):
-        transport = await HostLookup(host, port).connect(
-            lambda: asyncio.StreamReaderProtocol(reader), trust.client_for_keys
-        )
+        transport = await HostLookup(host, port).connect(asyncio.Protocol)
         try:
-            address, tls = (
-                transport.get_extra_info("peername"),
-                transport.get_extra_info("ssl_object"),
+            address = transport.get_extra_info("peername")
+            secured = await client_handshake(
+                transport, trust.client_for_keys, asyncio.StreamReaderProtocol(reader)
             )
+            tls = secured.get_extra_info("ssl_object")
             if not (address and tls and tls.selected_alpn_protocol() == KEYS_ALPN):
                 raise ConnectionError("it offers no keys")
             holder = trust.admit_neighbour(tls.getpeercert(), origin, address[0])

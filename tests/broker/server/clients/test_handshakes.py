@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ssl
+import threading
 from contextlib import AsyncExitStack
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.transport.handshake_thread import ThreadedHandshake
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.clients import UPGRADE, browser
@@ -380,3 +382,42 @@ async def test_address_that_connects_too_often_gets_no_websocket():
         async with browser(node):  # a program on the device
             pass
         assert node.broker.statistics().counters.connections_refused == 1
+
+
+async def test_other_clients_are_served_during_a_step_of_a_handshake(fleet, monkeypatch):
+    step, has_begun, may_end = ThreadedHandshake._step, threading.Event(), threading.Event()
+
+    def slow_step(handshake):
+        has_begun.set()
+        may_end.wait(DEADLINE_S)
+        step(handshake)
+
+    monkeypatch.setattr(ThreadedHandshake, "_step", slow_step)
+    async with running(tls=fleet.tls("self")) as node, client(node) as other:
+        login = asyncio.create_task(served(fleet, node))
+        await until(has_begun.is_set, "the step")
+        await other.quiet()
+        assert not login.done()
+        may_end.set()
+        assert await login
+
+
+@pytest.mark.event_loop("asyncio", "uvloop")
+async def test_message_that_comes_with_the_end_of_the_handshake_and_of_the_connection_arrives(
+    fleet,
+):
+    context = client_context(fleet, "phone", Role.DEVICE)
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+    async with running(tls=fleet.tls("self")) as node, half_open(node, 1) as ((reader, writer),):
+        while True:
+            try:
+                tls.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                writer.write(outgoing.read())
+                incoming.write(await reader.read(65_536))
+        tls.write(packets.encode_connect("phone", 0) + packets.encode_publish("t", b"last"))
+        writer.write(outgoing.read())
+        writer.write_eof()
+        await node.until(lambda: node.published)
