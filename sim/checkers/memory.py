@@ -75,5 +75,5 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
             limits.OUTBOX_BYTES_MAX,
         )
         yield f"control to {peer.name}", len(peer.frame_builder.control), limits.CONTROL_RECORDS_MAX
-        yield f"resends to {peer.name}", len(peer.resends), limits.LOG_BUNDLES_MAX
+        yield f"resends to {peer.name}", peer.resend_count, limits.LOG_BUNDLES_MAX
         yield f"streams of {peer.name}", len(peer.progress.entries), limits.STREAMS_MAX

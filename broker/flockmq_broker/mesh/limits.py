@@ -58,6 +58,9 @@ BUNDLE_MESSAGES_MAX: Final = 4096
 BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX + FRAME_BYTES_MAX
 """Maximum size of a bundle body: one message of the largest size with its properties, or as many messages as fit into
 BUNDLE_BYTES_MAX, with their overhead."""
+FRAME_RECORDS: Final = 32
+"""Records after which a sender begins a new frame. A receiver handles a frame without a break, at about 0.05 ms for
+each small bundle (measured), so a backlog of them pauses its event loop for no longer than a link's time slice."""
 COMPRESS_BYTES_MIN: Final = 256
 """Smallest body that is compressed: two short JSON messages, which shrink to half in 5 us (measured). A single message
 does not shrink."""

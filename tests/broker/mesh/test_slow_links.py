@@ -234,3 +234,23 @@ def test_relay_gets_reports_while_its_weak_neighbour_leaves_it_no_credit_to_gran
     radio.scan(5, lambda: radio.publish("log", 50_000, qos=1))
     assert radio.mesh("a").statistics().peers[0].suspended
     assert_fresh(radio, "c", 5)
+
+
+@paths
+@pytest.mark.parametrize("size", [2_000, 50_000])
+def test_new_obstacle_does_not_wait_for_old_messages_of_other_lanes_after_a_split(links, size):
+    radio, obstacle = Radio(**links), {"qos": 1, "priority": 1, "lifetime_ms": 60_000}
+    radio.network.partition([edge for edge in radio.network.edges if "b" in edge])
+    for _ in range(800_000 // size):  # more than three seconds of the link
+        radio.publish("log", size, qos=1)
+    for _ in range(10):
+        radio.publish("old", 100, **obstacle)
+        radio.network.run(20)
+    radio.network.heal()
+    radio.scan(5, lambda: radio.publish("new", 100, **obstacle))
+    assert len(radio.arrivals["b", "log"]) == 800_000 // size
+    assert len(radio.arrivals["b", "old"]) == 10
+    assert radio.arrivals["b", "old"][-1][0] <= radio.arrivals["b", "new"][0][0]
+    assert len(radio.arrivals["b", "new"]) == 50
+    assert max(radio.delays_ms("b", "new")) < SCAN_MS
+    assert_fresh(radio, "b", 5)

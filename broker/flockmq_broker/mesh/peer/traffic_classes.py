@@ -20,20 +20,22 @@ CONTROL: Final = 0
 URGENT: Final = 1
 TIMELY: Final = 2
 """Timely bundles of normal priority, such as track reports and commands."""
-REPAIR: Final = 3
-"""Bundles that the neighbour has requested."""
-RECONCILIATION: Final = 4
+URGENT_REPAIR: Final = 3
+"""Urgent bundles that the neighbour has requested. New obstacles of their streams cannot be delivered before them."""
+REPAIR: Final = 4
+"""Other bundles that the neighbour has requested."""
+RECONCILIATION: Final = 5
 """Records that reconcile retained values."""
-NORMAL: Final = 5
-TIMELY_TELEMETRY: Final = 6
+NORMAL: Final = 6
+TIMELY_TELEMETRY: Final = 7
 """Timely bundles of a lower priority, such as readings and heartbeats."""
-SURPLUS: Final = 7
+SURPLUS: Final = 8
 """The other best-effort bundles, such as pictures, while the neighbour is behind."""
-LAGGING: Final = 8
+LAGGING: Final = 9
 """The reliable streams that a slow link cannot keep up with."""
-TELEMETRY: Final = 9
-BULK: Final = 10
-CLASSES: Final = 11
+TELEMETRY: Final = 10
+BULK: Final = 11
+CLASSES: Final = 12
 
 OVERTAKING: Final = frozenset((CONTROL, URGENT, TIMELY, TIMELY_TELEMETRY))
 """The classes that wait neither for the send window nor for the parts of a long record."""
@@ -43,7 +45,7 @@ WITHOUT_CREDIT: Final = frozenset((TIMELY, TIMELY_TELEMETRY))
 """The classes that are also sent to a neighbour which grants no credit, because one of its own neighbours is slow."""
 
 _BY_PRIORITY: Final = [CONTROL, URGENT, NORMAL, TELEMETRY, BULK]
-_SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 4, 2, 2, 4, 2, 1)]
+_SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 16, 4, 2, 2, 4, 2, 1)]
 """What each class may send in one round. The values are estimates, not measured."""
 
 
