@@ -31,7 +31,7 @@ if TYPE_CHECKING:
         open_process,
         reap_process,
     )
-    from flockmq_broker.base.runtime.event_loop import loop_factory
+    from flockmq_broker.base.runtime.event_loop import give_way, loop_factory
     from flockmq_broker.base.runtime.garbage_collector import tune_gc
     from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.base.runtime.loop_thread import LoopThread
