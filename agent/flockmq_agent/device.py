@@ -150,6 +150,16 @@ PARTS: Final = (
 )
 """All parts in start order. A part may use the parts above it."""
 
+PRELOADED: Final = (
+    "sensors.floor.observer",
+    "sensors.floor.scans",
+    "fleet.interest.floor_interest",
+    "fleet.settings.store",
+    "fleet.settings.overrides",
+)
+"""The modules that a first scan or setting needs. Importing them then would pause the event loop for up to 30 ms. So a
+device that observes, decides or belongs to a fleet with identities imports them at its start, for 1.4 MB."""
+
 
 class Device(Startable):
     """A device of the fleet, as run by `flockmq run`.
@@ -223,6 +233,9 @@ class Device(Startable):
                 folder, _, kind = import_path.partition(":")
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
                 parts.add(name, part(self._context))
+        if sensors or tls or config.floor or config.model or config.command:
+            for name in PRELOADED:
+                import_module(f"flockmq_agent.{name}")
         # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
         node.subscribe(
             parts.deliver, prefixes=parts.prefixes, waits_for_disk=False, takes_samples=True
