@@ -54,6 +54,13 @@ class FloorBasis:
             self._by_frame[frame] = self._by_frame.setdefault(new.floor.frame, new)
         return self._by_frame[frame]
 
+    def age_max_ns(self) -> int:
+        """Return the age of the oldest scan or pose on the inputs' floors, whether or not the inputs depend on it."""
+        moments = self._by_frame.values()
+        patches = [each for one in moments for each in one.floor.track_index.patches.values()]
+        scans = [self.at_ns - each.observer.scanned_ns for each in patches if each.observer]
+        return max([*scans, *(each.pose_age_ns for each in moments)], default=0)
+
     def newest_scan_ns(self) -> int:
         """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
         circles = {

@@ -35,8 +35,10 @@ class _ContextProxy:
     ) -> None:
         self._context, self._on_created = context, on_created
 
-    def wrap_bio(self, *buffers: ssl.MemoryBIO, **options: Any) -> ssl.SSLObject:
-        connection = self._context.wrap_bio(*buffers, **options)
+    def wrap_bio(
+        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **options: Any
+    ) -> ssl.SSLObject:
+        connection = self._context.wrap_bio(incoming, outgoing, **options)
         self._on_created(connection)
         return connection
 

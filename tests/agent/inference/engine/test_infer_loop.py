@@ -19,7 +19,7 @@ from flockmq_agent.inference.engine.results import (
 )
 from flockmq_agent.inference.loop import InferenceLoop, InputAge
 from tests.agent.inference.engine import tiny_models
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 MODEL = ModelInfo("00", 1, TensorInfo((1, 1), "float32"), TensorInfo((1, 1), "float32"))
 
@@ -336,3 +336,43 @@ async def test_loop_with_a_real_worker_makes_a_decision():
     (decision,) = decisions
     np.testing.assert_allclose(decision.output, tiny_models.dense(x), rtol=1e-6)
     assert decision.latency_ns > decision.invoke_ns > 0
+
+
+@pytest.mark.parametrize(
+    ("bound_ms", "scan_ms", "expected"),
+    [
+        (50, 40, ["usable", "next pass", "survey", 40]),
+        (9_000, 40, ["survey", "usable", 40, "next pass"]),
+        (9_000, 8_000, ["survey", "incomplete"]),
+    ],
+)
+async def test_scans_are_surveyed_after_the_command_unless_they_may_be_too_old(
+    bound_ms, scan_ms, expected
+):
+    steps = []
+
+    def survey():
+        steps.append("survey")
+        return scan_ms * 1_000_000, "a scan"
+
+    def on_usable(_):
+        steps.append("usable")
+        asyncio.get_running_loop().call_soon(steps.append, "next pass")
+
+    loop = InferenceLoop(
+        ScriptedClient(),
+        lambda *_: InputAge(
+            0, 0, runs_anyway=True, oldest_scan=survey, scan_age_max_ns=bound_ms * 1_000_000
+        ),
+        lambda decision: steps.append(decision.state_age_ns // 1_000_000),
+        on_usable=on_usable,
+        on_incomplete=lambda *_: steps.append("incomplete"),
+        limits=LoopLimits(state_age_max_ms=1_000),
+        clock=lambda: 0,
+    )
+    running = asyncio.create_task(loop.run())
+    loop.submit_nowait(1)
+    await until(lambda: len(steps) == len(expected), "the steps")
+    loop.stop_nowait()
+    await running
+    assert steps == expected
