@@ -40,6 +40,7 @@ class Part:
         """Return the prefixes of the users' topics that the part needs in a `BatchEvent`, or for the class `other`.
 
         The agent gets only these and flockmq's own topics, so that other messages cost it nothing. This is asked once.
+        A part that listens to `other` and names no prefix gets all topics.
         """
         return ()
 

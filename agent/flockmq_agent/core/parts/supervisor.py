@@ -142,10 +142,13 @@ class PartSupervisor:
         self._by_type |= dict.fromkeys(type(part).__mro__, part)
         if type(part).reads is not Part.reads:
             self._readers.append(guard)
-        self.prefixes += tuple(part.subscribes())
+        prefixes = tuple(part.subscribes())
+        self.prefixes += prefixes
         for what, listener in part.listens().items():
             if what == "local":
                 self.prefixes += ("local/",)
+            elif what == "other" and not prefixes:
+                self.prefixes += ("",)
             if isinstance(what, str) and all(row.name != what for row in TABLE):
                 raise ValueError(
                     f"{name} listens to {what}, which is not a topic class in topics.md"
