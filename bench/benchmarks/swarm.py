@@ -97,13 +97,15 @@ async def _start_flockmq(processes: Processes) -> RoleProcess:
     names = "--name", "drive", "--version", "1", "--task", "speed"
     await run_flockmq("model", "pack", str(MODEL_FILE), *names, "--out", package)
     await run_flockmq("model", "publish", package, "--port", str(b_port))
-    ports = {"near_port": a_amqtt, "far_port": b_amqtt}
-    return await processes.start_role("agents", f"{ROLES}Agents", prefix="local/flockmq", **ports)
+    return await processes.start_role(
+        "agents", f"{ROLES}Agents", prefix="local/flockmq", near_port=a_amqtt, far_port=b_amqtt
+    )
 
 
 async def _start_mosquitto(processes: Processes) -> RoleProcess:
     """Start two bridged brokers and the hand-written program, and return their agents."""
     near_port, far_port = await start_brokers(processes, "out 1", names="ab")
     await processes.start_role("by-hand", f"{ROLES}ByHand", port=far_port)
-    ports = {"near_port": near_port, "far_port": far_port}
-    return await processes.start_role("agents", f"{ROLES}Agents", prefix=SITE, **ports)
+    return await processes.start_role(
+        "agents", f"{ROLES}Agents", prefix=SITE, near_port=near_port, far_port=far_port
+    )

@@ -78,6 +78,7 @@ class Agents(_Clients):
         topic = f"{self._prefix}/obstacle/rock-{self._rocks}"
         while len(self._far.messages):
             await anext(self._far.messages)
+        slowed_s: float
         began_s = time.monotonic()
         try:
             _, slowed_s = await asyncio.gather(
