@@ -1,14 +1,17 @@
 """Results with classes, pictures as inputs, and what `pack` says about options that do not suit a model."""
 
 import json
+from types import SimpleNamespace
 
 import msgspec
 import numpy as np
 import pytest
 
+from flockmq_agent.cli.commands.model.usage import describe_usage
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.manifest import Draft
+from flockmq_agent.inference.models.manifest import Detection, Draft
 from flockmq_agent.inference.models.packing.builder import check_sample
 from flockmq_agent.inference.models.rollout.trial import sample_features
 from flockmq_agent.world.values.paths import value_at
@@ -188,3 +191,10 @@ async def test_second_model_is_refused_with_the_limit(workbench):
     with pytest.raises(ConfigError, match=r"only one, so write \[model\] once"):
         async with workbench.device('[["model"]]\nname = "m"'):
             pass
+
+
+def test_pack_names_the_output_of_a_detector_that_is_too_large_for_a_result():
+    draft = SimpleNamespace(detection=Detection(format="yolo"))
+    backend = SimpleNamespace(outputs=[TensorInfo((1, 84, 8400), "float32", name="output0")])
+    (note,) = describe_usage(draft, backend)
+    assert "output0 is too large to be published, with 705,600 values" in note

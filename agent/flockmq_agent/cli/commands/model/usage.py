@@ -148,8 +148,8 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
     if draft.detection.format:
         for each in published_tensors(backend.outputs)[1]:
             yield (
-                f"it is for cameras, as detector in [sensor]; [model] could not publish its output {each.name}, which "
-                f"has {math.prod(each.shape):,} values"
+                f"it is for cameras, as detector in [sensor]; for [model], the output {each.name} is too large to be "
+                f"published, with {math.prod(each.shape):,} values"
             )
         return
     usage = draft.usage
