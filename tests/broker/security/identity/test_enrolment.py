@@ -246,6 +246,7 @@ def test_device_joins_with_one_command(here, call):
         assert (status, shown.splitlines()[0], problem) == (0, "device lot-3 has joined", "")
     config = load(here.directory / "device.toml")
     assert config.http is not None
+    assert (config.amqtt.port, config.amqtt.guarded, config.broker.port) == (1883, True, 1884)
     assert (config.device, config.site) == ("lot-3", "town")
     assert config.discovery.seeds == ("192.0.2.7:8883",)
     clock = Moment(0, synchronised=False)

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 __all__ = ["configure"]
 
+AMQTT: Final = "[amqtt]\nport = 1883\nguarded = true\n"
+"""The table that gives amqtt the standard port. Users that the device gets later apply there, too."""
 PAGE: Final = "[http]\n"
 """The table that enables the device's web page, for browsers on the same machine."""
 
@@ -50,7 +52,7 @@ def configure(
             f'[[bridge]]\nname = "backbone"\nhost = {json.dumps(backbone)}\nsites = true\n'
         )
     if not path_exists(config):
-        _create(config, "\n".join([*tables.values(), PAGE]))
+        _create(config, "\n".join([*tables.values(), AMQTT, PAGE]))
     elif missing := _missing_tables(config, tables, identity):
         print_line(
             f"{config} already exists and was not changed. Add these lines to it, and remove other values of the same "
