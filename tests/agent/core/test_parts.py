@@ -51,7 +51,11 @@ class Good(Part):
         self.heard = []
 
     def listens(self):
-        return {"other": lambda message, _: self.heard.append(message.payload)}
+        return {"local": self._on_local}
+
+    def _on_local(self, message, _):
+        if message.topic == "local/x":
+            self.heard.append(message.payload)
 
     def report(self, report):
         report["good"] = len(self.heard)
@@ -108,7 +112,7 @@ async def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_pat
         bug()
 
     hooks = dict.fromkeys(HOOKS, bug) | {"stop": stop}
-    hooks["listens"] = lambda _: {"other": bug, BatchEvent: bug, NoteEvent: bug}
+    hooks["listens"] = lambda _: {"local": bug, BatchEvent: bug, NoteEvent: bug}
     broken, before, after = type("Broken", (Part,), hooks)(), Good(), Good()
 
     tables = {"http": {"port": 0}}
@@ -116,7 +120,7 @@ async def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_pat
         tmp_path, tables=tables, before=before, broken=broken, after=after
     ) as device:
         for payload in (b"1", b"2"):
-            await device.publish("x", payload, qos=1)
+            await device.publish("local/x", payload, qos=1)
         await until(lambda: device.report()["good"] == 2, "both messages")
         await until(lambda: "a" in device.world.snapshot().resources, "its resources")
         assert device._current_values("local/flockmq/settings")
@@ -205,3 +209,14 @@ async def test_streams_end_with_their_device_whenever_they_are_made(tmp_path, is
         assert [each async for each in stream] == []
     with pytest.raises(ConfigError, match="was stopped"):
         await device.linked("b")
+
+
+@pytest.mark.parametrize(
+    ("listens", "names", "added"),
+    [("sensor", [], []), ("local", [], ["local/"]), ("other", [], [""]), ("other", ["a/"], ["a/"])],
+)
+def test_prefixes_follow_from_what_the_parts_listen_to(listens, names, added):
+    hooks = {"listens": lambda _: {listens: print}, "subscribes": lambda _: names}
+    parts = supervisor.PartSupervisor(World("s", "a"))
+    parts.add("one", type("One", (Part,), hooks)())
+    assert list(parts.prefixes) == ["flock/", *added]
