@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
@@ -11,22 +12,25 @@ import numpy as np
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
-from flockmq_agent.inference.offload.other_models.prepared_input import PreparedInput
+from flockmq_agent.inference.offload.other_models.detector_frame import DetectorFrame
 from flockmq_agent.inference.offload.runner import InferenceJob
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     import numpy.typing as npt
 
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.models.manifest import Manifest, Tensor
+    from flockmq_agent.inference.offload.other_models.detector_frame import PrepareFrame
     from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
     from flockmq_agent.inference.offload.published_models import PublishedModels
     from flockmq_agent.inference.offload.runner import JobRunner
 
-__all__ = ["Answered", "SharedModels"]
+__all__ = ["Answered", "SharedModels", "packed_input"]
 
 DISCOVERY_S: Final = 10.0
 """Time after start-up by which a device has received all offers. They are published every 5 s, and links take a moment
@@ -84,50 +88,32 @@ class SharedModels:
             raise NoAnswer(f"no version of {name} is published; use `flockmq model publish`")
         if manifest.why_not_shared:
             raise NoAnswer(f"{name} cannot be asked: {manifest.why_not_shared}")
-        return await self._run(name, manifest, values, due_s, None)
+        self.asked[name] = None
+        job = InferenceJob(
+            packed_input(name, manifest.inputs[0], values), due_s, time.monotonic(), model=name
+        )
+        with _as_no_answer(name):
+            result = await self._runner.run(job)
+            return Answered(result.values(manifest.outputs[0].shape), result.steps[-1].device)
 
     async def detect(
-        self, manifest: Manifest, frame: npt.ArrayLike, *, deadline_ms: float
+        self, manifest: Manifest, prepare: PrepareFrame, *, deadline_ms: float
     ) -> tuple[Answered, ModelInterface]:
-        """Run a detector on a frame that was prepared for its published version. Raises NoAnswer.
+        """Run a detector on the frame that `prepare` gives. Raises NoAnswer, and whatever `prepare` raises.
 
         Returns:
             The answer, and the interface of the version that has given it.
         """
-        due_s = time.monotonic() + deadline_ms / 1000
-        await self._wait_for(manifest.name, due_s)
-        prepared = PreparedInput(ModelInterface.of(manifest), self._interfaces)
-        return await self._run(manifest.name, manifest, frame, due_s, prepared), prepared.asked
-
-    async def _run(
-        self,
-        name: str,
-        manifest: Manifest,
-        values: npt.ArrayLike,
-        due_s: float,
-        adapter: PreparedInput | None,
-    ) -> Answered:
-        tensor = manifest.inputs[0]
+        name, due_s = manifest.name, time.monotonic() + deadline_ms / 1000
+        frame = DetectorFrame(ModelInterface.of(manifest), prepare, self._interfaces)
+        await self._wait_for(name, due_s)
         self.asked[name] = None
-        try:
-            given = np.asarray(values)
-            if given.dtype.kind not in "biuf":  # such as a row from a CSV file or a database
-                given = given.astype(np.float64)
-        except (TypeError, ValueError, OverflowError) as error:
-            raise NoAnswer(f"the input for {name} is not an array of numbers: {error}") from None
-        try:
-            array = array_for(given, tensor.info, f"the input for {name}")
-        except InputRefused as refused:
-            raise NoAnswer(refused.reason) from None
-        # The caller may reuse its array while the job waits.
-        packed = PackedTensor(WireTensorInfo.of(tensor), values=array.copy())
-        job = InferenceJob(packed, due_s, time.monotonic(), model=name, adapter=adapter)
-        try:
+        job = InferenceJob(frame.packed, due_s, time.monotonic(), model=name, adapter=frame)
+        with _as_no_answer(name):
             result = await self._runner.run(job)
-            output = result.values((adapter.asked.output if adapter else manifest.outputs[0]).shape)
-        except JobRefusedError as refusal:
-            raise NoAnswer(f"no answer from {name}: {refusal.reason}") from None
-        return Answered(output, result.steps[-1].device)
+            step = result.steps[-1]
+            interface = frame.interface_of(step.version)
+            return Answered(result.values(interface.output.shape), step.device), interface
 
     async def _wait_for(self, name: str, due_s: float) -> None:
         """Shortly after start-up, wait until this device knows whether any device runs the model.
@@ -152,3 +138,27 @@ class SharedModels:
             return not self._published.joining
         runs_here = served is not None and bool(served.id)
         return runs_here or bool(manifest.why_not_shared or self._runner.ranked(name, 0))
+
+
+def packed_input(name: str, tensor: Tensor, values: npt.ArrayLike) -> PackedTensor:
+    """Return real numbers, or quantised integers, as the input of the model `name`. Raises NoAnswer."""
+    try:
+        given = np.asarray(values)
+        if given.dtype.kind not in "biuf":  # such as a row from a CSV file or a database
+            given = given.astype(np.float64)
+    except (TypeError, ValueError, OverflowError) as error:
+        raise NoAnswer(f"the input for {name} is not an array of numbers: {error}") from None
+    try:
+        array = array_for(given, tensor.info, f"the input for {name}")
+    except InputRefused as refused:
+        raise NoAnswer(refused.reason) from None
+    # The caller may reuse its array while the job waits.
+    return PackedTensor(WireTensorInfo.of(tensor), values=array.copy())
+
+
+@contextmanager
+def _as_no_answer(name: str) -> Iterator[None]:
+    try:
+        yield
+    except JobRefusedError as refusal:
+        raise NoAnswer(f"no answer from {name}: {refusal.reason}") from None

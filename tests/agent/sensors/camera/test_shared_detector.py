@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.core.config.device_config import SensorConfig
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
@@ -18,7 +18,11 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
+from flockmq_agent.inference.offload.fleet_models import SharedModels
+from flockmq_agent.inference.offload.runner import JobResult
+from flockmq_agent.inference.offload.wire.messages import StageReport
 from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 from flockmq_agent.sensors.camera.detection import shared_worker
 from flockmq_agent.sensors.camera.sensor import CameraSensor, Options
 from tests.agent.inference.offload.fleet import devices, offered
@@ -84,6 +88,24 @@ def test_neighbour_detects_and_its_failure_is_no_empty_street(tmp_path):
     assert {tuple(reading["vehicles"]) for reading in seen} == {(0, 0, 1)}
 
 
+def helper(published, invoke, running=None, answering=None):
+    """Return shared models whose only helper offers the version `running`, and says that `answering` has answered."""
+    running = running or published
+
+    async def describe(*_):
+        return ModelInterface.of(running)
+
+    async def run(job):
+        job = await job.adapter.for_helper(job, None)
+        output = np.float32(invoke(job.packed.values()))
+        step = StageReport("gateway", "objects", (answering or running).version, 0, 0)
+        return JobResult(PackedTensor(WireTensorInfo(output.shape), values=output), (step,), "full")
+
+    published = SimpleNamespace(manifest=lambda _, draft=published: draft)
+    runner = SimpleNamespace(run=run, served=lambda _: None, ranked=lambda *_: ["gateway"])
+    return SharedModels(published, runner, SimpleNamespace(of=describe))
+
+
 @pytest.mark.parametrize("format_", ["yolo", "dfine", "detr"])
 def test_shared_detector_needs_no_settings(tmp_path, format_):
     """The package has the format and the labels, and one output for all of them."""
@@ -97,10 +119,7 @@ def test_shared_detector_needs_no_settings(tmp_path, format_):
     backend = load(read_package(package).read(Kind.ONNX), "it", Kind.ONNX)
     sensor = camera(frames_min=1, kinds=["Person", "dog"])
 
-    async def detect(manifest, values, *, deadline_ms):
-        return (backend.invoke(values), "gateway"), ModelInterface.of(manifest)
-
-    sensor.use(SimpleNamespace(manifest=lambda _: manifest, detect=detect))
+    sensor.use(helper(manifest, backend.invoke))
 
     async def story():
         async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
@@ -147,25 +166,45 @@ def test_package_of_the_answering_version_names_the_classes(tmp_path, of_camera,
     (tmp_path / "own.txt").write_text("\n".join(of_camera.split()))
     sensor = camera(frames_min=1, labels=str(tmp_path / "own.txt") if of_camera else "")
 
-    async def detect(_, values, *, deadline_ms):
-        return (run(values), "gateway"), ModelInterface.of(answering)
-
-    sensor.use(SimpleNamespace(manifest=lambda _: published, detect=detect))
+    sensor.use(helper(published, run, answering))
     assert first_sightings(sensor)[:2] == kinds
 
 
 @pytest.mark.slow
-def test_frames_are_scaled_as_the_package_says(tmp_path):
-    published, run = yolo_version(tmp_path, "1", "a b c", "--mean", "10,20,30", "--deviation", "2")
+@pytest.mark.parametrize("is_published", [True, False])
+def test_frames_are_prepared_by_the_package_that_the_helper_runs(tmp_path, is_published):
+    running, run = yolo_version(tmp_path, "1", "a b c", "--mean", "10,20,30", "--deviation", "2")
+    later, _ = yolo_version(tmp_path, "2", "x y z")
+    larger = msgspec.structs.replace(later.inputs[0], shape=(1, 3, 96, 96))
+    later = msgspec.structs.replace(later, inputs=(larger,))
     sensor, darkest = camera(frames_min=1), []
 
-    async def detect(_, values, *, deadline_ms):
+    def invoke(values):
+        assert values.shape == running.inputs[0].shape != larger.shape
         darkest.append(values.min(axis=(0, 2, 3)).tolist())
-        return (run(np.float32(values)), "gateway"), ModelInterface.of(published)
+        return run(values)
 
-    sensor.use(SimpleNamespace(manifest=lambda _: published, detect=detect))
-    first_sightings(sensor)
+    sensor.use(helper(running if is_published else later, invoke, running))
+    assert first_sightings(sensor)[:2] == ["a", "c"]
     assert darkest[0] == [-5, -10, -15]
+
+
+@pytest.mark.slow
+def test_answer_of_a_helper_that_has_just_changed_its_version_is_not_misread(tmp_path):
+    offered, run = yolo_version(tmp_path, "1", "a b c")
+    renamed, _ = yolo_version(tmp_path, "2", "x y z")
+    rescaled, _ = yolo_version(tmp_path, "3", "a b c", "--deviation", "2")
+    sensor = camera(frames_min=1)
+    sensor.use(helper(renamed, run, offered, renamed))
+    assert first_sightings(sensor)[:2] == ["x", "z"]
+
+    def prepare(version):
+        shape = version.input.shape
+        return PackedTensor(WireTensorInfo(shape), values=np.zeros(shape, np.float32))
+
+    models = helper(rescaled, run, offered, rescaled)
+    with pytest.raises(NoAnswer, match="just changed"):
+        asyncio.run(models.detect(rescaled, prepare, deadline_ms=60_000))
 
 
 async def test_own_model_answers_if_nobody_else_does():

@@ -1,7 +1,7 @@
 """Offloads a camera's detection model to other devices.
 
-The shared model is requested by name, and receives frames that are already scaled as its package says. The package of
-the version that answers names the classes. If no device answers in time, this device's local model is the fallback.
+The shared model is requested by name. The package of the version that a helper runs says how its frames are sized and
+scaled, and names the classes. If no device answers in time, this device's local model is the fallback.
 Without a local model the frame counts as failed, so that a street never wrongly looks empty.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import numpy as np
 
@@ -19,6 +19,7 @@ from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, NoModel
 from flockmq_agent.inference.engine.tensors.image_input import PixelConverter, Pixels
 from flockmq_agent.inference.engine.tensors.picture_tensor import picture_as_input
+from flockmq_agent.inference.offload.fleet_models import packed_input
 from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.fleet_models import SharedModels
+    from flockmq_agent.inference.offload.wire.tensors import PackedTensor
     from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
     from flockmq_agent.sensors.camera.options import Options
 
@@ -44,6 +46,16 @@ POLL_S: Final = 1.0
 """Interval for checking whether the shared model has been published."""
 VERSIONS_MAX: Final = 4
 """Number of versions whose descriptions are cached. During a rollout, helpers run two."""
+
+
+class _Version(NamedTuple):
+    """How a camera uses one version of a shared detector."""
+
+    model: DetectionModel
+    size: tuple[int, int]
+    """Height and width of its input."""
+    convert: Callable[[InputArray], InputArray]
+    """Scales pixels for it."""
 
 
 class SharedDetector(Detector):
@@ -77,7 +89,6 @@ class SharedDetector(Detector):
             Format(options.format), self._labels, is_published=False
         )
         """`_shared` describes the published version; `model` describes the model that is in use."""
-        self._convert: Callable[[InputArray], InputArray] | None = None
         self._fit = lru_cache(maxsize=VERSIONS_MAX)(self._describe_version)
         self._ran_on = ""
         self._problem = ""
@@ -151,19 +162,23 @@ class SharedDetector(Detector):
         """Run one inference on the shared model. Raises InvokeFailed, NoModel, and whatever `fill` raises."""
         assert self.models is not None, "start() checked it"
         manifest = self._current()
-        assert self._convert is not None, "it belongs to the manifest"
-        self.model = self._shared
-        picture = np.empty(manifest.inputs[0].shape, np.uint8)
-        filled = fill(picture)
+        filled: list[M] = []
+
+        def prepare(version: ModelInterface) -> PackedTensor:
+            self.model, _, convert = self._fit(version)
+            picture = np.empty(version.input.shape, np.uint8)
+            filled.append(fill(picture))
+            return packed_input(self._name, version.input, convert(picture))
+
         try:
             (output, device), answered = await self.models.detect(
-                manifest, self._convert(picture), deadline_ms=self._deadline_ms
+                manifest, prepare, deadline_ms=self._deadline_ms
             )
         except NoAnswer as error:
             raise InvokeFailed(str(error)) from None
-        self.model, _ = self._fit(answered)
+        self.model = self._fit(answered).model
         self._ran_on = device
-        return filled, InferenceResult(output, 0, _info(manifest, answered))
+        return filled[-1], InferenceResult(output, 0, _info(manifest, answered))
 
     def _current(self) -> Manifest:
         """Return the manifest of the model's current version.
@@ -180,18 +195,17 @@ class SharedDetector(Detector):
                 f"{self._name} has several inputs or outputs; pack it again with --format, such as --format detr"
             )
         if manifest is not self._manifest:
-            interface = ModelInterface.of(manifest)
-            self._shared, self._size = self._fit(interface)
+            self._shared, self._size, _ = self._fit(ModelInterface.of(manifest))
             self._manifest = manifest
-            self._convert = _converter(interface, self._shared.pixels)
         return manifest
 
-    def _describe_version(self, version: ModelInterface) -> tuple[DetectionModel, tuple[int, int]]:
-        """Return the description of a version, and the height and width of its input. Raises NoModel."""
+    def _describe_version(self, version: ModelInterface) -> _Version:
+        """Return how the camera uses a version. Raises NoModel."""
         labels = _labels_for(version.detection.labels, self._labels)
         try:
             model = self._describe(Format(version.detection.format or self._options.format), labels)
-            return model, model.fit(version.input.shape, {JOINED: version.output.shape})
+            size = model.fit(version.input.shape, {JOINED: version.output.shape})
+            return _Version(model, size, _converter(version, model.pixels))
         except ValueError as error:
             raise NoModel(f"{self._name} {error}") from None
         except SensorError as error:
