@@ -154,7 +154,7 @@ class OffloadManager:
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield what is wrong with helpers, and with the inputs and the results of last stages."""
         yield from (miss.problem for miss in self.runner.lasting_misses())
-        yield from stage_problems(self._config)
+        yield from stage_problems(self._config, self._manifest())
         if self._consultant is not None:
             yield from self._consultant.problems()
         if self._stage_inputs is not None:

@@ -4,6 +4,7 @@ import asyncio
 
 import numpy as np
 import pytest
+from onnx.helper import make_node
 
 from flockmq_agent.inference.offload.other_models import question
 from flockmq_agent.inference.offload.scheduling import worker_selection
@@ -260,3 +261,20 @@ async def test_pictures_that_leave_a_camera_with_stages_are_a_problem(workbench,
     tables = CAMERA.replace(TOPIC, topic) + asking('stages = ["see"]')
     async with workbench.device(tables) as camera:
         assert ("publish them on local/door/snapshot" in camera.problems) == leaves
+
+
+@pytest.mark.parametrize(("cut", "is_early"), [("half", True), ("colour", False)])
+async def test_early_cut_of_a_camera_with_stages_is_a_problem(workbench, cut, is_early):
+    nodes = [
+        make_node("AveragePool", ["input"], ["half"], kernel_shape=[2, 2], strides=[2, 2]),
+        make_node("ReduceMean", ["half"], ["colour"], axes=[2, 3], keepdims=0),
+        make_node("Relu", ["colour"], ["scores"]),
+    ]
+    model = kinds.build(
+        nodes, [("input", kinds.FLOAT, [1, 3, 16, 16])], [("scores", kinds.FLOAT, [1, 3])]
+    )
+    version = workbench.version(model, f"{SIGNED} --cut {cut} --stage see --stage think")
+    async with workbench.device(CAMERA + asking('stages = ["see"]')) as camera:
+        await workbench.upload(version, camera)
+        await until(camera.device._inference.shared_inference._manifest, "the model")
+        assert ("restored from what this device sends" in camera.problems) == is_early

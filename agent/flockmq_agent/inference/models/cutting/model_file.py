@@ -16,7 +16,14 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.models.cutting.graph import Graph, TensorKey
 
-__all__ = ["Activation", "Cut", "CuttableFile", "describe_constraint", "suggest_cut"]
+__all__ = [
+    "Activation",
+    "Cut",
+    "CuttableFile",
+    "describe_constraint",
+    "has_fine_grid",
+    "suggest_cut",
+]
 
 VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 """The tensor types that devices can pass between stages, with their sizes."""
@@ -175,9 +182,7 @@ class CuttableFile(ABC):
         return self._problem(key)
 
 
-def _shows_picture(
-    shape: tuple[int, ...], layout: PictureLayout, source: Activation, earlier: list[Cut]
-) -> bool:
+def has_fine_grid(shape: tuple[int, ...], layout: PictureLayout) -> bool:
     """Return whether a tensor of a model of pictures has a grid of more than GRID_MAX cells, in whatever layout."""
     match shape:
         case (_, first, second, third):
@@ -186,10 +191,17 @@ def _shows_picture(
             grids = sorted([(first, second), (second, third)], key=math.prod, reverse=True)
             rows, columns = min(grids, key=lambda grid: abs(math.log(grid[1] / grid[0] / aspect)))
             return rows * columns > GRID_MAX
-        case (_, tokens, _):
-            return (
-                tokens > GRID_MAX + 1
-            )  # a transformer has a token for each cell, and one for the class
+        case (_, tokens, _):  # a transformer has a token for each cell, and one for the class
+            return tokens > GRID_MAX + 1
+    return False
+
+
+def _shows_picture(
+    shape: tuple[int, ...], layout: PictureLayout, source: Activation, earlier: list[Cut]
+) -> bool:
+    """Return whether the picture can be restored from a tensor, given the cuts before it."""
+    if len(shape) in {3, 4}:
+        return has_fine_grid(shape, layout)
     # A flat tensor that is as large as the one before only rearranges it.
     before, shows = (
         (earlier[-1].shape, earlier[-1].shows_picture) if earlier else (source.shape, True)

@@ -8,8 +8,11 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.image_input import picture_layout
+from flockmq_agent.inference.models.cutting.model_file import has_fine_grid
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.strategies.base import OffloadPlan, answer_with_fallback
 
@@ -18,14 +21,15 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.inference.engine.results import InferenceResult
+    from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.runner import JobRunner
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
 __all__ = ["StagedPlan", "stage_problems"]
 
 
-def stage_problems(config: Config) -> Iterator[ProblemFinding]:
-    """Yield a problem if a device runs stages on pictures that the mesh carries to other devices anyway."""
+def stage_problems(config: Config, running: Manifest | None) -> Iterator[ProblemFinding]:
+    """Yield the ways in which pictures leave a device that runs the first stages of the version `running`."""
     if config.model is None or config.ask is None or not config.ask.stages:
         return
     for name, table in config.model.picture_inputs.items():
@@ -35,6 +39,17 @@ def stage_problems(config: Config) -> Iterator[ProblemFinding]:
                 "the mesh carries every topic that is not below local/",
                 f"publish them on local/{topic}, and write that in inputs.{name} of [model]", about=f"inputs.{name}",
             )  # fmt: skip
+    if running is None or not running.stages or not config.model.takes_pictures:
+        return
+    layout, local = picture_layout(running.stages[0].input.info), config.ask.stages
+    remote = next((each for each in running.stages if each.name not in local), None)
+    is_sent = remote is not None and remote is not running.stages[0]
+    if layout and remote and is_sent and has_fine_grid(remote.input.shape, layout):
+        yield ProblemFinding(
+            "model", f"pictures can be restored from what this device sends to the stage {remote.name}",
+            f"model {running.name} is cut early, at a tensor of shape {remote.input.shape}",
+            "cut it after the tensors that `flockmq model cuts` marks as early", NOTE, about=f"{running.name}/cut",
+        )  # fmt: skip
 
 
 class StagedPlan(OffloadPlan):
