@@ -165,6 +165,10 @@ class Signer:
             IdentityUnusable: The identity is not an operator's, or its certificate has expired.
             SecretUnusable: Other users may read a key, or a key cannot be written.
         """
+        return self.sign_as(classify(topic).name, data, now_ms)
+
+    def sign_as(self, kind: str, data: bytes, now_ms: int) -> bytes:
+        """Sign like `sign`, for the class of a topic or for a kind of request."""
         if self.identity is None:
             return write_envelope(data)
         if self._key is None:
@@ -172,7 +176,7 @@ class Signer:
             for other, payload in self._retained.items():
                 if needs_signature(other) and self.read(other, payload) is not None:
                     self._key.supersede(other, payload)
-        return self._key.sign(data, classify(topic).name)
+        return self._key.sign(data, kind)
 
     def check_conflicts(self, topic: str, payload: bytes, others: Iterable[bytes]) -> None:
         """Check that a published document has not lost against a concurrent one.

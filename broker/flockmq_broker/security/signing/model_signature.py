@@ -38,7 +38,13 @@ from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads 
 if TYPE_CHECKING:
     from flockmq_broker.security.identity.certificates import PublicKey
 
-__all__ = ["ManifestSignature", "signed_key", "signed_manifest", "verify_manifest"]
+__all__ = [
+    "ManifestSignature",
+    "signed_key",
+    "signed_manifest",
+    "verify_document",
+    "verify_manifest",
+]
 
 _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
@@ -71,7 +77,7 @@ _read_head: Final = msgspec.json.Decoder(ManifestHead).decode
 
 
 def signed_manifest(fleet: str, manifest: bytes, kind: str = "model") -> bytes:
-    """Return the bytes that a manifest's signature covers. The kind is the class of its topic: model or setting."""
+    """Return the bytes that a manifest's signature covers. The kind is model, setting or refit."""
     return f"flockmq {kind} manifest 1\0{fleet}\0".encode() + manifest
 
 
@@ -94,6 +100,23 @@ def verify_manifest(
     Raises:
         ManifestSignatureError: No operator of the fleet signed it, or it is for another model.
     """
+    signature = verify_document(payload, classify(topic).name, fleet, authority_pem)
+    head, named = signature.head, parse(topic)
+    if (head.site, head.name, head.device) != (
+        named["site"],
+        named["name"],
+        named.get("device", ""),
+    ):
+        raise ManifestSignatureError(
+            "another model's", f"it is for {head.name} of site {head.site}"
+        )
+    return signature
+
+
+def verify_document(
+    payload: bytes, kind: str, fleet: str, authority_pem: bytes
+) -> ManifestSignature:
+    """Verify that an operator has signed a document of a kind, wherever it was sent. Raises ManifestSignatureError."""
     envelope = read_envelope(payload)
     if msgspec.json.encode(envelope) != payload:  # base64 has several ways to write the same bytes
         raise ManifestSignatureError("unreadable", "it was encoded anew after it was signed")
@@ -109,21 +132,12 @@ def verify_manifest(
     keys = _verify_keys(envelope.keys, public_key, fleet, operator)
     manifest = manifest_in(envelope)
     _, last = keys[-1]
-    signed = signed_manifest(fleet, manifest, classify(topic).name)
+    signed = signed_manifest(fleet, manifest, kind)
     _verify(last, envelope.signature, signed, "of the manifest")
     try:
         head = _read_head(manifest)
     except (ValueError, RecursionError) as error:
         raise ManifestSignatureError("unreadable", one_line(error)) from None
-    named = parse(topic)
-    if (head.site, head.name, head.device) != (
-        named["site"],
-        named["name"],
-        named.get("device", ""),
-    ):
-        raise ManifestSignatureError(
-            "another model's", f"it is for {head.name} of site {head.site}"
-        )
     begins_ms, ends_ms = certificate.not_before_ms - CLOCK_SKEW_MS, certificate.not_after_ms
     if not begins_ms <= head.made_ms <= ends_ms:
         raise ManifestSignatureError(

@@ -16,7 +16,11 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.security.signing.model_envelope import ManifestSignatureError, is_superseded
-from flockmq_broker.security.signing.model_signature import ManifestSignature, verify_manifest
+from flockmq_broker.security.signing.model_signature import (
+    ManifestSignature,
+    verify_document,
+    verify_manifest,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -75,6 +79,19 @@ class ModelTrust:
             raise ManifestSignatureError("operator revoked", result.operator)
         self._remember_key(result)
         return result
+
+    def verify_request(self, kind: str, payload: bytes) -> ManifestSignature:
+        """Verify the signature of a request that only an operator may make. The caller checks whom it addresses.
+
+        Raises:
+            ManifestSignatureError: No operator of the fleet signed it with a current key, or the operator is revoked.
+        """
+        signature = verify_document(payload, kind, self._fleet, self._authority_pem)
+        if self.is_revoked(signature.serial):
+            raise ManifestSignatureError("operator revoked", signature.operator)
+        if self.is_superseded(signature):
+            raise ManifestSignatureError("replaced key", signature.operator)
+        return signature
 
     def signature_of(self, topic: str, payload: bytes) -> ManifestSignature:
         """Verify a signature like `verify`, but also accept that of a revoked operator.
