@@ -62,7 +62,7 @@ class HttpPart(Part):
             context.parts.drills(),
             operator,
             sites,
-            learns=config.learn is not None,
+            learns=config.learning is not None,
             plan=self._plan,
         )
         routes = [

@@ -158,8 +158,9 @@ class Learner:
         return self._classify(decision, self._input)
 
     def _classify(self, decision: Decision[Any], given: Any) -> str:
-        if decision.provenance is not None and decision.provenance.kind == "student":
-            return ""  # a student model has different features
+        is_student = decision.provenance is not None and decision.provenance.kind == "student"
+        if is_student and not any(each.classes for each in decision.model.outputs):
+            return ""  # it has other features than its teacher, unless both score the same classes
         assert self._space is not None, "its files are known"
         try:
             vector = self._space.vector(self._features(decision))

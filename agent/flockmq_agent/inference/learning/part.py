@@ -13,17 +13,22 @@ from flockmq_agent.contract.local_topics import LABELS_TOPIC, TAUGHT_TOPIC, TEAC
 from flockmq_agent.core.parts.base import Part
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from flockmq_agent.core.config.tables.models import LearnConfig
     from flockmq_agent.core.parts.base import CurrentValues, Listeners
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.learning.requests import TeachingRequests
+    from flockmq_agent.inference.models.packages.library import ModelLibrary
+    from flockmq_agent.inference.models.rollout.follower import ModelFollower
+    from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["NO_LEARNING", "LearningPart", "MakesLearner"]
+__all__ = ["LESSONS", "NO_LEARNING", "LearningPart", "MakesLearner"]
 
+LESSONS: Final = "lessons"
+"""The folder of lessons, in the device's state."""
 NO_LEARNING: Final = "to teach this device labels, add [learn] to its device.toml"
 
 
@@ -34,6 +39,14 @@ class MakesLearner(Protocol):
     def learn(self, config: LearnConfig) -> Learner:
         """Enable label learning for the device's own model."""
 
+    @abstractmethod
+    def versions(self) -> tuple[ModelFollower, ModelLibrary]:
+        """Return what provides the running version of that model, and its files."""
+
+    @abstractmethod
+    def hear_teacher(self, listener: Callable[[TeacherAnswer], None]) -> None:
+        """Pass each answer of that model's teacher to a listener."""
+
 
 class LearningPart(Part):
     """Connects a device's learner to local MQTT and HTTP clients, and to lessons from other devices."""
@@ -42,10 +55,10 @@ class LearningPart(Part):
         self._context = context
         self.learner: Learner | None = None
         self._requests: TeachingRequests | None = None
-        if context.config.learn is not None:
+        if (learn := context.config.learning) is not None:
             from flockmq_agent.inference.learning.requests import TeachingRequests  # noqa: PLC0415 - few devices need it
 
-            self.learner = learner = context.parts.require(MakesLearner).learn(context.config.learn)
+            self.learner = learner = context.parts.require(MakesLearner).learn(learn)
             self._requests = TeachingRequests(learner, context.here)
 
     def listens(self) -> Listeners:

@@ -455,6 +455,37 @@ def labels(
         run_async(do_forget(target, forget, as_json=json))
 
 
+@app.command()
+@connects_to_any_device
+def refit(
+    package: Annotated[
+        str, typer.Argument(metavar="PACKAGE", help="Folder of the version that the devices run.")
+    ],
+    connection: ConnectionOptions,
+    version: Annotated[str, typer.Option(help="Name of the new version, up to 32 characters.")],
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="Folder to create; by default NAME-VERSION."),
+    ] = None,
+    within: Annotated[
+        float, number_option(min=0.1, max=86_400, help="Seconds that a device may take for a step.")
+    ] = 600,
+    json: Json = False,
+) -> None:
+    """Create a classifier's next version from the examples on the devices.
+
+    Each device fits the last layer on its teacher's answers and taught labels, and no example leaves it. The package is
+    written only if most devices improve on examples that they have held back. It is not published.
+
+    In a fleet with certificates, this requires an operator's --identity.
+    """
+    from flockmq_agent.cli.commands.model.refit import refit as run
+    from flockmq_agent.cli.output.text import print_result
+
+    target = connection.target()
+    print_result(lambda: run(package, version, out, target, within), as_json=json)
+
+
 @app.command("list")
 @connects_to_any_device
 def list_models(

@@ -88,6 +88,9 @@ class AskConfig(ConfigTable, frozen=True):
     """A larger model on other devices, which is consulted where the local model is least confident."""
     teacher_share: Annotated[float, Meta(gt=0, le=1)] = 0.2
     """The maximum fraction of inferences for which the teacher is consulted."""
+    keep_answers: Annotated[int, Meta(ge=0, le=2_000)] = 0
+    """How many of the teacher's answers this device keeps with their inputs, for `flockmq model refit`; up to 128 MB.
+    It also enables `[learn]`, so that people can add labels."""
     gate: Id | None = None
     """A small model that this device runs to choose among `experts`."""
     experts: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
@@ -167,6 +170,8 @@ def _ask_problem(ask: AskConfig, model: str | None) -> str:
         return f"{chosen[0]} in [ask] is about the model of [model], and there is none; add [model]"
     if len(chosen) > 1:
         return f"[ask] has both {chosen[0]} and {chosen[1]}; choose one of them"
+    if ask.keep_answers and ask.teacher is None:
+        return "keep_answers in [ask] needs a teacher; to refit on people's labels alone, write [learn] instead"
     if ask.voters == 2:
         return "voters in [ask] is 2, and two cannot tell who is wrong; use 3 or more"
     if ask.voters > 1 and ask.privacy is not None:

@@ -15,8 +15,8 @@ import numpy as np
 
 from flockmq_agent.inference.engine.runtimes.protobuf import (
     fields_of,
+    integers_of,
     parts_of,
-    read_varint,
     text_of,
 )
 
@@ -160,7 +160,7 @@ def _encoder_categories(node: memoryview, kind: str) -> ColumnCategories:
     for name in ENCODERS[kind]:
         for attribute in _named(attributes, name):
             found += [bytes(text).decode() for text in parts_of(attribute, ATTRIBUTE_STRINGS)]
-            found += _numbers(attribute, ATTRIBUTE_INTS)
+            found += integers_of(attribute, ATTRIBUTE_INTS)
             found += _floats(attribute, "<f4", ATTRIBUTE_FLOATS)
             for tensor in parts_of(attribute, ATTRIBUTE_TENSOR):
                 found += [bytes(text).decode() for text in parts_of(tensor, TENSOR_STRINGS)]
@@ -212,20 +212,4 @@ def _integers(tensor: memoryview) -> list[int]:
     raw = next(parts_of(tensor, TENSOR_RAW), None)
     if raw is not None:
         return [int(value) for value in np.frombuffer(raw, "<i8")]
-    return _numbers(tensor, TENSOR_INT64)
-
-
-def _numbers(data: memoryview, number: int) -> list[int]:
-    """Return the values of a repeated int64 field, packed or not."""
-    found: list[int] = []
-    for field in fields_of(data):
-        if field.number != number:
-            continue
-        if isinstance(field.value, int):
-            found.append(field.value)
-            continue
-        at = 0
-        while at < len(field.value):
-            value, at = read_varint(field.value, at)
-            found.append(value)
-    return [value - (1 << 64) if value >> 63 else value for value in found]
+    return integers_of(tensor, TENSOR_INT64)

@@ -7,7 +7,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Field", "bytes_field", "fields_of", "parts_of", "read_varint", "text_of", "varint"]
+__all__ = [
+    "Field",
+    "bytes_field",
+    "fields_of",
+    "integers_of",
+    "parts_of",
+    "read_varint",
+    "text_of",
+    "varint",
+]
 
 VARINT, FIXED_64, BYTES, FIXED_32 = 0, 1, 2, 5
 FIXED_BYTES: Final = {FIXED_64: 8, FIXED_32: 4}
@@ -71,6 +80,22 @@ def parts_of(data: memoryview, number: int) -> Iterator[memoryview]:
 def text_of(data: memoryview, number: int) -> str:
     """Return the first string field with this number; empty if there is none."""
     return next((bytes(value).decode(errors="replace") for value in parts_of(data, number)), "")
+
+
+def integers_of(data: memoryview, number: int) -> list[int]:
+    """Return the values of a repeated int64 field, packed or not."""
+    found: list[int] = []
+    for field in fields_of(data):
+        if field.number != number:
+            continue
+        if isinstance(field.value, int):
+            found.append(field.value)
+            continue
+        at = 0
+        while at < len(field.value):
+            value, at = read_varint(field.value, at)
+            found.append(value)
+    return [value - (1 << 64) if value >> 63 else value for value in found]
 
 
 def bytes_field(number: int, data: bytes) -> bytes:

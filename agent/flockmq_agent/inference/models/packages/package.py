@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-__all__ = ["PACKAGE_FILE", "Package", "read_package", "write_package"]
+__all__ = ["PACKAGE_FILE", "Package", "check_publishable", "read_package", "write_package"]
 
 PACKAGE_FILE: Final = "package.json"
 _FileName: TypeAlias = Annotated[str, Meta(pattern=r"^[\w-][\w.-]{0,127}\Z")]
@@ -173,7 +173,7 @@ def write_package(
         for variant in stage.variants
     }
     labels_name = msgspec.UNSET if labels is None else f"{draft.name}.labels"
-    _check(draft)
+    check_publishable(draft)
     encoded = msgspec.Raw(msgspec.json.encode(guarded(draft)))
     listed = msgspec.json.encode(
         _PackageFile(names, encoded, delta_names, stage_names, labels_name)
@@ -195,7 +195,7 @@ def write_package(
         raise ModelMissing(str(error)) from None
 
 
-def _check(draft: Draft) -> None:
+def check_publishable(draft: Draft) -> None:
     """Check that a version can be published.
 
     Raises:

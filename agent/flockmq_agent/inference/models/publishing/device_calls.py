@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.inference.models.content import Content
 
-__all__ = ["ANSWER_S", "DeviceCalls"]
+__all__ = ["ANSWER_S", "DeviceCalls", "NoServiceError", "devices_with"]
 
 _T = TypeVar("_T")
 
@@ -41,6 +41,10 @@ PROBED_MAX: Final = 64
 """Maximum number of devices probed at once: as many as the calls that a device serves at once."""
 RECEIVERS_MAX: Final = 8
 """Maximum number of devices tried in turn as the receiver of an upload. The value is an estimate, not measured."""
+
+
+class NoServiceError(NoDevice):
+    """A device does not have the service that was called."""
 
 
 class _CallReply(msgspec.Struct):
@@ -105,8 +109,8 @@ class DeviceCalls:
         fleet = self.fleet
         if name in fleet.follows:
             yield fleet.device
-        followers = _devices_with(fleet, "model-status", name)
-        others = sorted(_devices_with(fleet, "status") - {fleet.device})
+        followers = devices_with(fleet, "model-status", name)
+        others = sorted(devices_with(fleet, "status") - {fleet.device})
         others.sort(key=lambda device: device not in followers)
         question = ChunkQuery(content.sha256, content.chunk_bytes, encode_bitmap(0, content.count))
         answered = await self._probe(others[:PROBED_MAX], msgspec.json.encode(question))
@@ -141,7 +145,7 @@ class DeviceCalls:
         return call
 
 
-def _devices_with(fleet: FleetSnapshot, kind: str, name: str | None = None) -> set[str]:
+def devices_with(fleet: FleetSnapshot, kind: str, name: str | None = None) -> set[str]:
     """Return the devices with a retained value of this kind; for `status`, only those that are up."""
     found = set()
     for topic, payload in fleet.retained.items():
@@ -170,7 +174,8 @@ def _decode_reply(device: str, payload: bytes, answer_type: type[_T], failure: s
         reply = msgspec.json.decode(payload, type=_CallReply)
         if reply.error:
             reason = printable(reply.error.get("text", ""))
-            raise NoDevice(f"{device} {failure}: {reason}")
+            kind = NoServiceError if reply.error.get("kind") == "no-service" else NoDevice
+            raise kind(f"{device} {failure}: {reason}")
         return msgspec.json.decode(reply.result, type=answer_type)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise NoDevice(f"{device} sent an invalid answer: {error}") from None

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.worker.process_exit import ChildProcess
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["ForkServerProcess", "ForkedProcess"]
+__all__ = ["ForkServerProcess", "ForkedProcess", "worker_environment"]
 
 logger = get_logger(__name__)
 
@@ -149,7 +149,7 @@ class ForkServerProcess:
                     stdout=asyncio.subprocess.DEVNULL,
                     stderr=stderr_tail.pipe,
                     pass_fds=(theirs.fileno(),),
-                    env=_environment(),
+                    env=worker_environment(),
                 )
             except BaseException:
                 ours.close()
@@ -263,8 +263,8 @@ class ForkServerProcess:
         return reason
 
 
-def _environment() -> dict[str, str]:
-    """Return the fork server's environment: this package is importable, and OpenBLAS starts no thread pool."""
+def worker_environment() -> dict[str, str]:
+    """Return a child's environment: this package is importable, and OpenBLAS starts no thread pool."""
     roots = {str(Path(each.__path__[0]).parent): None for each in (flockmq_agent, flockmq_broker)}
     # site-packages is in the path anyway, and must stay behind the standard library.
     path = [root for root in roots if root not in site.getsitepackages()]

@@ -1,0 +1,155 @@
+"""`flockmq model refit`: has the devices fit a classifier's last layer on their examples, and packs the result."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from rich.table import Table
+
+from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
+from flockmq_agent.cli.commands.model.package_names import find_package
+from flockmq_agent.cli.output.progress import progress, waiting
+from flockmq_agent.cli.output.tables import console_for_tables
+from flockmq_agent.cli.output.text import count_of, print_line
+from flockmq_agent.contract.errors import ModelUnusable, NoDevice
+from flockmq_agent.core.config.paths import path_exists
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.learning.refit.classifier import version_id
+from flockmq_agent.inference.learning.refit.fleet_calls import exchange_with_fleet
+from flockmq_agent.inference.learning.refit.next_version import check_layers, next_version
+from flockmq_agent.inference.learning.refit.rounds import NoRefitError, Refit
+from flockmq_agent.inference.models.packages.package import (
+    PACKAGE_FILE,
+    check_publishable,
+    write_package,
+)
+from flockmq_agent.inference.models.publishing.device_calls import devices_with
+from flockmq_agent.inference.models.publishing.signing import topics_of
+
+if TYPE_CHECKING:
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.inference.learning.refit.rounds import Outcome
+    from flockmq_agent.inference.models.manifest import Draft
+
+__all__ = ["refit"]
+
+
+def refit(
+    name: str, version: str, out: Path | None, target: Target, within_s: float
+) -> dict[str, Any]:
+    """Refit a package in the fleet, write the next version, and return a description for `--json`.
+
+    Raises:
+        ModelUnusable: The model cannot be refitted, or has not improved. Nothing is written.
+        ModelMissing: The package cannot be read or written.
+        IdentityUnusable: The identity is not an operator's.
+        NoDevice: No device answers, or none follows the model.
+    """
+    package = find_package(name)
+    old = package.draft
+    folder = out or Path(f"{old.name}-{version}")
+    with without_info_lines() as errors, waiting("reading the model", errors):
+        shape = check_layers(package)
+    if version == old.version:
+        raise ModelUnusable(f"{name} is version {version} already; give --version another name")
+    check_publishable(msgspec.structs.replace(old, version=version))
+    if path_exists(folder / PACKAGE_FILE):
+        raise ModelUnusable(
+            f"{folder} has a package already, which a rollback may need; use another --out"
+        )
+    try:
+        outcome = _ask_fleet(old, shape, target, within_s)
+        _print_devices(outcome)
+        if outcome.objection:
+            raise NoRefitError(outcome.objection)  # noqa: TRY301 - all reasons end in the same message
+        with without_info_lines() as errors, waiting("testing the new version", errors):
+            new = next_version(package, version, outcome.classes, outcome.change)
+    except (NoRefitError, ModelUnusable) as error:
+        raise ModelUnusable(f"nothing was written: {error}") from None
+    write_package(folder, new.draft, new.contents, new.deltas, new.stages)
+    shares = outcome.teacher_shares()
+    if shares is not None:
+        print_line(
+            f"questions about an estimated {shares[1]:.0%} of the inputs would now suffice, instead of "
+            f"{shares[0]:.0%}: teacher_share = {shares[1]:.2g}"
+        )
+    for attempt in new.attempts:
+        print_line(str(attempt))
+    _print_next_steps(old, new.draft, folder)
+    return {
+        "folder": str(folder),
+        "name": old.name,
+        "version": version,
+        "devices": {
+            device: {
+                "examples": counted.examples,
+                "improved": device in outcome.improved,
+                "verified": msgspec.to_builtins(outcome.verified.get(device)),
+            }
+            for device, counted in outcome.counted.items()
+        },
+        "teacher_share": None if shares is None else round(shares[1], 3),
+        "deltas": [
+            {"base": each.base, "size_bytes": each.content.size_bytes} for each in new.draft.deltas
+        ],
+    }
+
+
+def _ask_fleet(draft: Draft, shape: tuple[int, int], target: Target, within_s: float) -> Outcome:
+    """Run the rounds with all live devices that follow the model. Raises NoRefitError, NoDevice."""
+    fleet = asyncio.run(fetch_retained(target, topics_of(draft.name)))
+    devices = devices_with(fleet, "model-status", draft.name) & devices_with(fleet, "status")
+    if not devices:
+        raise NoDevice(f"no device runs {draft.name}; publish it, and let devices collect examples")
+    signer = Signer(target.identity, fleet.retained)
+    with ExitStack() as progress_line:
+
+        def say(sentence: str) -> None:
+            progress_line.close()
+            print_line(sentence)
+            progress_line.enter_context(progress(rounds.progress))
+
+        rounds = Refit(devices, version_id(draft), shape, within_s, time.monotonic, say)
+        say(f"asking {count_of(len(devices), 'device')} about version {draft.version}")
+        return asyncio.run(exchange_with_fleet(rounds.run(), target, fleet, signer, draft.name))
+
+
+def _print_devices(outcome: Outcome) -> None:
+    table = Table("device", "examples", "held back", "right", "error", "improved")
+    table.box, table.pad_edge = None, False
+    for device, counted in outcome.counted.items():
+        cells = "", "", "", "left"
+        if (verified := outcome.verified.get(device)) is not None:
+            before, after = verified.before, verified.after
+            cells = (
+                str(verified.held_back),
+                f"{before.right} -> {after.right}",
+                f"{before.error:.3f} -> {after.error:.3f}",
+                "yes" if device in outcome.improved else "no",
+            )
+        table.add_row(device, str(counted.examples), *cells)
+    console_for_tables().print(table)
+
+
+def _print_next_steps(old: Draft, new: Draft, folder: Path) -> None:
+    print_line(f"created {folder}: {new.name} version {new.version}")
+    if old.variant(Kind.EDGETPU) or any(each.variant(Kind.EDGETPU) for each in old.stages):
+        print_line(
+            "it has no file for a Coral, since the compiled one has the old weights; compile its TFLite file with "
+            "edgetpu_compiler, and pack both"
+        )
+    if old.labels is not None:
+        print_line(
+            "it has no shipped labels, since they depend on the weights; pack its file with --examples again"
+        )
+    print_line(
+        f"to try it on a few devices first: flockmq model publish {shlex.quote(str(folder))} --canary-share 0.2"
+    )

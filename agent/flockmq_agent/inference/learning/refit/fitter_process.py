@@ -1,0 +1,121 @@
+"""Runs a `Fitter` in a process of its own, which gets only the CPU time that no other process wants.
+
+With the policy SCHED_IDLE, the kernel preempts the process as soon as the device or a worker wakes. If memory runs out,
+the kernel ends this process first. It also ends when the device closes its connection.
+
+The device sends the settings, the model's file, and then one job after the other. The process answers each job with
+replies in JSON, of which the last has a result or a refusal.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.worker.fork_server.process import worker_environment
+from flockmq_agent.inference.learning.refit.fitter import Fitter, FitterSettings
+from flockmq_agent.inference.learning.refit.messages import Job, Reply
+
+__all__ = ["FitterProcess"]
+
+NICE: Final = 19
+"""The lowest priority, for sandboxes that lack SCHED_IDLE."""
+OOM_SCORE: Final = 1000
+
+
+class FitterProcess:
+    """The device's handle on the process. Starting it and `do` block. Raises OSError if it cannot be started."""
+
+    def __init__(self, settings: FitterSettings, model: bytes) -> None:
+        self.progress = 0.0
+        """The share of the present job that is done."""
+        self._unsent = [msgspec.json.encode(settings), model]
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            try:
+                self._process = subprocess.Popen(  # noqa: S603 - this module
+                    [sys.executable, "-P", "-m", __name__, str(theirs.fileno())],
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    pass_fds=[theirs.fileno()],
+                    env=worker_environment(),
+                    # Ctrl-C is for the device. A new session would get a CPU share of its own (autogroup).
+                    process_group=0,
+                )
+            except OSError:
+                self._socket.close()
+                raise
+        lower_priority(self._process.pid)
+        # On a busy machine, even ending takes this process long, so the device never waits for that.
+        threading.Thread(target=self._process.wait, name="fitter's end", daemon=True).start()
+
+    def do(self, job: Job) -> Reply:
+        """Return the last reply to a job."""
+        self.progress = 0.0
+        messages, self._unsent = [*self._unsent, msgspec.json.encode(job)], []
+        try:
+            with Connection(os.dup(self._socket.fileno())) as connection:
+                for message in messages:
+                    connection.send_bytes(message)
+                while True:
+                    reply = msgspec.json.decode(connection.recv_bytes(), type=Reply)
+                    if reply.result is not None or reply.refused:
+                        return reply
+                    self.progress = reply.progress
+        except (EOFError, OSError):
+            return Reply(refused="its process for fitting has ended, perhaps for lack of memory")
+
+    def kill(self) -> None:
+        """End the process, and let `do` return."""
+        self._process.kill()
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """End the process for good. No job may be in progress."""
+        self.kill()
+        self._socket.close()
+
+
+def lower_priority(pid: int) -> None:
+    """Let a process yield its CPU and its memory to all others, as far as the system allows."""
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, pid, NICE)
+    with suppress(OSError):
+        os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
+    with suppress(OSError):
+        Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE), encoding="ascii")
+
+
+def _serve(device: Connection) -> None:
+    """Do the device's jobs. Raises EOFError when it has closed the connection."""
+
+    def send(reply: Reply) -> None:
+        device.send_bytes(msgspec.json.encode(reply))
+
+    settings = msgspec.json.decode(device.recv_bytes(), type=FitterSettings)
+    model, fitter = device.recv_bytes(), None
+    while True:
+        job: Job = msgspec.json.decode(device.recv_bytes(), type=Job)
+        try:
+            fitter = fitter or Fitter(settings, model, lambda done: send(Reply(progress=done)))
+            send(Reply(result=fitter.do(job)))
+        except (ValueError, ModelUnusable, InferenceError) as error:
+            send(Reply(refused=f"the model cannot be refitted there: {error!s:.300}"))
+
+
+if __name__ == "__main__":
+    with suppress(EOFError, ConnectionError):
+        _serve(Connection(int(sys.argv[1])))

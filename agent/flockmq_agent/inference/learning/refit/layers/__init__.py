@@ -1,0 +1,1 @@
+"""Finds and rewrites the last linear layer in TFLite and ONNX files."""
