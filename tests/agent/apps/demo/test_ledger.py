@@ -301,3 +301,15 @@ def test_old_events_are_removed_but_stay_counted():
     assert ledger.published_ns("a/299") == 299 * S
     assert counts(ledger) == (300, 300, 300, 0, 0)
     assert ledger.expired(299 * S) == 240
+
+
+def test_latencies_after_a_new_link_count_apart_from_the_steady_ones():
+    ledger = make_ledger()
+    link(ledger, "a", "b", 10 * S)
+    for at_s, takes_ms in ((5, 2), (11, 90), (20, 4)):
+        publish(ledger, f"a/{at_s}", at_s * S)
+        deliver(ledger, f"a/{at_s}", at_s * S + takes_ms * MS, "c")
+    ledger.finish(30 * S)
+    assert (ledger.steady.count, ledger.steady.max_ns) == (2, 4 * MS)
+    assert (ledger.catching_up.count, ledger.catching_up.max_ns) == (1, 90 * MS)
+    assert ledger.latency.count == 3

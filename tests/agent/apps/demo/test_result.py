@@ -92,7 +92,11 @@ def test_result_has_all_figures(recorder, outcome):
         "cpu_percent": {"a": 10.0, "b": 11.1},
         "first_forecast_s": 4.0,
     }
-    assert set(latency) == {"obstacle_to_state", "capture_to_decision"}
+    assert set(latency) == {
+        "obstacle_to_state",
+        "obstacle_to_state_catching_up",
+        "capture_to_decision",
+    }
     assert latency["obstacle_to_state"]["p99"] == pytest.approx(4, rel=0.01)
     assert latency["capture_to_decision"]["p50"] == pytest.approx(2, rel=0.01)
 

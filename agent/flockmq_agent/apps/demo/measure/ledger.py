@@ -10,6 +10,8 @@ delivery), or when the device rebuilt its state (`rebuild`). The figures are def
     healed       the time when every device, in its life at the end of a fault, had all events acknowledged before
                  that end, or the events it lacked had expired; a device's own events are excluded, since it knows them
     latency      time from publishing to arrival as news, for devices that were connected throughout; otherwise `late`
+    catching up  the latencies of events that were under way within CATCH_UP_NS after a fault began or ended, or a link
+                 went up or down; all others are `steady`
 
 The records of one device arrive in order, but records of different devices do not. So figures that involve several
 devices are evaluated LAG_NS later. Times are monotonic nanoseconds, and an event's key is never reused. Events are
@@ -30,6 +32,10 @@ __all__ = ["EventLedger", "FaultRecord"]
 
 LAG_NS: Final = 2_000_000_000
 """Evaluation delay. Records are read every 20 ms, but a device that is starved of CPU may report a second late."""
+CATCH_UP_NS: Final = 3_000_000_000
+"""How long a fault or a new link keeps devices busy with starts, handshakes and backlogs. An estimate."""
+DISTURBANCES_MAX: Final = 256
+"""Remembered faults and changes of links; far more than happen within LAG_NS and CATCH_UP_NS."""
 FORGET_NS: Final = 30_000_000_000
 """How long an event is kept after its expiry: longer than any fault of the demo."""
 
@@ -78,6 +84,9 @@ class EventLedger:
         self.links = LinkTracker()
         self.faults: list[FaultRecord] = []
         self.latency = PercentileHistogram()
+        self.steady = PercentileHistogram()
+        self.catching_up = PercentileHistogram()
+        self._disturbed_ns: deque[int] = deque(maxlen=DISTURBANCES_MAX)
         self.late = PercentileHistogram()
         self.published = self.delivered = self.duplicated = self.rebuilt = 0
         self._devices = devices
@@ -93,6 +102,7 @@ class EventLedger:
     def link_changed(self, device: str, peer: str, at_ns: int, *, up: bool) -> None:
         """Record that one end of a link went up or down."""
         self.links.changed(device, peer, at_ns, up=up)
+        self._disturbed_ns.append(at_ns)
         for fault in self.faults:
             fault.window.update(self.links)
 
@@ -136,6 +146,7 @@ class EventLedger:
                 self._lives[device] += 1
         fault.lives = dict(self._lives)
         fault.window.end_ns = at_ns
+        self._disturbed_ns.append(at_ns)
         fault.window.update(self.links)
 
     # Results.
@@ -198,6 +209,7 @@ class EventLedger:
     def _add_fault(self, kind: str, group: frozenset[str], at_ns: int) -> FaultRecord:
         fault = FaultRecord(kind, Separation(group, at_ns))
         self.faults.append(fault)
+        self._disturbed_ns.append(at_ns)
         return fault
 
     def _judge(self, key: str, device: str, applied_ns: int) -> None:
@@ -210,6 +222,10 @@ class EventLedger:
             for window in windows
         )
         (self.late if apart else self.latency).add(applied_ns - event.published_ns)
+        if not apart:
+            since_ns = event.published_ns - CATCH_UP_NS
+            is_disturbed = any(since_ns < each <= applied_ns for each in self._disturbed_ns)
+            (self.catching_up if is_disturbed else self.steady).add(applied_ns - event.published_ns)
 
     def _healed_ns(self, fault: FaultRecord, before_ns: int) -> int | None:
         """Return when a fault was healed; None if not yet. All records up to `before_ns` have been read."""

@@ -52,6 +52,10 @@ def build(devices: tuple[str, ...], recorder: Recorder, outcome: RunOutcome) -> 
     """Build the final result."""
     ledger = recorder.ledger
     first_ns = recorder.first_forecast_ns
+    phases = {
+        "obstacle_to_state_steady": ledger.steady,
+        "obstacle_to_state_catching_up": ledger.catching_up,
+    }
     return {
         "devices": len(recorder.ready),
         "seconds": round((outcome.ended_ns - outcome.began_ns) / 1e9, 1),
@@ -67,6 +71,12 @@ def build(devices: tuple[str, ...], recorder: Recorder, outcome: RunOutcome) -> 
         "latency_ms": {
             "obstacle_to_state": _percentiles(ledger.latency.percentile_ms),
             "capture_to_decision": _percentiles(recorder.decided.percentile_ms),
+            # A short run may have no steady phase.
+            **{
+                name: _percentiles(each.percentile_ms)
+                for name, each in phases.items()
+                if each.count
+            },
         },
         "late": {"count": ledger.late.count, "max_ms": _round(ledger.late.max_ns / 1e6)},
         "faults": _faults(ledger, outcome.began_ns),
@@ -109,6 +119,8 @@ def format_interrupted(result: Result) -> str:
 _LATENCIES: Final = {
     "obstacle_to_state": "object to state",
     "capture_to_decision": "capture to result",
+    "obstacle_to_state_steady": "object to state, away from faults",
+    "obstacle_to_state_catching_up": "object to state, while catching up",
 }
 """Display text for the latency keys of the JSON result."""
 
