@@ -442,6 +442,7 @@ def test_backlog_that_a_relay_fetches_in_parts_does_not_flood_a_hub():
     assert network.devices["c"].running._state.counters["duplicates"] < len(backlog) // 10
 
 
+@pytest.mark.interpreted
 def test_neighbour_that_announces_but_never_answers_does_not_hold_a_gap(monkeypatch):
     network = Network("abcd", graphs.line("abdca"))
     network.run(2_000)
