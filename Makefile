@@ -14,7 +14,7 @@ PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist works
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
-BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle memory watched durability backlog outage moving mosquitto clients broker mqtt5 amqtt tags attacks infer models together placement sites results learn
+BENCHMARKS := loop robot walkers reading rules chain fleet overhead heal slow idle memory watched durability backlog outage moving mosquitto clients broker mqtt5 amqtt tags attacks infer models together placement sites results learn
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE

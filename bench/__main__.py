@@ -60,6 +60,7 @@ NAMES: Final = (
     "backbone",
     "walkers",
     "loop",
+    "robot",
     "radio",
     "warehouse",
     "board",

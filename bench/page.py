@@ -1,8 +1,9 @@
 """Updates `docs/benchmarks.md`, and lists the missed targets: `python -m bench.page chain.json fleet.json ...`.
 
 Takes what benchmarks print with `--json`. A row of the page that starts with a benchmark and one of its ratios gets the
-value, the version of flockmq and the machine's load. A table whose heading names a benchmark and its systems gets the
-figures that its rows name. Everything else stays as it is. A run with problems changes nothing.
+value, the version of flockmq, the machine's load and the time of its reference loop. A table whose heading names a
+benchmark and its systems gets the figures that its rows name. Everything else stays as it is. A run with problems
+changes nothing.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ PAGE: Final = Path(__file__).parent.parent / "docs" / "benchmarks.md"
 
 def _taken(result: dict[str, Any]) -> str:
     machine = result["machine"]
-    return f"{machine['flockmq']}, load {machine['load_before']:.1f}"
+    return f"{machine['flockmq']}, load {machine['load_before']:.1f}, loop {machine['million_rounds_ms']:.0f} ms"
 
 
 def _updated_paragraph(paragraph: str, result: dict[str, Any]) -> str:

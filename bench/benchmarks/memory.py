@@ -5,6 +5,8 @@ the libraries of a device, a second one runs the model, and neither does anythin
 case, since a damaged model may crash the process that runs it. The figure covers all processes, and counts each page
 once.
 
+The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted.
+
 Of the device's private memory, Python with numpy takes 14 MB, other imports 18 MB, and the fork server and the worker
 12 MB more. Most of those 12 MB are copy-on-write pages of Python and numpy, which both sides write to because Python
 keeps reference counts in them.
@@ -13,17 +15,17 @@ keeps reference counts in them.
 from __future__ import annotations
 
 import asyncio
-import subprocess
 import sys
 from typing import TYPE_CHECKING, Final
 
 import aiomqtt
 
 from bench.common.memory import Memory, memory_of
-from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq_agent.apps.demo.measure.procfs import family
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
 
 __all__ = ["run"]
 
+_FLOCKMQ: Final = (sys.executable, "-P", "-m", "flockmq")
 RESULT_S: Final = 60.0
 SETTLE_S: Final = 5.0
 _CONFIG: Final = """\
@@ -53,7 +56,25 @@ _MODEL: Final = """
 name = "occupancy"
 features = "flockmq.examples.occupancy_features:make"
 directory = "{folder}/models"
-unsigned = true
+"""
+_TLS: Final = """
+[tls]
+identity = "{fleet}/identity-{name}"
+host = "127.0.0.1"
+port = {tls_port}
+"""
+_NEIGHBOUR: Final = 'device = "lot-2"\nsite = "town"\n[broker]\nport = 0\n'
+_COMPLETE: Final = """
+[amqtt]
+port = 0
+
+[http]
+port = 0
+
+[[neighbour]]
+name = "lot-2"
+host = "127.0.0.1"
+port = {tls_port}
 """
 _LIBRARIES: Final = """\
 import os
@@ -83,39 +104,62 @@ while True:
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure a device without a model, one with it, and the bare programs."""
+    """Measure a device without a model, one with it, a complete one, and the bare programs."""
     del only  # one system
     result = BenchResult("memory")
     found: dict[str, Memory] = {}
     async with Processes(timed=False) as processes:
         settle_s = 0.0 if quick else SETTLE_S
         for name, config in in_parts(
-            (("device", _CONFIG), ("device with a model", _CONFIG + _MODEL))
+            (("device", _CONFIG), ("device with a model", _CONFIG + _MODEL + "unsigned = true\n"))
         ):
             found[name] = await _measure_device(processes, config, settle_s)
             await processes.clear()
+        found["complete device"] = await _measure_complete(processes, settle_s)
+        await processes.clear()
         found["bare programs"] = await _measure_bare(processes)
     for name, memory in found.items():
         result.add(name, all_mb=memory.all_mb, own_mb=memory.own_mb, files_mb=memory.files_mb)
     result.ratios["model_mb"] = found["device with a model"].all_mb
+    result.ratios["complete_mb"] = found["complete device"].all_mb
     return result
 
 
-async def _measure_device(processes: Processes, config: str, settle_s: float) -> Memory:
+async def _measure_complete(processes: Processes, settle_s: float) -> Memory:
+    fleet, ports = processes.directory("fleet"), (free_port(), free_port())
+    make_fleet(fleet, "town", ["lot-1", "lot-2"])
+    path = processes.directory("neighbour") / "device.toml"
+    path.write_text(_NEIGHBOUR + _TLS.format(fleet=fleet, name="lot-2", tls_port=ports[1]))
+    await processes.start_program("lot-2", [*_FLOCKMQ, "run", "--config", str(path)], ports[1])
+    config = (
+        _CONFIG
+        + _MODEL
+        + _TLS.format(fleet=fleet, name="lot-1", tls_port=ports[0])
+        + _COMPLETE.format(tls_port=ports[1])
+    )
+    as_operator = (
+        "--host",
+        "127.0.0.1",
+        "-p",
+        str(ports[0]),
+        "--identity",
+        str(identity_of(fleet, DESK)),
+    )
+    return await _measure_device(processes, config, settle_s, as_operator)
+
+
+async def _measure_device(
+    processes: Processes, config: str, settle_s: float, as_operator: tuple[str, ...] = ()
+) -> Memory:
     """Start a device, and measure it once its model runs, if it has one."""
     port, folder = free_port(), processes.directory("device")
     _pack_model(folder / "models" / "occupancy-1")
     path = folder / "device.toml"
     path.write_text(config.format(folder=folder, port=port))
-    flockmq = [sys.executable, "-P", "-m", "flockmq"]
-    pid = await processes.start_program("lot-1", [*flockmq, "run", "--config", str(path)], port)
+    pid = await processes.start_program("lot-1", [*_FLOCKMQ, "run", "--config", str(path)], port)
     if _MODEL in config:
-        publish = ("model", "publish", str(folder / "models" / "occupancy-1"), "-p", str(port))
-        publisher = await asyncio.create_subprocess_exec(
-            *flockmq, *publish, stdout=subprocess.DEVNULL
-        )
-        if await publisher.wait():
-            raise BenchFailed("the model cannot be published")
+        package = str(folder / "models" / "occupancy-1")
+        await run_flockmq("model", "publish", package, *(as_operator or ("-p", str(port))))
         await _wait_for_result(port)
     await asyncio.sleep(settle_s)
     return memory_of(family({pid})[pid])

@@ -6,6 +6,7 @@
 
 Payloads have 120 to 130 bytes. A device is `flockmq run` with default settings, so it syncs its disk before it
 acknowledges; put the directory for temporary files on a real disk. Mosquitto has no persistence and no queue limits.
+So `one_client` also has the peers that write each message to the disk. Some rows measure amqtt's port beside the own.
 Each row has brokers of its own, whose windows alternate, and figures are medians over the windows. Lost, duplicated and
 reordered messages fail the run.
 
@@ -19,7 +20,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bench.brokers.default_brokers import Setup, start_brokers
+from bench.brokers.default_brokers import AMQTT_PORT, SYNCING_PEERS, Setup, start_brokers
 from bench.brokers.workloads import c_clients, client_pairs, paho, raw_client
 from bench.common.figures import median
 from bench.common.processes import BenchFailed, Processes
@@ -36,7 +37,7 @@ __all__ = ["SUITES", "run"]
 
 WINDOWS: Final = 5
 QUICK_MESSAGES: Final = 200
-_FEWER: Final = {"amqtt": 20}
+_FEWER: Final = {"amqtt": 20, "mosquitto_saving": 4, "nats_syncing": 8}
 """Factor by which a slow broker gets fewer messages, so that its windows are no longer than the others'."""
 
 
@@ -51,20 +52,23 @@ class Row(NamedTuple):
 
 
 _THREE: Final = Setup(length=3)
+_BOTH_PORTS: Final = ("flockmq", AMQTT_PORT, "mosquitto")
 _ALL: Final = ("flockmq", "mosquitto", "amqtt", "flockmq, compiled")
 _MQTT5: Final = partial(raw_client, mqtt5=True)
 SUITES: Final = {
     "mosquitto": {
-        "one_client": Row(partial(client_pairs, publishers=1), 20_000),
-        "hundred_clients": Row(partial(client_pairs, publishers=100), 50_000),
+        "one_client": Row(
+            partial(client_pairs, publishers=1), 20_000, systems=(*_BOTH_PORTS, *SYNCING_PEERS)
+        ),
+        "hundred_clients": Row(partial(client_pairs, publishers=100), 50_000, systems=_BOTH_PORTS),
         "hundred_clients_unsynced": Row(
             partial(client_pairs, publishers=100), 50_000, Setup(durability="process")
         ),
     },
     "clients": {
-        "one_p50": Row(partial(paho, rate=200), 300),
+        "one_p50": Row(partial(paho, rate=200), 300, systems=_BOTH_PORTS),
         "row_p50": Row(partial(paho, rate=200), 300, _THREE),
-        "one_paho": Row(paho, 3_000),
+        "one_paho": Row(paho, 3_000, systems=_BOTH_PORTS),
         "row_paho": Row(paho, 3_000, _THREE),
         "row_paho_250": Row(partial(paho, unacknowledged_max=250), 3_000, _THREE),
         "one_websocket": Row(
@@ -139,6 +143,12 @@ async def _alternate(
 def _report(result: BenchResult, title: str, measured: dict[str, dict[str, float]]) -> None:
     for name, figures in measured.items():
         result.add(name, **{f"{title}_{key}": value for key, value in figures.items()})
-        if "flockmq" in measured and not name.startswith("flockmq"):
-            key = next(iter(figures))
-            result.ratios[f"{title}_vs_{name}"] = measured["flockmq"][key] / figures[key]
+    first = {name: next(iter(figures.values())) for name, figures in measured.items()}
+    peers = {name: value for name, value in first.items() if not name.startswith("flockmq")}
+    if syncing := [peers[name] for name in SYNCING_PEERS if name in peers]:
+        peers["best_syncing"] = max(syncing)
+    for name, row in (("flockmq", title), (AMQTT_PORT, f"{title}_at_amqtt")):
+        if name in first:
+            result.ratios |= {
+                f"{row}_vs_{peer}": first[name] / value for peer, value in peers.items()
+            }

@@ -2,11 +2,16 @@
 
 Mosquitto gets unlimited queues, because by default it drops what a subscriber has not read after 1,000 messages. It
 keeps Nagle's algorithm, its default, without which it carries a third less.
+
+Two peers write each message to the disk, as a device does: NATS 2.10 or later with `sync_interval: always`, through its
+MQTT port, and a Mosquitto that saves after each change. The latter acknowledges before it has saved.
 """
 
 from __future__ import annotations
 
 import asyncio
+import getpass
+import re
 import sys
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -14,13 +19,31 @@ import aiomqtt
 
 from bench.brokers.brokers import start_mosquitto
 from bench.common.compiled import missing
+from bench.common.machine import version_of
 from bench.common.processes import BenchFailed, Processes, free_port, program
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-__all__ = ["Ends", "Setup", "start_brokers", "wait_until_joined"]
+__all__ = ["AMQTT_PORT", "SYNCING_PEERS", "Ends", "Setup", "start_brokers", "wait_until_joined"]
 
+AMQTT_PORT: Final = "flockmq at amqtt's port"
+SYNCING_PEERS: Final = ("mosquitto_saving", "nats_syncing")
+
+_SAVING: Final = """\
+user {user}
+persistence true
+persistence_location {folder}/
+autosave_interval 1
+autosave_on_changes true
+"""
+_NATS: Final = """\
+server_name: bench
+listen: 127.0.0.1:{own_port}
+jetstream {{ store_dir: "{folder}", sync_interval: always }}
+mqtt {{ listen: 127.0.0.1:{port} }}
+"""
+_AMQTT: Final = "[amqtt]\nport = {port}\n"
 _WEBSOCKET: Final = "listener {port} 127.0.0.1\nprotocol websockets\n"
 _BRIDGE: Final = "connection {name}\naddress 127.0.0.1:{to}\ntopic # out 1\n"
 _DEVICE: Final = """\
@@ -58,18 +81,18 @@ class Setup(NamedTuple):
 async def start_brokers(processes: Processes, system: str, setup: Setup) -> Ends | str:
     """Start a system's brokers and return their ends, or return why it cannot take part."""
     match system:
-        case "mosquitto":
-            return (
-                await _mosquitto(processes, setup)
-                if program(system)
-                else "mosquitto is not installed"
-            )
+        case "mosquitto" | "mosquitto_saving":
+            if not program("mosquitto"):
+                return "mosquitto is not installed"
+            return await _mosquitto(processes, setup, saves=system != "mosquitto")
+        case "nats_syncing":
+            return await _nats(processes)
         case "amqtt":
             port = (await processes.start_role(system, "bench.brokers.brokers:AmqttBroker")).opened
             return Ends(port, port, 0, 0)
         case "flockmq, compiled":
             return missing() or await _flockmq(processes, setup, compiled=True)
-    return await _flockmq(processes, setup)
+    return await _flockmq(processes, setup, at_amqtt=system == AMQTT_PORT)
 
 
 async def _row(length: int, start: Callable[[str, int, int, int], Awaitable[None]]) -> Ends:
@@ -104,21 +127,47 @@ async def wait_until_joined(near: int, far: int) -> None:
         raise BenchFailed(f"nothing passes the row after {PROBE_S:g} s") from None
 
 
-async def _mosquitto(processes: Processes, setup: Setup) -> Ends:
+async def _mosquitto(processes: Processes, setup: Setup, *, saves: bool) -> Ends:
     async def start(name: str, port: int, websocket_port: int, to: int) -> None:
-        more = _WEBSOCKET.format(port=websocket_port) if setup.has_websocket else ""
+        more = (
+            _SAVING.format(user=getpass.getuser(), folder=processes.directory("saved"))
+            if saves
+            else ""
+        )
+        more += _WEBSOCKET.format(port=websocket_port) if setup.has_websocket else ""
         more += _BRIDGE.format(name=name, to=to) if to else ""
         await start_mosquitto(processes, port, no_delay=False, more=more)
 
     return await _row(setup.length, start)
 
 
-async def _flockmq(processes: Processes, setup: Setup, *, compiled: bool = False) -> Ends:
+async def _nats(processes: Processes) -> Ends | str:
+    path, version = program("nats-server"), version_of("nats-server")
+    if path is None or [int(each) for each in re.findall(r"\d+", version)[:2]] < [2, 10]:
+        return f"needs nats-server 2.10 or later; found: {version}"
+
+    async def start(name: str, port: int, _websocket_port: int, _to: int) -> None:
+        folder = processes.directory(f"nats-{name}")
+        (folder / "nats.conf").write_text(
+            _NATS.format(own_port=free_port(), folder=folder, port=port)
+        )
+        await processes.start_program("nats", [path, "-c", str(folder / "nats.conf")], port)
+
+    return await _row(1, start)
+
+
+async def _flockmq(
+    processes: Processes, setup: Setup, *, compiled: bool = False, at_amqtt: bool = False
+) -> Ends:
     async def start(name: str, port: int, websocket_port: int, to: int) -> None:
         config = processes.directory(f"flockmq-{name}") / "device.toml"
         text = _DEVICE.format(
-            name=name, port=port, websocket_port=websocket_port, durability=setup.durability
+            name=name,
+            port=0 if at_amqtt else port,
+            websocket_port=websocket_port,
+            durability=setup.durability,
         )
+        text += _AMQTT.format(port=port) if at_amqtt else ""
         before = _NAMES[_NAMES.index(name) - 1]
         config.write_text(text + (_NEIGHBOUR.format(name=before, to=to) if to else ""))
         command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]

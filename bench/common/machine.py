@@ -1,7 +1,7 @@
 """Describes the machine of a measurement. Facts that cannot be found are left out.
 
 Virtual machines of the same type differ by a factor of two from hour to hour with the load of their host, so the speed
-of Python is measured too.
+of Python is measured too, as the time of a reference loop with a million empty rounds.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 from bench.common.processes import program
 from flockmq.version import VERSION
 
-__all__ = ["facts"]
+__all__ = ["facts", "version_of"]
 
 _PACKAGES: Final = ("uvloop", "msgspec", "paho-mqtt", "aiomqtt", "eclipse-zenoh", "nats-py")
 _PROGRAMS: Final = {"mosquitto": ("-h",), "nats-server": ("-v",)}
@@ -40,8 +40,8 @@ def facts() -> dict[str, float | int | str | bool | None]:
             found[package] = version(package)
         except PackageNotFoundError:
             found[package] = "not installed"
-    for name, arguments in _PROGRAMS.items():
-        found[name] = _version(name, arguments)
+    for name in _PROGRAMS:
+        found[name] = version_of(name)
     return found
 
 
@@ -54,12 +54,13 @@ def _cpu_model() -> str:
     return names[0] if names else platform.machine()
 
 
-def _version(name: str, arguments: tuple[str, ...]) -> str:
+def version_of(name: str) -> str:
+    """Return the version of Mosquitto or nats-server, or that it is not installed."""
     path = program(name)
     if path is None:
         return "not installed"
     shown = subprocess.run(
-        [path, *arguments], capture_output=True, text=True, check=False, timeout=10
+        [path, *_PROGRAMS[name]], capture_output=True, text=True, check=False, timeout=10
     )
     words = (shown.stdout or shown.stderr).splitlines()
     return words[0].rpartition(" ")[2] if words else "installed"

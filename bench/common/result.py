@@ -72,7 +72,12 @@ def show(result: BenchResult, console: Console) -> None:
     if len(columns) > len(rows):
         rows, columns = columns, rows
         cells = {(figure, name): text for (name, figure), text in cells.items()}
-    parts: list[RenderableType] = [Text(result.name)]
+    machine = result.machine
+    parts: list[RenderableType] = [
+        Text(
+            f"{result.name} (load {machine['load_before']}, reference loop {machine['million_rounds_ms']} ms)"
+        )
+    ]
     for start in range(0, len(columns), COLUMNS_MAX):
         table, shown = Table(), columns[start : start + COLUMNS_MAX]
         table.add_column("", overflow="fold")

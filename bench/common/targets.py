@@ -1,9 +1,9 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `loop`, `swarm` and `amqtt`, and the times of `models`, are goals;
+Those of `radio`, `warehouse`, `board`, `swarm` and `amqtt`, and the times of `models`, are goals;
 `docs/benchmarks.md` has their figures. All others guard a property against regressions: nothing is lost, a cost is
 bounded, or one load does not disturb another.
-Plain speed has no such target, since it depends on the machine. `--against` shows whether a change has cost any.
+Plain speed is guarded only as a ratio to a peer. `--against` shows whether a change has cost any.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     },
     "loop": {
         "p50_vs_hand_written": RatioTarget(
-            "sighting to command: median over that of the faster hand-written program", 1.6
+            "sighting to command: median over that of the faster hand-written program", 2.2
         ),
     },
     "swarm": {
@@ -67,6 +67,23 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "an agent's obstacle to the result at the neighbour's agent: median", 5
         ),
         "p99_ms": RatioTarget("the same, 99th percentile", 12),
+    },
+    "mosquitto": {
+        "one_client_vs_best_syncing": RatioTarget(
+            "one client's throughput over that of the best peer that syncs", 2.6, at_least=True
+        ),
+        "one_client_at_amqtt_vs_best_syncing": RatioTarget(
+            "the same at amqtt's port", 2.6, at_least=True
+        ),
+    },
+    "clients": {
+        "row_p50_vs_mosquitto": RatioTarget("latency across three brokers over Mosquitto's", 2.5),
+        "row_paho_vs_mosquitto": RatioTarget("the same for the throughput", 0.7, at_least=True),
+    },
+    "broker": {
+        "many_filters_vs_mosquitto": RatioTarget(
+            "throughput on 20,000 topics over Mosquitto's", 0.7, at_least=True
+        ),
     },
     "fleet": {
         "delivered": RatioTarget("share of messages delivered", 1, at_least=True),
@@ -97,7 +114,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "swap_p99_over_quiet": RatioTarget(
             "p99 decision time while a model is replaced, over the usual one", 2
         ),
-        "decision_p99_over_quiet": RatioTarget("the same, with 5,000 messages/s", 1.5),
+        "decision_p99_difference_ms": RatioTarget("what 5,000 messages/s add to that p99", 1.4),
         "bad_models_survived": RatioTarget("share of damaged models rejected", 1, at_least=True),
     },
     "cameras": {

@@ -43,5 +43,15 @@ def test_files_count_as_files(tmp_path):
 async def test_device_and_bare_programs_are_measured():
     found = (await memory.run(quick=True)).json()
     assert found["problems"] == []
-    assert set(found["systems"]) == {"device", "device with a model", "bare programs"}
-    assert found["ratios"]["model_mb"] > found["systems"]["device"]["all_mb"] > 0
+    assert set(found["systems"]) == {
+        "device",
+        "device with a model",
+        "complete device",
+        "bare programs",
+    }
+    assert (
+        found["ratios"]["complete_mb"]
+        > found["ratios"]["model_mb"]
+        > found["systems"]["device"]["all_mb"]
+        > 0
+    )

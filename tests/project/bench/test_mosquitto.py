@@ -28,5 +28,10 @@ async def test_each_row_compares_both_brokers(suite):
     assert set(found["ratios"]) >= {
         *(f"{row}_vs_mosquitto" for row in mosquitto.SUITES[suite]),
         *(["qos0_vs_amqtt"] if suite == "broker" else []),
+        *(
+            ["one_client_vs_best_syncing", "one_client_at_amqtt_vs_best_syncing"]
+            if suite == "mosquitto"
+            else []
+        ),
     }
     assert all(ratio > 0 for ratio in found["ratios"].values())

@@ -21,7 +21,7 @@ TABLE = "| `heal`, taken with 0.1.0 | a | b |\n|---|---:|---:|\n| `p50_ms`: medi
 @pytest.fixture
 def update(tmp_path, monkeypatch):
     def update(ratios, problems=(), systems=None, old=OLD):
-        machine = {"flockmq": "0.7.0", "load_before": 0.21}
+        machine = {"flockmq": "0.7.0", "load_before": 0.21, "million_rounds_ms": 9.2}
         result = {"name": "heal", "machine": machine, "ratios": ratios, "problems": problems}
         (tmp_path / "heal.json").write_text(json.dumps(result | {"systems": systems}))
         (tmp_path / "failed.json").touch()
@@ -37,15 +37,15 @@ def update(tmp_path, monkeypatch):
 def test_results_replace_their_own_rows_only(update):
     assert update({"converged_ms": 2_000.0, "other": 1.25}).splitlines() == [
         "Before.",
-        "| heal `converged_ms` | time | 2,000 | 0.7.0, load 0.2 | at most 1,000: missed |",
-        "| heal `other` | without a target | 1.25 | 0.7.0, load 0.2 |",
+        "| heal `converged_ms` | time | 2,000 | 0.7.0, load 0.2, loop 9 ms | at most 1,000: missed |",
+        "| heal `other` | without a target | 1.25 | 0.7.0, load 0.2, loop 9 ms |",
         OLD.splitlines()[-1],
     ]
 
 
 def test_table_of_systems_is_filled_in_as_a_whole_or_not_at_all(update):
     systems = {"b": {"p50_ms": 7.5}, "a": {}}
-    new = TABLE.replace("0.1.0", "0.7.0, load 0.2").replace("1 | 2", "- | 7.5")
+    new = TABLE.replace("0.1.0", "0.7.0, load 0.2, loop 9 ms").replace("1 | 2", "- | 7.5")
     assert update({}, systems=systems, old=TABLE) == new
     assert update({}, systems={"b": systems["b"]}, old=TABLE) == TABLE
     by_hand = TABLE.replace("`p50_ms`: ", "")
