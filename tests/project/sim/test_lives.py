@@ -209,6 +209,24 @@ def test_judge_finds_planted_bugs_of_operations(fault, plant, act, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("history")
+def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_replica():
+    async def story(fleet):
+        for code in fleet.releases:
+            await fleet.add(f"d{len(fleet.boards)}", code, is_leaf=False).start()
+        step, (new, old) = Step(fleet, 1, "act"), fleet.boards
+        for operation in step._add, step._add, step._insert, step._erase, *[step._insert] * 3:
+            await operation(new)
+        await write_on_an_empty_disk(fleet, step, new)
+        await fleet.wait(15)
+        assert old.read(lambda device: device.world.snapshot().counts) == {"stock-0": -3}
+        assert not [each for each in Judge(fleet).findings() if each.key.kind in {"count", "set"}]
+
+    run_fleet(story, 1, [release(PRESENT), release("0.7.0")], tags="mac")
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [8, 78, *range(10, 20)])
 def test_all_agree_after_a_life(seed):
     run("sim", "--lives", "--seed", seed, "--no-shrink")

@@ -58,7 +58,9 @@ class OrSet(msgspec.Struct, frozen=True):
         for element in {**self.elements, **other.elements}:
             mine = self.elements.get(element, frozenset())
             theirs = other.elements.get(element, frozenset())
-            dots = (mine & theirs) | other.unseen(mine) | self.unseen(theirs)
+            dots = mine  # the usual case, since successive replicas differ in few elements
+            if mine != theirs:
+                dots = (mine & theirs) | other.unseen(mine) | self.unseen(theirs)
             if dots:
                 elements[element] = dots
         context = dict(self.context)

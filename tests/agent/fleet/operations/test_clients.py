@@ -8,6 +8,7 @@ import pytest
 
 import flockmq
 from flockmq_agent.device import Device
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.ports import free_ports
 from tests.support.power import Disk, FullDisk
 from tests.support.waiting import until
@@ -130,3 +131,23 @@ async def test_script_leaves_its_operations_with_the_device_and_status_shows_the
     ):
         assert line in printed
     assert "done" not in printed
+
+
+@pytest.mark.slow
+async def test_script_with_an_identity_operates_under_its_own_name(tmp_path):
+    identities = FleetIdentities(tmp_path / "fleet")
+
+    def script(port):
+        with flockmq.connect(
+            f"127.0.0.1:{port}", identity=identities.join("desk"), timeout=60
+        ) as fleet:
+            fleet.report_obstacle("b", "rock", 3, 1)
+            with pytest.raises(ValueError, match="reported by r1"):
+                fleet.remove_obstacle("a")
+
+    tls = {"identity": str(identities.join("r1")), "host": "127.0.0.1", "port": 0}
+    async with device_at(tmp_path / "state", tls=tls, discovery={"mdns": False}) as device:
+        await device.report_obstacle("a", "rock", 1, 1)
+        await asyncio.to_thread(script, device.node.link_port)
+        obstacles = device.world.snapshot().obstacles.values()
+        assert [each.event.reported_by for each in obstacles] == ["r1", "desk"]

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.messages import Obstacle
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.results import InputRefused
@@ -20,7 +21,7 @@ from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
 from tests.agent.world.floor_messages import HALL, layout, pose, scan, thing
-from tests.agent.world.world_inputs import SITE, S, measurement
+from tests.agent.world.world_inputs import SITE, WALL_MS, S, clock, delivered, measurement
 
 START_NS = 100 * S
 ZONE = "floor/hall/zones.press"
@@ -50,6 +51,16 @@ def test_nearest_objects_are_relative_predicted_and_padded():
     assert values(near, world, 0.5) == [3, 0, -2, 0, 1, 0, 3.5, 0, 0, 1, 0, 0, 0, 0, 0]
     polar = {"nearest": 1, "of": ["distance", "bearing", "error", "age"]}
     assert values(polar, world, 0.5) == [1, 0, 0.2, 0.5]
+
+
+def test_obstacle_that_was_reported_once_is_no_old_evidence():
+    event = Obstacle("rock", "present", "", 0, 1, WALL_MS, 60_000, x_m=3, y_m=4, frame="hall")
+    rock = delivered("a", clock(0), f"flock/v1/{SITE}/obstacle/a/rock", event, made_ns=START_NS)
+    fields = fields_at(
+        {"nearest": 1, "of": "distance"}, world_of(layout("robot", (0, 0, 0)), rock), 59
+    )
+    assert list(fields.inputs()["x"]) == [5]
+    assert fields.state_age_ns() == 0
 
 
 def test_own_pose_is_used_before_it_is_reported():
