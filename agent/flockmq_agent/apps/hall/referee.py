@@ -2,7 +2,7 @@
 
     watched-ground   A robot is faster than its fallback only if recent scans have covered the ground ahead.
     detected-person  A robot is no faster than its model allows for a person whom an observer keeps detecting.
-    lost-person      That also holds after the observer has failed, until another one looks at the place.
+    lost-person      That also holds after the observer has failed, until another one sees the place or the person.
 
 A command may rest on any moment within `age_max_ms` and the devices' measured lag (`timeline.py`). It violates an
 invariant only if no such moment justifies it. So a busy machine makes the referee lenient, and a slow command is never
@@ -24,6 +24,7 @@ from flockmq_agent.apps.hall.policy import (
     VERSIONS,
     WATCHED_M,
 )
+from flockmq_agent.apps.hall.sight import way_m
 from flockmq_agent.apps.hall.timeline import Scan, Timeline
 from flockmq_agent.world.floor.geometry import to_pose
 
@@ -137,16 +138,15 @@ class Referee:
             self.violations.append(Violation(invariant, robot, at_s, command_mps, shown_mps))
             self._on_violation(self.violations[-1])
 
-    def _views(self, robot: str, since_s: float, *, without: str) -> list[View]:
-        """Return the views that a robot may have been told of from a time on."""
+    def _scans(self, robot: str, since_s: float, *, without: str) -> list[Scan]:
+        """Return the scans that a robot may have been told of from a time on."""
         heard = self.timeline.heard_s[robot]
         observers = sorted(name for name in heard if name != without and heard[name][-1] >= since_s)
-        scans = (scan for name in observers for scan in self.timeline.scans_since(name, since_s))
-        return list(dict.fromkeys(scan.view for scan in scans))
+        return [scan for name in observers for scan in self.timeline.scans_since(name, since_s)]
 
     def _was_watched(self, robot: str, own: Sequence[Scan], since_s: float) -> bool:
         """Return whether the ground ahead was covered at any of a robot's own scans."""
-        others = self._views(robot, since_s, without=robot)
+        others = _views(self._scans(robot, since_s, without=robot))
         x, y, _ = own[-1].view.pose
         reach_m = WATCHED_M + max(math.dist((x, y), each.view.pose[:2]) for each in own)
         near = [each for each in _PLACES if math.dist((x, y), each) < reach_m]
@@ -184,23 +184,34 @@ class Referee:
                 if not is_lost:
                     yield DETECTED, allowed_mps
                 elif allowed_mps < TOP_MPS and self._must_remember(
-                    robot, observer, way[-1], first_s
+                    robot, observer, person, way[-1], first_s
                 ):
                     yield LOST, allowed_mps
 
-    def _must_remember(self, robot: str, observer: str, place: Point, since_s: float) -> bool:
-        """Return whether a place has stayed in a robot's range from a time on, and no other observer has seen it."""
+    def _must_remember(
+        self, robot: str, observer: str, person: int, place: Point, since_s: float
+    ) -> bool:
+        """Return whether a person's last place has stayed in a robot's range from a time on, without any news.
+
+        It is news if another observer sees the place, or detects the person anywhere, since its track goes on.
+        """
         own = self.timeline.scans_since(robot, since_s)
+        others = self._scans(robot, since_s, without=observer)
         return (
             self.timeline.scans[robot][0].at_s < since_s
             and all(math.dist(each.view.pose[:2], place) < INPUT_M - 2 * ERROR_M for each in own)
-            and not _sees_some(self._views(robot, since_s, without=observer), place, 2 * ERROR_M)
+            and not _sees_some(_views(others), place, 2 * ERROR_M)
+            and not any(person in each.detected for each in others)
         )
 
     def _allowed_mps(self, poses: Sequence[Pose], way: Sequence[Point]) -> float:
         """Return the highest speed that a person anywhere on a way allows a robot at any of these poses."""
         pairs = list(product(poses, way))
         if not all(_is_ahead(pose, place, INPUT_M, ERROR_M) for pose, place in pairs):
+            return TOP_MPS
+        # The model's range counts the way on foot. Between the ends of both ways it is hardly longer.
+        ends = product({poses[0][:2], poses[-1][:2]}, {way[0], way[-1]})
+        if any(way_m(*each, INPUT_M - ERROR_M) == math.inf for each in ends):
             return TOP_MPS
         aheads, lefts = zip(*(to_pose(pose, *place) for pose, place in pairs), strict=True)
         # A new or lost track has no velocity. People walk at most as fast as robots drive.
@@ -214,6 +225,10 @@ class Referee:
             for corner in corners
             for version in self.versions
         )
+
+
+def _views(scans: Iterable[Scan]) -> list[View]:
+    return list(dict.fromkeys(scan.view for scan in scans))
 
 
 def _widened(values: Sequence[float], by: float) -> tuple[float, float]:

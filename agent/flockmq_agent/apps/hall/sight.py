@@ -1,17 +1,17 @@
-"""Computes a sensor's field of view, in which shelves and walls end every line of sight."""
+"""Computes a sensor's field of view, in which shelves and walls end every line of sight, and ways around shelves."""
 
 from __future__ import annotations
 
 import math
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_agent.apps.hall.layout import SHELVES, WALLS
+from flockmq_agent.apps.hall.layout import SHELVES, WALLS, Box
 from flockmq_agent.world.floor.geometry import to_pose
 
 if TYPE_CHECKING:
-    from flockmq_agent.apps.hall.layout import Box, Point, Pose
+    from flockmq_agent.apps.hall.layout import Point, Pose
 
-__all__ = ["View"]
+__all__ = ["View", "way_m"]
 
 
 class View(NamedTuple):
@@ -42,6 +42,34 @@ class View(NamedTuple):
             if 0 <= enters_m < min(leaves_m, reach_m):
                 reach_m = enters_m
         return reach_m
+
+
+def way_m(start: Point, end: Point, range_m: float) -> float:
+    """Return the length of the shortest way around the shelves; infinity if it is longer than a range."""
+    corners = (corner for shelf in SHELVES for corner in shelf.corners if WALLS.has(corner, 0))
+    ahead = {each for each in corners if math.dist(start, each) + math.dist(each, end) <= range_m}
+    ways_m = {start: 0.0}
+    while ways_m:  # Dijkstra's algorithm
+        here = min(ways_m, key=ways_m.__getitem__)
+        here_m = ways_m.pop(here)
+        if here == end:
+            return here_m if here_m <= range_m else math.inf
+        ahead.discard(here)
+        for there in (end, *ahead):
+            there_m = here_m + math.dist(here, there)
+            if there_m < ways_m.get(there, math.inf) and _is_free(here, there):
+                ways_m[there] = there_m
+    return math.inf
+
+
+def _is_free(start: Point, end: Point) -> bool:
+    """Return whether a straight line crosses no shelf. It may run along one."""
+    line = *start, end[0] - start[0] or 1e-12, end[1] - start[1] or 1e-12
+    for west, south, east, north in SHELVES:
+        enters, leaves = _crossing(Box(west + 1e-6, south + 1e-6, east - 1e-6, north - 1e-6), *line)
+        if max(enters, 0) < min(leaves, 1):
+            return False
+    return True
 
 
 def _crossing(box: Box, x: float, y: float, dx: float, dy: float) -> tuple[float, float]:

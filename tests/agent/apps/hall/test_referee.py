@@ -1,9 +1,12 @@
 """The referee finds commands that are too fast, and accepts those that lag or missing reports explain."""
 
+import math
+
 import pytest
 
 from flockmq_agent.apps.hall.policy import FALLBACK_MPS, TOP_MPS
 from flockmq_agent.apps.hall.referee import Referee
+from flockmq_agent.apps.hall.sight import way_m
 from flockmq_agent.apps.hall.simulation import Hall
 from flockmq_agent.apps.hall.timeline import Scan
 
@@ -85,6 +88,33 @@ def test_person_still_counts_when_the_camera_is_lost():
     scene = Scene(6.8, HIDDEN)
     assert scene.run(2, 0.9, heard=[ROBOT]) == []
     assert scene.run(1, TOP_MPS, heard=[ROBOT]) == ["lost-person"]
+
+
+def test_lost_person_ends_when_the_robot_finds_them_behind_itself():
+    scene = Scene(6.8, HIDDEN)
+    scene.run(2, 0.9, heard=[ROBOT])
+    scene.hall.people = [(6.4, 5.8)]
+    scene.run(0.1, 0.9, heard=[ROBOT])
+    assert scene.run(1, TOP_MPS, heard=[ROBOT]) == []
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "expected_m"),
+    [
+        ((2, 5), (8, 5), 6),
+        ((6.2, 4), (9.2, 2), 3 + 2),
+        ((8.2, 4), (8.2, 2), 1 + 2 + 1),
+        ((4, 5), (6, 1.5), math.inf),
+    ],
+)
+def test_way_leads_around_the_shelves(start, end, expected_m):
+    assert way_m(start, end, 7) == pytest.approx(expected_m)
+
+
+def test_person_behind_a_shelf_counts_only_within_the_range_on_foot():
+    referee = Referee(Hall(1))
+    assert referee._allowed_mps([(8, 5, 0)], [(8.8, 1.9)]) < TOP_MPS
+    assert referee._allowed_mps([(5, 5, 0)], [(5.8, 1.9)]) == TOP_MPS
 
 
 @pytest.mark.slow
