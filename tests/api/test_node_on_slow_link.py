@@ -9,9 +9,8 @@ from flockmq import Neighbour, Node
 from flockmq.testing import until
 
 
-@pytest.mark.interpreted
-async def test_burst_arrives_although_its_node_stops_at_once(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.node.turn.DRAIN_S", 30)  # for a busy machine
+@pytest.mark.virtual_time
+async def test_burst_arrives_although_its_node_stops_at_once():
     async with Node("b", port=0) as b:
         got, proxy = [], TcpProxy(b.port, 0.03)
         b._node.subscribe(got.extend)

@@ -20,6 +20,7 @@ def damage(database):
 
 
 @pytest.mark.slow
+@pytest.mark.virtual_time
 async def test_values_and_sessions_stay_and_old_messages_are_not_delivered_again(tmp_path):
     async with graph(tmp_path, [("b", "other-device")]) as nodes:
         b, other = nodes.values()

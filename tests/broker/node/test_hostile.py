@@ -18,6 +18,8 @@ from tests.broker.node.fleet import Listener, chain
 from tests.broker.server.clients.harness import RawClient
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.virtual_time
+
 
 @asynccontextmanager
 async def neighbour(node, name="h"):

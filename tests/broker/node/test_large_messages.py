@@ -55,6 +55,7 @@ async def test_programs_and_clients_wait_until_all_pieces_are_stored(
     await node.stop()
 
 
+@pytest.mark.virtual_time
 async def test_node_that_stops_stores_all_of_it(tmp_path):
     node = await start("a", tmp_path)
     node.publish_nowait("t", LARGE, qos=1, retained=True)

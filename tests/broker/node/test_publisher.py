@@ -90,6 +90,7 @@ def test_only_messages_for_local_sessions_bypass_the_mesh():
 
 
 @pytest.mark.slow
+@pytest.mark.virtual_time
 async def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
     one = await start("a", tmp_path)
     async with session(one, clean=True, present=False) as raw:

@@ -88,6 +88,7 @@ async def test_work_is_shared_across_devices_and_survives_a_worker(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.virtual_time
 async def test_split_network_processes_everything_and_repeats_nothing_when_it_heals(
     tmp_path, monkeypatch
 ):

@@ -26,6 +26,8 @@ from tests.broker.node.fleet import Listener, chain, graph, start
 from tests.broker.server.clients.harness import client
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.virtual_time
+
 TOPIC = "zigbee2mqtt/bridge/state"
 WILL = (TOPIC, b"offline", 1, True)
 

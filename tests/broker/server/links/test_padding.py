@@ -274,6 +274,7 @@ def test_seconds_are_counted_in_which_more_waits_than_the_link_carries():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("who", ["dials", "accepts"])
+@pytest.mark.virtual_time
 async def test_a_device_is_steady_whichever_side_dials_and_whatever_the_other_does(tmp_path, who):
     fleet, watcher = FleetIdentities(tmp_path), Watcher()
     tls = {name: fleet.tls(name) for name in ("dials", "accepts")}

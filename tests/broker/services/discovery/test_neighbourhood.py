@@ -197,8 +197,8 @@ async def test_named_devices_form_a_ring(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.virtual_time
 async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypatch):
-    monkeypatch.setattr(neighbourhood, "AWAY_S", 50)  # a busy machine makes no other device away
     monkeypatch.setattr(neighbourhood, "ON_MESH_S", 600)  # or d and e are dialled as a split part
     async with running([config(tmp_path, name) for name in "bcdef"]) as others:
         mine = config(tmp_path, "a", kind="ring", neighbours=others)
@@ -217,15 +217,13 @@ async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, mo
 
 
 @pytest.mark.slow
-async def test_round_trips_of_those_without_a_link_are_measured(tmp_path, monkeypatch):
-    # On a busy machine, a device that answers late would count as away for longer than this test waits.
-    monkeypatch.setattr("flockmq_broker.services.discovery.introduction.ASK_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr(neighbourhood, "AWAY_S", DEADLINE_S)
+@pytest.mark.virtual_time
+async def test_round_trips_of_those_without_a_link_are_measured(tmp_path):
     async with running([config(tmp_path, name) for name in "bcdefghij"]) as others:
         mine = config(tmp_path, "a", kind="nearest", neighbours=others)
         async with running([mine]) as [device]:
             await until(
-                lambda: all(k["rtt_ms"] for k in device.report()["known"].values()),
+                lambda: all(k["rtt_ms"] is not None for k in device.report()["known"].values()),
                 "every round trip",
             )
             await until(lambda: 5 <= len(established(device.node)) < 9, "links to some")

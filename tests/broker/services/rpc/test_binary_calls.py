@@ -15,6 +15,8 @@ from flockmq_broker.services.rpc.calls import Calls
 from flockmq_broker.topics.topic_names import call_topic, reply_topic
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.virtual_time
+
 SITE = "site"
 
 

@@ -17,6 +17,8 @@ from tests.broker.node.clients import lines, mosquitto_pub, mosquitto_sub, needs
 from tests.broker.node.fleet import Listener, chain, graph, start
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.virtual_time
+
 SITE = "site"
 RING = [*pairwise("abcdefgh"), ("a", "h")]
 

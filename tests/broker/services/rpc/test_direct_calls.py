@@ -14,6 +14,8 @@ from flockmq_broker.services.rpc.direct import decode_message, encode_message
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.virtual_time
+
 SITE = "site"
 
 
