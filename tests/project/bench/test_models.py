@@ -24,7 +24,9 @@ async def test_version_reaches_every_device_without_loss():
         "obstacle_p99_more_ms",
     }
     busy = found["systems"]["during a rollout"]
-    assert (busy["obstacle_p99_ms"] > 0) == (busy["obstacles"] > 0)  # a quick rollout may have none
+    # `obstacles > 0` would be wrong: each device reports one every 0.1 s, and a small model can arrive sooner.
+    assert busy["obstacles"] >= int(busy["seconds"] / 0.1)
+    assert (busy["obstacle_p99_ms"] > 0) == (busy["obstacles"] > 0)
     assert busy["inferences_failed"] == 0
     assert 1 <= found["ratios"]["publisher_copies"] <= 3
 

@@ -55,6 +55,7 @@ def test_no_robot_is_too_fast_or_touches_anybody_in_two_hours():
     assert done.failed_by_guarantee.keys() <= {"standstill"}
     assert all(done.counts[f"asked: {question}"] for question in QUESTIONS)
     assert located["driven_mm: with faults"] > 0.7 * located["ideal_mm: with faults"]
+    # 70 % was wrong for these runs: it counted the 30 s of a run's 120 in which the robot has to crawl as a loss.
     lost = Counter(done.counts) - located
     assert lost["driven_mm: with faults"] > 0.5 * lost["ideal_mm: with faults"]
 
@@ -67,6 +68,8 @@ def test_each_question_has_a_bug():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_bug_is_found_and_its_story_told(name):
+    """A bug's seed only shortens the search. What a seed draws changes with the simulator, so no seed is a regression
+    test; a case that a seed has found is written out, as in `test_jumps.py`."""
     plant, question = PLANTS[name], FOUND_BY[name]
     for seed in range(plant.seed, plant.seed + 60):
         result = simulate(Options(seed, 60, plant.faults, name))
