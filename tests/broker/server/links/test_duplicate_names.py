@@ -1,7 +1,11 @@
 """Two devices with one name on real links: the first one stays, both report it, and a restart takes no longer."""
 
+import asyncio
+import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
+
+import pytest
 
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener, established, start
@@ -54,6 +58,33 @@ async def test_first_device_stays_while_it_answers(tmp_path):
         assert established(first) == {"hub"}
         await first.stop()
         await until(lambda: "hub" in established(second), "the second one to be let in")
+
+
+@pytest.mark.virtual_time
+async def test_refused_clone_works_under_a_name_of_its_own(tmp_path):
+    async with fleet(tmp_path, "hub") as ([hub], boot):
+        listener = Listener(hub)
+        first = await boot("twin", "first", hub)
+        await first.publish("t", b"before", qos=1)
+        await until(lambda: listener.payloads("t"), "the first message")
+        await first.stop()
+        shutil.copytree(tmp_path / "first", tmp_path / "second")
+        first = await boot("twin", "first", hub)
+        await until(lambda: "twin" in established(hub), "the first link")
+        await asyncio.sleep(100)  # so that the clone gets a higher incarnation
+        second = await boot("twin", "second", hub)
+        await until(lambda: "a name of its own" in problem(second), "the advice")
+        await second.publish("t", b"clone", qos=1)
+        await second.stop()
+        (tmp_path / "second/twin").rename(tmp_path / "second/gate")
+        await (await boot("gate", "second")).stop()
+        at_gate = Listener(await boot("gate", "second", hub))
+        await until(lambda: b"clone" in listener.payloads("t"), "the clone's message")
+        await first.publish("t", b"after", qos=1)
+        await until(lambda: b"after" in at_gate.payloads("t"), "the original's message")
+        assert listener.payloads("t") == [b"before", b"clone", b"after"]
+        assert "incarnation_raised" not in first.statistics().mesh.counters
+        assert not hub.statistics().mesh.missing
 
 
 async def test_namesakes_without_a_common_neighbour_are_found(tmp_path):
