@@ -18,8 +18,9 @@ from msgspec.structs import replace
 
 from flockmq_agent.fleet.history.limits import STOPS_BYTES_MAX
 from flockmq_agent.fleet.history.stops.records import StopRecord, StopsQuery, StoredStop
-from flockmq_agent.fleet.history.stops.scene import scene_of
+from flockmq_agent.fleet.history.stops.scene import scene_of, search_surroundings
 from flockmq_agent.world.values.floor_values import FloorMoment
+from flockmq_broker.api.runtime import give_way
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -123,6 +124,11 @@ class StopLog:
             await self._changed.wait()
             while self._waiting:
                 await asyncio.sleep(PAUSE_S)
+                if self._has_details(self._waiting[0].record):
+                    for _ in search_surroundings(
+                        self._waiting[0].moment
+                    ):  # the moment keeps the result
+                        await give_way()
                 self._record(self._waiting.popleft())
             self._changed.clear()
 
@@ -158,10 +164,12 @@ class StopLog:
         world, frame = self._world, used.floor.frame if used else self._frame
         return FloorMoment(world.floors(), frame, world.device, time.monotonic_ns(), world.own_pose)
 
+    def _has_details(self, record: StopRecord) -> bool:
+        return record.state != "go" and self._used_bytes < DETAILED_BYTES_MAX
+
     def _record(self, change: _Change) -> None:
         record = self._counted(change.record)
-        has_details = record.state != "go" and self._used_bytes < DETAILED_BYTES_MAX
-        if has_details and self._store(_detailed(record, change), DETAILED_BYTES_MAX):
+        if self._has_details(record) and self._store(_detailed(record, change), DETAILED_BYTES_MAX):
             return
         bytes_max = MINUTE_BYTES_MAX + (RELEASES_BYTES_MAX if record.released_by else 0)
         if not self._store(_brief(record), bytes_max):

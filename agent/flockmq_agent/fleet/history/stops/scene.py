@@ -12,7 +12,7 @@ from flockmq_agent.world.floor.ground import REACH_M, Sector
 from flockmq_agent.world.values.floor_values import FloorField
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterator
 
     from flockmq_agent.contract.payloads.floor import Polygon
     from flockmq_agent.world.floor.cautious import CautiousObject
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.values.floor_values import FloorMoment
 
-__all__ = ["scene_of"]
+__all__ = ["scene_of", "search_surroundings"]
 
 OBJECTS_MAX: Final = 16
 """Objects in a scene, at about 170 bytes each: four times what the usual model takes."""
@@ -28,6 +28,11 @@ OBSERVERS_MAX: Final = 12
 """Observers in a scene: the nine cameras of a grid around a robot, and three more."""
 POINTS_MAX: Final = 160
 """A coverage with more points than this, 2 kB, is not drawn. A sector among shelves has up to 128."""
+
+
+def search_surroundings(moment: FloorMoment) -> Iterator[object]:
+    """Find the ways to the objects around a robot, one in each step. That is most of the work of `scene_of`."""
+    return moment.nearby((), Sector(REACH_M)) if moment.pose else iter(())
 
 
 def scene_of(moment: FloorMoment, needs: Collection[Need], age_max_ms: int) -> Scene:
