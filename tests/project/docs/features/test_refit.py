@@ -75,7 +75,7 @@ async def test_camera_learns_from_its_teacher(tmp_path, monkeypatch):
         assert "fox: learnt from 1 example" in await run([*TEACH, "--seconds", 60])
         before = await own_accuracy()
         early = await run(REFIT, run_cli)
-        assert re.search(r"nothing was written: the devices have \d+ usable examples", early.err)
+        assert "nothing was written" in early.err and not (tmp_path / "small-2").exists()
 
         for picture in classifiers.pictures(600)[0]:
             await show(picture)

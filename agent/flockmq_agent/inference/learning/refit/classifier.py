@@ -49,7 +49,7 @@ def open_layer(data: bytes, kind: Kind, usage: Usage) -> LinearLayer:
         ) from None
     if layer.classes < 2:
         raise NoLinearLayerError("it has a single score, and a refit needs one for each class")
-    if not (layer.gives_probabilities or usage.classes):
+    if not (layer.gives_probabilities or usage.classes or usage.softmax is not None):
         raise NoLinearLayerError(
             "it has neither a softmax nor class names; if it is a classifier, pack it with --labels"
         )

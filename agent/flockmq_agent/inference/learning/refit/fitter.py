@@ -29,7 +29,6 @@ from flockmq_agent.inference.learning.refit.classifier import open_layer, scores
 from flockmq_agent.inference.learning.refit.fitting import TrainingSet, softmax
 from flockmq_agent.inference.learning.refit.limits import CLASSES_MAX
 from flockmq_agent.inference.learning.refit.messages import (
-    ERROR_MAX,
     Count,
     Counted,
     Fit,
@@ -37,6 +36,11 @@ from flockmq_agent.inference.learning.refit.messages import (
     Matrix,
     Quality,
     Verified,
+)
+from flockmq_agent.inference.learning.refit.scoring import (
+    calibrated_error,
+    cross_entropy,
+    right_answers,
 )
 from flockmq_agent.inference.learning.refit.similarity import is_repetition, sketch_of
 from flockmq_agent.inference.models.packing.builder import load
@@ -144,26 +148,29 @@ class Fitter:
             return Fitted(Matrix.of(self._training.update(classes, change, job.devices)))
         rewritten = open_layer(self._model, self._settings.kind, self._settings.usage)
         rewritten.add(classes, change)
-        before, after = self._quality(self._model), self._quality(bytes(rewritten.data))
-        return Verified(len(self._held_back), before, after)
+        wanted = np.array([each.wanted for each in self._held_back])
+        old, new = self._answers_of(self._model), self._answers_of(bytes(rewritten.data))
+        before = Quality(right_answers(old, wanted), calibrated_error(old, wanted))
+        after = Quality(right_answers(new, wanted), cross_entropy(new, wanted))
+        return Verified(len(wanted), before, after)
 
-    def _quality(self, model: bytes) -> Quality:
-        """Run a file on the held-back examples. Absurd weights may give NaN, or a file that does not load."""
+    def _answers_of(self, model: bytes) -> Array:
+        """Return a file's probabilities for the held-back examples.
+
+        Absurd weights may give NaN, or a file that does not load. The probabilities are then 0.
+        """
+        rows = np.zeros((len(self._held_back), self._layer.classes))
         try:
             backend = load(model, "the model", self._settings.kind)
         except ModelUnusable:
-            return Quality(0, ERROR_MAX)
-        right, errors = 0, []
-        for example in self._held_back:
-            outputs = backend.run(self._arrays(example))
-            scores = outputs[scores_output(self._settings.usage)].ravel().astype(np.float64)
-            if not np.isfinite(scores).all():
-                errors.append(ERROR_MAX)
-                continue
-            probabilities = scores if self._layer.gives_probabilities else softmax(scores)
-            right += int(scores.argmax() == example.wanted.argmax())
-            errors.append(min(ERROR_MAX, float(np.square(probabilities - example.wanted).sum())))
-        return Quality(right, float(np.mean(errors)))
+            return rows
+        for row, example in zip(rows, self._held_back, strict=True):
+            scores = backend.run(self._arrays(example))[scores_output(self._settings.usage)].ravel()
+            if np.isfinite(scores).all():
+                row[:] = (
+                    scores if self._layer.gives_probabilities else softmax(scores.astype(float))
+                )
+        return rows
 
     def _arrays(self, example: _Example) -> list[Array]:
         """Return an example's inputs as the model takes them. Raises InputRefused."""

@@ -11,7 +11,6 @@ from flockmq_agent.core.interfaces.backend import Array
 from flockmq_agent.inference.learning.refit.limits import CHANGE_VALUES_MAX, CLASSES_MAX
 
 __all__ = [
-    "ERROR_MAX",
     "SERVICE",
     "SIGNATURE_KIND",
     "AddressedRequest",
@@ -33,8 +32,6 @@ SERVICE: Final = "flockmq-refit"
 SIGNATURE_KIND: Final = "refit"
 """Separates the signatures of requests from those of manifests and settings."""
 MAGNITUDE_MAX: Final = 1e30
-ERROR_MAX: Final = 2.0
-"""The error of a model that is always sure and wrong."""
 
 _Count: TypeAlias = Annotated[int, Meta(ge=0, le=1_000_000)]
 _Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
@@ -118,8 +115,8 @@ class Quality(msgspec.Struct, frozen=True):
 
     right: _Count
     """The number of examples whose best class it names."""
-    error: Annotated[float, Meta(ge=0, le=ERROR_MAX)]
-    """The Brier score: the mean squared distance between its probabilities and those of the examples."""
+    error: Annotated[float, Meta(ge=0, le=MAGNITUDE_MAX)]
+    """Its cross-entropy; for the old file, after calibration (`scoring.py`)."""
 
 
 class Verified(msgspec.Struct, frozen=True, tag="verified"):

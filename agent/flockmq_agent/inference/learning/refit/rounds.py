@@ -200,6 +200,8 @@ class Refit:
                     f"it has too few different examples ({each.examples}); a covered camera or a still scene gives "
                     "no new ones",
                 )
+        if not self._sessions:
+            raise NoRefitError("all devices are left out")
         return {device: counted[device] for device in self._sessions}
 
     def _choose_classes(self, counts: Iterable[Counted]) -> tuple[int, ...]:

@@ -5,6 +5,7 @@ from ai_edge_litert import schema_py_generated as schema
 from onnx import TensorProto, helper, numpy_helper
 
 from flockmq_agent.inference.engine.usage import Classes, Usage
+from flockmq_agent.inference.learning.refit.limits import CHANGE_VALUES_MAX
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
@@ -14,6 +15,8 @@ from tools.tflite_builder import Builder
 NAMES = ("cat", "dog, puppy", "fox", "owl")
 SHAPE = (1, 16, 16, 3)
 FEATURES = 32
+COPIES = CHANGE_VALUES_MAX // len(NAMES) // FEATURES
+"""Copies of the features that make a change as large as it may be."""
 USAGE = Usage(classes=Classes.of(0, NAMES), pixels=((128.0,), (128.0,)))
 OP = schema.BuiltinOperator
 
@@ -42,7 +45,7 @@ def _student():
     """Return a last layer that was fitted by least squares, and then spoilt."""
     some, shown = pictures(400, seed=0)
     rows = np.c_[features_of(some), np.ones(len(some))]
-    fitted = np.linalg.lstsq(rows, 4 * np.eye(len(NAMES))[shown] - 1)[0].T
+    fitted = np.linalg.lstsq(rows, 4 * np.eye(len(NAMES))[shown] - 1, rcond=None)[0].T
     return (fitted + 0.7 * _random.normal(size=fitted.shape)).astype(np.float32)
 
 
@@ -167,6 +170,12 @@ def onnx(layout="gemm", end="Softmax", weights=WEIGHTS):
             node("Reshape", ["features", "square"], ["pooled"]),
             node("Conv", ["pooled", "w", "b"], ["map"]),
             node("Flatten", ["map"], ["logits"]),
+        ]
+    elif layout == "wide":
+        constants |= {"w": np.tile(weights, COPIES) / COPIES, "copies": np.array([1, COPIES])}
+        last = [
+            node("Tile", ["features", "copies"], ["tiled"]),
+            node("Gemm", ["tiled", "w", "b"], ["logits"], transB=1),
         ]
     elif layout == "qdq":
         scales = np.abs(constants.pop("w")).max(axis=1) / np.float32(127)

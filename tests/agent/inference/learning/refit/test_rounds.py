@@ -186,9 +186,23 @@ def test_outage_does_not_make_a_minority_decide(tmp_path, small):
     assert fleet.refit().objection == "only 2 of 4 devices have improved"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("devices", [1, 5])
+def test_teacher_that_guesses_gives_no_package(tmp_path, small, devices):
+    guesses = {"relabel": lambda shown: np.random.default_rng(shown).integers(4, size=len(shown))}
+    fleet = VirtualFleet(tmp_path, small, devices, 400 // devices, each=guesses)
+
+    assert "devices have improved" in fleet.refit().objection
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "classes", "reason"),
-    [(40, None, "have 40 usable examples, and a refit needs 100"), (100, [2], "only one class")],
+    [
+        (5, None, "all devices are left out"),
+        (40, None, "have 40 usable examples, and a refit needs 100"),
+        (100, [2], "only one class"),
+    ],
 )
 def test_examples_that_teach_too_little_are_refused(tmp_path, small, count, classes, reason):
     fleet = VirtualFleet(tmp_path, small, 1, count, each={"classes": classes})

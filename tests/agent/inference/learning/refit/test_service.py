@@ -25,7 +25,7 @@ from flockmq_agent.inference.learning.refit.part import RefitPart
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_key import ModelKey
-from tests.agent.inference.learning.refit.classifiers import package, pictures, tflite
+from tests.agent.inference.learning.refit.classifiers import onnx, package, pictures, tflite
 from tests.agent.inference.learning.refit.virtual_devices import keep_answers
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.paths import ROOT
@@ -144,6 +144,13 @@ async def test_operator_refits_publishes_and_rolls_back(fleet, usual_priority):
     await until(
         lambda: fleet.devices["b"].report()["models"]["small"]["version"] == "1", "version 1"
     )
+
+
+async def test_largest_change_crosses_a_link(fleet, usual_priority):
+    fleet.small = package(fleet.folder, onnx("wide"))
+    await fleet.start(a=None, b=110)
+
+    assert "refitting 4 of 4 classes" in await fleet.run("refit", "small-1", "--version", "2")
 
 
 async def test_only_an_operators_request_for_these_devices_is_accepted(fleet):
