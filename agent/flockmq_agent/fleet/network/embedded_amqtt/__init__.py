@@ -1,1 +1,1 @@
-"""amqtt's own broker inside the device. Only a device with `[amqtt]` imports this package; begin with `part.py`."""
+"""Starts amqtt's own broker in the device. Only a device with `[amqtt]` imports this package; begin with `part.py`."""

@@ -6,6 +6,7 @@ import time
 import pytest
 
 from flockmq import Device
+from flockmq_agent.fleet.network.embedded_amqtt import part
 from flockmq_broker.security.identity.member import Role
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
@@ -127,7 +128,8 @@ async def test_logins_that_plugins_refuse_are_reported_like_others(tmp_path):
 @pytest.mark.virtual_time
 @pytest.mark.usefixtures("quick_hashes")
 @pytest.mark.parametrize("is_guarded", [True, False])
-async def test_users_apply_at_a_guarded_port(tmp_path, is_guarded):
+async def test_users_apply_at_a_guarded_port(tmp_path, monkeypatch, is_guarded):
+    monkeypatch.setattr(part, "is_loopback", lambda _: False)  # as with a public `host`
     add = "user", "add", "anna", "--role", "viewer", "--file", tmp_path / "users"
     await asyncio.to_thread(output_of, *add, given=f"{PASSWORD.decode()}\n")
     tables = {"device": "a", "state": tmp_path / "a", "users": {"file": tmp_path / "users"}}
@@ -140,3 +142,4 @@ async def test_users_apply_at_a_guarded_port(tmp_path, is_guarded):
             await asyncio.sleep(3)
         assert bool(anna.got) != is_guarded
         assert ("amqtt_open" in problems_of(device)) != is_guarded
+        assert ("amqtt_loopback" in problems_of(device)) != is_guarded

@@ -109,6 +109,26 @@ async def test_shared_subscription_gets_each_job_once(tmp_path, table, topic):
     assert sorted(one.payloads(topic) + other.payloads(topic)) == [b"%d" % n for n in range(10)]
 
 
+async def test_shared_subscription_gets_the_jobs_that_do_not_enter_the_fleet(tmp_path):
+    async with (
+        device_with(tmp_path, amqtt={"in": []}) as device,
+        client_at(device, "$share/crew/jobs", 1) as worker,
+        client_at(device, "$share/other/jobs", 1, port=device.port) as outside,
+    ):
+        worker.send(publish("jobs", b"1", 1))
+        await asyncio.sleep(2)
+    assert (worker.payloads("jobs"), outside.got) == ([b"1"], [])
+
+
+async def test_events_that_do_not_fit_into_the_plugins_queue_are_reported(tmp_path, monkeypatch):
+    monkeypatch.setattr(Packets, "seen", [])
+    monkeypatch.setattr("flockmq_broker.server.clients.amqtt_port.plugin_events._BYTES_MAX", 0)
+    text = configured({ANONYMOUS: {}, f"{__name__}.Packets": {}})
+    async with device_with(tmp_path, text=text) as device, client_at(device) as client:
+        client.send(packets.PINGREQ_PACKET * 10)
+        await until(lambda: "amqtt_events" in problems_of(device), "the problem")
+
+
 async def test_past_messages_and_statistics_are_served(tmp_path):
     async with device_with(tmp_path, store={"keep": "1h"}) as device:
         await device.publish("t", b"1", qos=1)
