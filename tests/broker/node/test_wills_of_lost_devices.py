@@ -280,7 +280,7 @@ async def test_device_that_starts_again_publishes_no_will_a_second_time(tmp_path
 
 
 def test_wills_and_settled_keys_of_one_turn_fit_into_frames():
-    links, wills = (SimpleNamespace(receive_wills=lambda _: None), SimpleNamespace())
+    links, wills = (SimpleNamespace(receive_wills=lambda _: None), SimpleNamespace(crossing=None))
     copies = WillReplicator(wills, links, "a", Limits(), secured=False)
     held = [
         HeldWill("s", "c", Will(topic, bytes(size_bytes), 1, retained=True), 60, 1)
@@ -302,7 +302,9 @@ def test_neighbours_are_sent_nothing_while_another_ones_answer_is_missing():
         return peer != "silent"
 
     links = SimpleNamespace(receive_wills=lambda _: None, send_wills=send_wills)
-    copies = WillReplicator(SimpleNamespace(known=list), links, "a", Limits(), secured=False)
+    copies = WillReplicator(
+        SimpleNamespace(known=list, crossing=None), links, "a", Limits(), secured=False
+    )
     for peer in ("b", "silent"):
         copies.on_link(peer, up=True)
     for _ in range(3):
