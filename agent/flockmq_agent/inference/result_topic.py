@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 import orjson
 
 from flockmq_agent.contract.messages import Inference, PayloadInvalid, encode
@@ -23,8 +24,9 @@ from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from flockmq_agent.contract.messages import ObjectResult
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.readers import Readers
@@ -52,6 +54,8 @@ class ResultTopic:
         self._incomplete = 0
         """The number of the present version's results that have lacked an output."""
         self._version = ""
+        self.newest_outputs = b""
+        """The outputs of the newest result, as JSON."""
 
     def publish(
         self,
@@ -62,10 +66,14 @@ class ResultTopic:
         latency_ms: float,
         state_age_ms: float,
         further_classes: Mapping[str, float] | None = None,
+        others: tuple[ObjectResult, ...] | None = None,
         **more: Any,
     ) -> Inference:
         """Publish outputs, as `result_fields` takes them, with `more` fields. Return the message without them."""
-        fields = result_fields(flat, outputs, tensors, self.readers.classes, further_classes)
+        reserved = len(msgspec.json.encode(others)) if others else 0
+        fields = result_fields(
+            flat, outputs, tensors, self.readers.classes, further_classes, reserved
+        )
         message = Inference(
             name=self.name,
             forecast=fields.forecast,
@@ -74,6 +82,7 @@ class ResultTopic:
             at_ms=self._here.now_ms(),
             best=_best_of(fields.classes),
             classes=fields.classes,
+            others=others,
             **more,
         )
         if message.version != self._version:
@@ -87,26 +96,28 @@ class ResultTopic:
         self._send(message, fields.outputs)
         return message
 
-    def publish_empty(self, last: Inference) -> None:
-        """Publish a result that says that there is nothing to classify. The classes of the last one get the score 0."""
+    def publish_empty(self, version: str, classes: Iterable[str]) -> None:
+        """Publish a result that says that no object is in sight, with the score 0 for some classes."""
         message = Inference(
             name=self.name,
-            version=last.version,
+            version=version,
             tick_s=time.monotonic(),
             horizon_s=0.0,
             forecast=(),
             latency_ms=0.0,
             state_age_ms=0.0,
             at_ms=self._here.now_ms(),
-            classes=dict.fromkeys(last.classes, 0.0),
+            classes=dict.fromkeys(classes, 0.0),
+            others=(),
         )
         self._send(message, {})
 
     def _send(self, message: Inference, outputs: Mapping[str, Any]) -> None:
+        self.newest_outputs = orjson.dumps(outputs)
         try:
             payload = encode(message)
             if outputs:  # they are valid JSON already, which `encode` would decode again
-                payload = b'%b,"outputs":%b}' % (payload[:-1], orjson.dumps(outputs))
+                payload = b'%b,"outputs":%b}' % (payload[:-1], self.newest_outputs)
             self._here.node.publish_nowait(self.topic, payload)
         except (NotBelieved, Refused, PayloadInvalid) as error:
             logger.warning("%s: %s was not published: %s", self._here.device, self.topic, error)

@@ -3,17 +3,22 @@
 import asyncio
 from types import SimpleNamespace
 
+import msgspec
 import numpy as np
 import pytest
 
+from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.tables.rules import RuleConfig
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.sensors.camera.capture.reader import Frame
 from flockmq_agent.sensors.camera.tracking.tracker import Track
 from flockmq_agent.sensors.model_pictures.part import ModelPicturesPart
+from flockmq_agent.world.values.paths import PathEntry
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL, Workbench
 from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, film, scene
+from tests.support.waiting import until
 
 cv2 = pytest.importorskip("cv2")
 
@@ -113,26 +118,86 @@ def camera(workbench, table, more=""):
     )
 
 
+RED_BOX, GREEN_BOX = (0.25, 0.25, 0.5, 0.5), (0.5, 0.5, 0.75, 0.75)
+
+
+def in_place_of_the_camera(pi):
+    """Return a function that shows objects to the model, and returns the object and the class of each new result."""
+    door = pi.device._parts.require(ModelPicturesPart)._objects._camera
+    watcher, door.watcher = door.watcher, None
+    whole = scene((1, 1, RED), (2, 2, GREEN))[..., ::-1]
+
+    async def see(second, results, *things):
+        tracks = [Track(*each, second * SECOND) for each in things]
+        watcher(Frame(whole, second * SECOND, 1.0, whole), tracks, SimpleNamespace(masks=()))
+        found = await pi.results(results)
+        if found:
+            await until(
+                lambda: newest(pi) and newest(pi).tick_s == found[-1]["tick_s"], "the result"
+            )
+        return [(each.get("object", {}).get("id"), each.get("best")) for each in found]
+
+    return see
+
+
+def newest(pi):
+    heard = pi.device.world.result("pi", "m")
+    return heard and heard.message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("field", "limit"),
+    [
+        ("classes.r", {"above": 128}),
+        ("classes.g", {"below": 128}),
+        ("best", {"equals": "r"}),
+        ("forecast.0", {"above": 128}),
+        ("outputs.scores.0.0", {"above": 128}),
+    ],
+)
+async def test_rule_holds_as_long_as_it_does_for_any_object_in_sight(workbench, field, limit):
+    rule = Rule(
+        msgspec.convert({"name": "jay", "when": f"inference/+/m/{field}", **limit}, RuleConfig)
+    )
+    jay, sparrows = ("jay", "bird", RED_BOX), [(f"s{at}", "bird", GREEN_BOX) for at in range(20)]
+    async with camera(workbench, '{ objects = "door", crop = 0.5 }') as pi:
+        see = in_place_of_the_camera(pi)
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="rgb"))
+        for second, results, things, holds in (
+            (1, 21, [jay, *sparrows], True),
+            (2, 1, [jay, sparrows[0], sparrows[-1]], True),
+            (3, 1, sparrows[-1:], False),
+            (4, 1, [jay], True),
+            (5, 1, [], False),
+        ):
+            await see(second, results, *things)
+            value = rule.value_in(PathEntry("pi", "m", newest(pi), 0))
+            assert (rule.holds(value), rule.misfit(value)) == (holds, ""), second
+
+
+@pytest.mark.slow
+async def test_quiet_feeder_repeats_its_result_and_is_no_problem(workbench):
+    rule = '[[rule]]\nname = "jay"\nwhen = "inference/+/m/best"\nequals = "r"'
+    async with camera(workbench, '{ objects = "door", crop = 0.5 }', rule) as pi:
+        see, jay = in_place_of_the_camera(pi), ("jay", "bird", RED_BOX)
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="rgb"))
+        assert await see(1, 0) == []
+        assert await see(11, 1) == [(None, None)]
+        await until(lambda: pi.device.report()["rules"]["jay"]["values"], "the rule's value")
+        assert not pi.device.report()["rules"]["jay"]["problem"]
+        for second in (12, 22):
+            assert await see(second, 1, jay) == [("door-jay", "r")]
+
+
 @pytest.mark.slow
 async def test_each_object_of_a_kind_is_classified_until_it_leaves(workbench):
     async with camera(workbench, '{ objects = "door", kinds = ["Bird"], crop = 0.5 }') as pi:
-        door = pi.device._parts.require(ModelPicturesPart)._objects._camera
-        watcher, door.watcher = door.watcher, None
-        whole = scene((1, 1, RED), (2, 2, GREEN))[..., ::-1]
-        red, green, small = (0.25, 0.25, 0.5, 0.5), (0.5, 0.5, 0.75, 0.75), (0.3, 0.3, 0.4, 0.4)
-
-        async def see(second, results, *things):
-            tracks = [Track(*each, second * SECOND) for each in things]
-            watcher(Frame(whole, second * SECOND, 1.0, whole), tracks, SimpleNamespace(masks=()))
-            return [
-                (each.get("object", {}).get("id"), each.get("best"))
-                for each in await pi.results(results)
-            ]
-
-        a, b = ("a", "bird", red), ("b", "bird", green)
+        see, small = in_place_of_the_camera(pi), (0.3, 0.3, 0.4, 0.4)
+        a, b = ("a", "bird", RED_BOX), ("b", "bird", GREEN_BOX)
         await pi.publish(workbench.version(MEANS, "--deviation 1", labels="rgb"))
         both = [("door-a", "r"), ("door-b", "g")]
-        assert await see(1, 2, ("a", "bird", small), b, ("c", "cat", red)) == both
+        assert await see(1, 2, ("a", "bird", small), b, ("c", "cat", RED_BOX)) == both
         assert await see(2, 1, a, b) == both[:1], "a better picture"
         assert await see(3, 0, a, b) == []
         assert await see(4, 1, b) == both[1:], "the object that stays"

@@ -258,7 +258,7 @@ class RuleEngine:
         """Return whether a new item of `mapping_of_kind` may lead to an action. Other items can wait."""
         each = entry(kind, key, held)
         return any(
-            self._matters(rule, (rule.name, each.device, each.name), each.value(rule.path.field))
+            self._matters(rule, (rule.name, each.device, each.name), rule.value_in(each))
             for rule in self._rules_for(kind, each.device, each.name)
         )
 
@@ -489,7 +489,7 @@ class RuleEngine:
                     each = entry(kind, key, held)
                     heard_ns = now_ns if each.heard_ns is None else each.heard_ns
                     for rule in self._rules_for(kind, each.device, each.name):
-                        value = each.value(rule.path.field)
+                        value = rule.value_in(each)
                         if value is not None:
                             about = (rule.name, each.device, each.name)
                             clock = getattr(held, "clock", 0)

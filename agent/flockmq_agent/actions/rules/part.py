@@ -260,7 +260,9 @@ class RulesPart(Part):
             ("outputs.", "forecast.", "classes.", "best")
         ):
             for each in entries(self._world.snapshot(), path.kind):
-                if path.matches(each.device, each.name) and each.value(path.field) in (None, ""):
+                # A model's only class is `best` only from a score of 0.5.
+                lacking = (None,) if each.message.classes else (None, "")
+                if path.matches(each.device, each.name) and rule.value_in(each) in lacking:
                     return f"version {each.message.version} of {each.device}/{each.name} gives no {path.field}"
         return ""
 

@@ -6,6 +6,9 @@ import json
 import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
+from flockmq_agent.contract.messages import Inference, ObjectResult
 from flockmq_agent.contract.payloads.alert import VALUE_CHARACTERS_MAX
 from flockmq_agent.contract.text.written_values import (
     UNAVAILABLE,
@@ -17,7 +20,7 @@ from flockmq_agent.contract.text.written_values import (
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
 from flockmq_agent.world.values.floor_values import FAR_M
-from flockmq_agent.world.values.paths import parse_path
+from flockmq_agent.world.values.paths import parse_path, value_at
 from flockmq_broker.api.mqtt import AlertMark
 
 if TYPE_CHECKING:
@@ -25,12 +28,15 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.alert import Alert, Value
     from flockmq_agent.core.config.tables.rules import RuleConfig
+    from flockmq_agent.world.values.paths import PathEntry
 
 __all__ = ["Rule", "RuleCommand", "shown_value"]
 
 _S: Final = 1_000_000_000
 SHOWN_CHARACTERS: Final = 32
 """Maximum number of characters of a value that are quoted in a message for users."""
+NO_OBJECT: Final = "no object"
+"""The value of a model that takes objects while none is in sight. It ends an alert, whatever the limit."""
 _PLACEHOLDER: Final = re.compile(r"\{(rule|device|name|state|value|id)\}")
 _VALUE_SPECIFIC: Final = re.compile(r"\{(device|name|id)\}")
 """Placeholders that make a command specific to one value."""
@@ -90,6 +96,28 @@ class Rule:
         range_m = min(max([REACH_M, *filter(None, limits)]), FAR_M)
         return field.need(self.path.name, Sector(FAR_M if field.measure == "present" else range_m))
 
+    def value_in(self, entry: PathEntry) -> Any:
+        """Return the rule's value in a message; None if it has none.
+
+        Of a model that takes objects, this is the value of an object in sight for which the condition holds, if any.
+        """
+        result, field = entry.message, self.path.field
+        is_about_objects = isinstance(result, Inference) and result.others is not None
+        if not is_about_objects or field.partition(".")[0] not in ObjectResult.__struct_fields__:
+            return entry.value(field)
+        if result.object is None:
+            return NO_OBJECT
+        others = (
+            msgspec.structs.replace(result, **msgspec.structs.asdict(each))
+            for each in result.others
+        )
+        values = (value_at(each, field) for each in (result, *others))
+        return min(
+            (each for each in values if each is not None),
+            key=lambda each: (True, None, False).index(self.holds(each)),
+            default=None,
+        )
+
     def holds(self, value: Any) -> bool | None:
         """Return whether the condition holds for a value, or None if the value is inconclusive.
 
@@ -100,6 +128,8 @@ class Rule:
         config, equals = self._config, self._equals
         if value == UNAVAILABLE != equals:
             return None
+        if self._is_no_object(value):
+            return False
         if self._compares_ids(value):
             return bool(value == config.equals)
         if is_placeholder(value) and not isinstance(equals, str):
@@ -116,6 +146,9 @@ class Rule:
             return _is_beyond(-value, -config.below, until)
         return None
 
+    def _is_no_object(self, value: Any) -> bool:
+        return self.path.kind == "inference" and value == NO_OBJECT != self._equals
+
     def _compares_ids(self, value: Any) -> bool:
         """Return whether a value and `equals` are compared as literal strings: version 1.10 is not 1.1."""
         are_texts = isinstance(value, str) and isinstance(self._config.equals, str)
@@ -129,7 +162,7 @@ class Rule:
             return UNAVAILABLE
         if isinstance(equals, str) and isinstance(value, bool) and equals.lower() in _SWITCH_WORDS:
             return f"{_as_toml(value)}, which never equals {_as_toml(equals)}"
-        if self.silent_ns is not None or wants_text:
+        if self.silent_ns is not None or wants_text or self._is_no_object(value):
             return ""  # a sensor may send "error" instead of a number
         if _type_of(_parsed(value)) is _type_of(0.0 if equals is None else equals):
             return ""

@@ -53,7 +53,7 @@ class PictureSource:
         """The same picture at the size that another model takes."""
         self.takes_objects = isinstance(self.config, ObjectsInput)
         self.object: DetectedObject | None = None
-        """The object that the picture shows; None once the last one has left."""
+        """The object that the picture shows, if the input takes `objects`."""
         self.rest_ms = 0 if isinstance(self.config, ObjectsInput) else self.config.rest_ms
 
     def layout_for(self, tensor: TensorInfo) -> PictureLayout:

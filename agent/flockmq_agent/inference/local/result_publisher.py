@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_agent.inference.engine.tensors.outputs import published_outputs
+from flockmq_agent.inference.local.object_results import ObjectResults
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.messages import DetectedObject, Inference
+    from collections.abc import Collection
+
+    from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.interfaces.features import Features
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.local.input_adapter import Trigger
@@ -27,8 +30,13 @@ class ResultPublisher:
         self._world = world
         self.forecast: tuple[float, ...] = ()
         """The numbers of the newest result."""
-        self._about_object: Inference | None = None
-        """The newest result, if it is about an object."""
+        self.objects_in_sight: frozenset[str] = frozenset()
+        """The ids of the objects in sight, if the model takes `objects`."""
+        self.is_about_object = False
+        """Whether the newest result is about an object."""
+        self._objects = ObjectResults()
+        self._classes: Collection[str] = ()
+        """The classes of the newest result about an object."""
 
     def publish(
         self,
@@ -45,11 +53,13 @@ class ResultPublisher:
             return
         may_publish = learner is None or learner.may_publish(label)
         is_remote = provenance is not None and provenance.device != self._world.device
+        version = version if provenance is None else provenance.version
+        others = self._objects.beside(about.id, self.objects_in_sight, version) if about else None
         message = self._results.publish(
             decision.output,
             decision.outputs,
             decision.model.outputs or (decision.model.output,),
-            version=version if provenance is None else provenance.version,
+            version=version,
             tick_s=decision.reading.tick_s,
             horizon_s=self._features.horizon_s,
             latency_ms=decision.latency_ns / 1e6,
@@ -59,14 +69,16 @@ class ResultPublisher:
             further_classes=provenance.further_classes if provenance is not None else None,
             label=label if may_publish else "",
             object=about,
+            others=others,
         )
-        self._about_object = message if about is not None else None
+        if about is not None:
+            self.is_about_object, self._classes = True, message.classes
+            self._objects.add(message, self._results.newest_outputs)
         self.forecast = message.forecast
         if label and not may_publish:
             self._world.own_labels[message.name] = message.at_ms, label
 
-    def withdraw(self) -> None:
-        """Replace a result about an object by one without it, which ends the alerts about its classes."""
-        if self._about_object is not None:
-            self._results.publish_empty(self._about_object)
-            self._about_object, self.forecast = None, ()
+    def publish_no_object(self, version: str) -> None:
+        """Publish a result without an object, which ends the alerts about objects."""
+        self._results.publish_empty(version, self._classes or sorted(self._results.readers.classes))
+        self.is_about_object, self.forecast = False, ()

@@ -1,7 +1,8 @@
 """Feeds a device's own model with the best picture of each object that one of its cameras detects. Needs OpenCV.
 
-A device has one newest result, and rules read only that. So when its object leaves, the model gets an object that is
-still in sight again. When the last one leaves, the result is withdrawn.
+Rules read only the newest result, which lists all objects in sight. So when one leaves, the model gets another one
+again, and after the last one there is a result without an object. The same happens after a quiet time, since a result
+may be lost on its way, and a restarted device knows none.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ __all__ = ["ObjectPictures"]
 
 SIDE_MAX: Final = 640
 """Maximum pixels on a side of the picture that is kept of each object in sight. Classifiers take up to 600."""
+REPEAT_NS: Final = 10_000_000_000
+"""The longest time without a result: a third of the time after which a rule without a value is reported."""
 
 
 class ObjectPictures:
@@ -69,6 +72,8 @@ class ObjectPictures:
         """By id. The object that the model got last is at the end."""
         self._version: object = None
         """The manifest under which the model got these objects."""
+        self._told_ns = 0
+        """The time of the last frame that gave a result or found a new version."""
         if self._camera.model.names and (missing := self.describe_missing_kind()):
             raise SensorError(missing)
 
@@ -90,20 +95,23 @@ class ObjectPictures:
             tracks = [track for track in tracks if track.kind in kinds]
         self._best.see(frame, tracks, options.masks)
         improved, ids = self._best.take()
-        last = next(reversed(self._in_sight), None)
+        has_left = not self._in_sight.keys() <= ids
         self._in_sight = {key: each for key, each in self._in_sight.items() if key in ids}
         due = {each.id: each for each in improved}
         if self._model.follower.active is not self._version:
             self._version, due = self._model.follower.active, self._in_sight | due
-        elif not due and last not in self._in_sight:
+            self._told_ns = frame.captured_ns
+        repeats = frame.captured_ns - self._told_ns >= REPEAT_NS
+        if not due and (has_left or repeats):
             due = dict([*self._in_sight.items()][-1:])
+        if due or has_left or repeats:
+            self._told_ns = frame.captured_ns
         for image in due.values():
             self._in_sight.pop(image.id, None)
             self._in_sight[image.id] = image
             self._submit(image)
-        if not self._in_sight:
-            self._source.object = None
-            self._model.withdraw_object()
+        in_sight = frozenset(prefixed(self._name, each) for each in self._in_sight)
+        self._model.note_objects(in_sight, repeats=repeats)
 
     def _submit(self, image: BestImage) -> None:
         self._model.note_readings(0)

@@ -72,6 +72,7 @@ def result_fields(
     tensors: Sequence[TensorInfo],
     watched: Collection[str] = (),
     further: Mapping[str, float] | None = None,
+    reserved_bytes: int = 0,
 ) -> ResultFields:
     """Return what a result says about a model's outputs.
 
@@ -84,9 +85,10 @@ def result_fields(
         tensors: Their descriptions.
         watched: Classes that are listed whatever their score.
         further: The scores of more classes, which compete with those of the outputs.
+        reserved_bytes: The room that other fields take from the outputs.
     """
     fields = ResultFields(published_outputs(flat), {}, {}, [])
-    values_left, bytes_left = PUBLISHED_VALUES_MAX, OUTPUTS_BYTES_MAX
+    values_left, bytes_left = PUBLISHED_VALUES_MAX, OUTPUTS_BYTES_MAX - reserved_bytes
     for (name, array), tensor in zip(outputs.items(), tensors, strict=True):
         if tensor.classes:
             fields.classes.update(_best_classes(array, tensor.classes, watched, further))

@@ -1,0 +1,68 @@
+"""Keeps the newest result of each object in sight, for a model that takes `objects`.
+
+Devices hold only a model's newest result. So each result also lists the other objects, and a rule sees all of them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+import orjson
+
+from flockmq_agent.contract.messages import OTHER_OBJECTS_MAX, ObjectResult
+
+if TYPE_CHECKING:
+    from collections.abc import Set as AbstractSet
+
+    from flockmq_agent.contract.messages import Inference
+
+__all__ = ["ObjectResults"]
+
+OUTPUTS_BYTES_MAX: Final = 512
+"""Maximum size of the outputs that are repeated for an object, as JSON. Sixteen scores fit."""
+
+
+class ObjectResults:
+    """The results of one version of a model, by object."""
+
+    def __init__(self) -> None:
+        self._version = ""
+        self._results: dict[str, ObjectResult] = {}
+        """By the object's id, oldest first."""
+
+    def add(self, message: Inference, outputs: bytes) -> None:
+        """Keep a result about an object, given its outputs as JSON."""
+        assert message.object is not None
+        if message.version != self._version:
+            self._version, self._results = message.version, {}
+        self._results.pop(message.object.id, None)
+        self._results[message.object.id] = ObjectResult(
+            message.object,
+            message.forecast,
+            orjson.loads(outputs) if len(outputs) <= OUTPUTS_BYTES_MAX else {},
+            message.label,
+            message.best,
+            message.classes,
+        )
+
+    def beside(
+        self, object_id: str, in_sight: AbstractSet[str], version: str
+    ) -> tuple[ObjectResult, ...]:
+        """Forget the objects that have left, and return the results of the others.
+
+        In a crowd, the surest object of each class goes first, so that many sparrows do not displace one jay.
+        """
+        kept = in_sight - {object_id} if version == self._version else frozenset()
+        self._results = {key: each for key, each in self._results.items() if key in kept}
+        seen: Counter[tuple[str, str]] = Counter()
+        ranked = []
+        for each in sorted(self._results.values(), key=_score)[::-1]:
+            seen[each.best, each.label] += 1
+            ranked.append((seen[each.best, each.label], each))
+        ranked.sort(key=lambda pair: pair[0])
+        return tuple(each for _, each in ranked[:OTHER_OBJECTS_MAX])
+
+
+def _score(result: ObjectResult) -> float:
+    return result.classes.get(result.best, 0.0)
