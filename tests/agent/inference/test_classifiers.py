@@ -11,6 +11,7 @@ from flockmq_agent.cli.commands.model.usage import describe_usage
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.cases import Case, Expectation
 from flockmq_agent.inference.models.manifest import Detection, Draft
 from flockmq_agent.inference.models.packing.builder import check_sample
 from flockmq_agent.inference.models.rollout.trial import sample_features
@@ -165,6 +166,13 @@ async def test_sixteen_bits_in_a_package_of_an_earlier_release_pass_the_trial_an
     earlier = replace(
         draft,
         declared=msgspec.UNSET,
+        cases=(
+            Case(
+                name="one",
+                inputs={"x": [4096] * 4},
+                expect=(Expectation(output="y", min=23_900, max=24_000),),
+            ),
+        ),
         tensors=replace(draft.tensors, inputs=forms[0], outputs=forms[1]),
         sample=replace(sample, expected=tuple((y[0] * 32768).tolist()), tolerance=1),
     )

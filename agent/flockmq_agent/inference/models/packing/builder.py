@@ -301,7 +301,7 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             f"{what}: the sample's output is off by {deviation:.3g}, and {tolerance:.3g} is allowed; pack the version "
             f"again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
-    run_cases(draft.cases, backend, what)
+    run_cases(draft.cases, backend, what, draft.tensors)
     passed = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
     return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed{passed}"
 

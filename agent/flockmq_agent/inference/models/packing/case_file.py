@@ -21,6 +21,7 @@ from flockmq_agent.inference.models.cases import (
     describe_violation,
     inputs_of,
 )
+from flockmq_agent.inference.models.rollout.unscaled_samples import case_inputs, case_outputs
 from flockmq_broker.api.errors import TextFileError
 from flockmq_broker.api.runtime import read_text
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import Backend
+    from flockmq_agent.inference.models.manifest import Tensors
 
 __all__ = ["check_case_names", "read_cases", "run_cases"]
 
@@ -160,8 +162,8 @@ def check_case_names(cases: Sequence[Case], backend: Backend) -> None:
                     )
 
 
-def run_cases(cases: Sequence[Case], backend: Backend, what: str) -> None:
-    """Run cases on a loaded model.
+def run_cases(cases: Sequence[Case], backend: Backend, what: str, declared: Tensors | None) -> None:
+    """Run cases on a loaded model, whose manifest has `declared` its tensors.
 
     Raises:
         ModelUnusable: A case does not fit the model, or cases fail. The message has all that fail.
@@ -170,8 +172,9 @@ def run_cases(cases: Sequence[Case], backend: Backend, what: str) -> None:
     names = [tensor.name for tensor in backend.outputs]
     for case in cases:
         try:
-            outputs = backend.run(arrays_of(inputs_of(case, backend.inputs), backend.inputs))
-            violation = describe_violation(case, dict(zip(names, outputs, strict=True)))
+            given = case_inputs(inputs_of(case, backend.inputs), declared, backend.inputs)
+            outputs = dict(zip(names, backend.run(arrays_of(given, backend.inputs)), strict=True))
+            violation = describe_violation(case, case_outputs(outputs, declared, backend.outputs))
         except InferenceError as error:
             raise ModelUnusable(f"the case {case} does not fit {what}: {error.reason}") from None
         if violation:

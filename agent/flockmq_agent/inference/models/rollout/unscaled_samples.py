@@ -1,23 +1,23 @@
-"""Converts the samples of packages up to release 0.8.0 whose tensors are quantised with more than 8 bits.
+"""Converts samples and cases of packages up to release 0.8.0 whose tensors are quantised with more than 8 bits.
 
-Those releases ignored such scales, so a sample has the integers, and the manifest declares an integer type. All other
-samples stay as they are.
+Those releases ignored such scales, so these state integers, and the manifest declares an integer type. All others
+stay as they are.
 """
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
-    from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.inference.models.manifest import TensorForm, Tensors
 
-__all__ = ["as_integers", "as_real_numbers"]
+__all__ = ["as_integers", "as_real_numbers", "case_inputs", "case_outputs"]
 
 
 def as_real_numbers(
@@ -38,6 +38,34 @@ def as_integers(
     return output
 
 
+def case_inputs(
+    given: Mapping[str, Any], declared: Tensors | None, inputs: Sequence[TensorInfo]
+) -> dict[str, Any]:
+    """Return a case's inputs by name, as the model takes them."""
+    converted = dict(given)
+    for form, tensor in zip(declared.inputs if declared else (), inputs, strict=False):
+        if _is_unscaled(form, tensor):
+            converted[tensor.name] = (given[tensor.name] - tensor.zero_point) * tensor.scale
+    return converted
+
+
+def case_outputs(
+    results: Mapping[str, Array], declared: Tensors | None, outputs: Sequence[TensorInfo]
+) -> dict[str, Array]:
+    """Return a model's outputs by name, as its cases expect them."""
+    converted = dict(results)
+    for form, tensor in zip(declared.outputs if declared else (), outputs, strict=False):
+        if _is_unscaled(form, tensor):
+            converted[tensor.name] = (
+                np.rint(results[tensor.name] / tensor.scale) + tensor.zero_point
+            )
+    return converted
+
+
+def _is_unscaled(form: TensorForm, tensor: TensorInfo) -> bool:
+    return tensor.scale > 0 and form.dtype != "float32"
+
+
 def _unscaled(
     values: FloatArray, forms: Sequence[TensorForm], tensors: Sequence[TensorInfo]
 ) -> Iterator[tuple[FloatArray, TensorInfo]]:
@@ -45,6 +73,6 @@ def _unscaled(
     start = 0
     for form, tensor in zip(forms, tensors, strict=False):
         end = start + (0 if tensor.is_text else math.prod(tensor.shape))
-        if tensor.scale and form.dtype != "float32":
+        if _is_unscaled(form, tensor):
             yield values.reshape(-1)[start:end], tensor
         start = end
