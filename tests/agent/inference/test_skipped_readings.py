@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_broker.api.topics import Delivered
@@ -58,6 +59,35 @@ async def test_late_readings_of_another_device_are_a_counted_gap(workbench):
         assert await outputs(pi, 3) == [1, 3, 5]
         assert pi.worker["dropped"] == {"delayed": 2}
         assert "has lost 2 readings of other devices" in pi.problems
+
+
+@pytest.mark.slow
+async def test_backlog_of_an_outage_is_no_problem_but_readings_that_stay_late_are(
+    workbench, monkeypatch
+):
+    async with workbench.device(f'{MODEL}inputs.x = "sensor/far/s/x"') as pi:
+        await pi.publish(workbench.version(kinds.linear([[1]])))
+        deliver(pi, [1], origin="far")
+        await pi.results(1)
+        deliver(pi, [2, 3, 4], 60, "far")
+        assert (pi.worker["dropped"], pi.worker["problem"]) == ({"delayed": 3}, "")
+        monkeypatch.setattr("flockmq_agent.inference.local.pipeline.READING_MS", 0)
+        deliver(pi, [5], 60, "far")
+        assert "when it arrived" in pi.worker["problem"]
+
+
+@pytest.mark.slow
+async def test_reading_that_its_sensor_cannot_publish_is_a_counted_gap(workbench):
+    sensor = '[sensor]\nreadings = [{ topic = "mic", name = "s" }]'
+    async with workbench.device(f'{MODEL}inputs.x = "{PATH}"\n{sensor}') as pi:
+        await pi.publish(workbench.version(kinds.accumulator()))
+        (mapped,) = pi.device._context.sensors.values()
+        for value in (1, [0] * 40_000, 2):
+            mapped._waiting.append(Observation(time.monotonic_ns(), {"x": value}, name="s"))
+            mapped._arrived.set()
+            if isinstance(value, int):
+                assert await outputs(pi, 1) == [value]
+        assert pi.worker["failed"] == 1
 
 
 @pytest.mark.slow
@@ -133,6 +163,34 @@ def test_window_spans_no_lost_reading(key):
     fields.note_lost("flock/v1/home/sensor/pi/s")
     assert "1 of 2" in hear(fields, 3, 3)
     assert (hear(fields, 4, 4), fields.discarded) == ([3, 4], 1)
+
+
+def test_one_late_reading_of_a_slow_sensor_keeps_its_window():
+    fields = make("pi", {"inputs": {"x": {"last": 3, "of": PATH}}})
+    for minute in (1, 2, 3):
+        hear(fields, 60 * minute, minute)
+    fields.note_lost("flock/v1/home/sensor/pi/s", leaves_pause=True)
+    assert hear(fields, 300, 5) == [2, 3, 5]
+
+
+@pytest.mark.parametrize("key", ["last", "samples"])
+def test_window_refills_without_a_complaint_after_one_outage(key):
+    fields = make("pi", {"inputs": {"x": {key: 8, "of": PATH}}})
+    for at_s in range(1, 5):
+        hear(fields, at_s, 0)
+    for _ in range(5):
+        fields.note_lost("flock/v1/home/sensor/pi/s")
+    assert "waits for the others" in hear(fields, 60, 0)
+
+
+def test_window_whose_sensor_stops_before_it_is_full_fails_other_readings():
+    inputs = {"x": {"last": 8, "of": PATH}, "y": {"last": 1, "of": "sensor/pi/t/x"}}
+    fields, other = make("pi", {"inputs": inputs}), "flock/v1/home/sensor/pi/t"
+    for at_s in (1, 2):
+        hear(fields, at_s, 0)
+    assert "waits for the others" in hear(fields, 3, 0, other)
+    assert f"{PATH} has stopped" in hear(fields, 20, 0, other)
+    assert "waits for the others" in hear(fields, 21, 0)
 
 
 def test_arrays_of_changing_length_are_named():

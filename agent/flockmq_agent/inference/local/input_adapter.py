@@ -203,8 +203,8 @@ class InputAdapter(ABC):
             self._trigger(self._made_ns(messages[0]))
             runs = self.has_step and self._advance()
 
-    def note_lost(self, topic: str, *, is_invalid: bool = False) -> None:  # noqa: B027 - optional
-        """Record that a message with one of the model's values was lost, or invalid."""
+    def note_lost(self, topic: str, *, leaves_pause: bool = False) -> None:  # noqa: B027 - optional
+        """Record that a message with one of the model's values was lost, and whether a pause takes its place."""
 
     @property
     def discarded(self) -> int:
