@@ -52,6 +52,9 @@ _EVENT_BYTES: Final = 500
 """Memory of a queued event besides its payload. An estimate."""
 _AT_ONCE: Final = 32
 """Events that are fired before the plugins run. amqtt's list of fired events takes quadratic time."""
+_WAKE_S: Final = 0.003
+"""How long events wait before amqtt's thread is woken. It would take the interpreter's lock from the node, which has
+yet to deliver and acknowledge the message."""
 _POLL_S: Final = 0.005
 _MESSAGE_EVENTS: Final = (BrokerEvents.MESSAGE_RECEIVED, BrokerEvents.MESSAGE_BROADCAST)
 
@@ -111,8 +114,11 @@ class PluginEvents:
         self._queue.append((size_bytes, fire, arguments))
         if not self._is_woken:
             self._is_woken = True
-            with suppress(RuntimeError):  # amqtt's thread has ended
-                self._loop.call_soon_threadsafe(self._has_events.set)
+            asyncio.get_running_loop().call_later(_WAKE_S, self._wake)
+
+    def _wake(self) -> None:
+        with suppress(RuntimeError):  # amqtt's thread has ended
+            self._loop.call_soon_threadsafe(self._has_events.set)
 
     async def fire_forever(self) -> None:
         """Fire the queued events in amqtt's thread, until cancelled."""
