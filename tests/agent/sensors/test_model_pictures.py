@@ -10,7 +10,9 @@ import pytest
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.tables.rules import RuleConfig
+from flockmq_agent.inference.engine.results import InferenceResult, Provenance
 from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.inference.local.result_cache import ResultCache
 from flockmq_agent.sensors.camera.capture.reader import Frame
 from flockmq_agent.sensors.camera.tracking.tracker import Track
 from flockmq_agent.sensors.model_pictures.part import ModelPicturesPart
@@ -107,6 +109,21 @@ async def test_model_gets_an_unchanged_picture_without_rest_or_after_it(workbenc
         await show(pi, grey(100))
         await asyncio.sleep(0.002)
         assert means(await show(pi, grey(101)))[0] == 101
+
+
+@pytest.mark.parametrize(("is_published", "hits"), [(False, 1), (True, 0)])
+async def test_device_that_decides_gets_unchanged_pictures_too(is_published, hits):
+    def fill(_):
+        return (SimpleNamespace(revision=1),)
+
+    async def infer_filled(fill):
+        return fill({}), InferenceResult(None, 0, None, Provenance("b", "1", "full", is_published))
+
+    client, follower = SimpleNamespace(infer_filled=infer_filled), SimpleNamespace(active=object())
+    cache = ResultCache(client, "pi", follower, lambda: SimpleNamespace(inputs=()))
+    for _ in range(2):
+        await cache.infer_filled(fill)
+    assert cache.hits == hits
 
 
 def camera(workbench, table, more=""):

@@ -1,7 +1,8 @@
 """Repeats a model's last result while its inputs do not change, in place of an inference.
 
 The inputs are still filled, so a repeated result obeys the same limits on their age as any other. Another version, or a
-failed inference, empties the cache.
+failed inference, empties the cache. A result that another device has published is not kept: only that device can
+repeat it, and it may have inputs of its own.
 """
 
 from __future__ import annotations
@@ -58,7 +59,8 @@ class ResultCache:
                 self._cached, self.hits = cached, self.hits + 1
                 return filled, cached.result
         filled, result = await self._client.infer_filled(fill)
-        if active is not None and filled[0].revision:
+        is_published = result.provenance is not None and result.provenance.published
+        if active is not None and filled[0].revision and not is_published:
             source = result.provenance or Provenance(self._device, active.manifest.version, "full")
             repeated = result._replace(provenance=source._replace(kind="cached"), invoke_ns=0)
             self._cached = _Cached(filled[0].revision, active, repeated)

@@ -106,7 +106,8 @@ class SceneInput(PictureInput, frozen=True, kw_only=True):
 
     rest_ms: Annotated[int, Meta(ge=0, le=3_600_000)] = 0
     """Maximum time for which the model rests while the picture does not change; its last result is then repeated. A
-    change is measured against the last picture that it got, so slow changes add up. With 0 it gets every picture."""
+    change is measured against the last picture that it got, so slow changes add up. With 0, or if another device
+    decides (`decide_at`), it gets every picture."""
 
 
 class CameraInput(SceneInput, frozen=True):
