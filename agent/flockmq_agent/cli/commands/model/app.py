@@ -472,7 +472,7 @@ def refit(
     ] = 600,
     json: Json = False,
 ) -> None:
-    """Create a classifier's next version from the examples on the devices.
+    """Improve a classifier with the examples on the devices.
 
     Each device fits the last layer on its teacher's answers and taught labels, and no example leaves it. The package is
     written only if most devices improve on examples that they have held back. It is not published.

@@ -199,7 +199,7 @@ async def test_fitter_yields_to_all_other_processes(fleet):
 
     assert os.sched_getscheduler(process.pid) == os.SCHED_IDLE
     assert os.getsid(process.pid) == os.getsid(0)
-    assert Path(f"/proc/{process.pid}/oom_score_adj").read_text() == "1000\n"  # noqa: ASYNC240
+    assert Path(f"/proc/{process.pid}/oom_score_adj").read_text() == "1000\n"  # noqa: ASYNC240 - it does not block
 
 
 async def test_end_of_the_fitter_costs_only_the_refit_and_it_ends_with_the_device(
