@@ -12,13 +12,16 @@ fails, its messages are shown and no wheel is built.
 from __future__ import annotations
 
 import os
+import sysconfig
 import tempfile
 from pathlib import Path
 from typing import Any, Final
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from mypyc.build import mypycify
-from setuptools import Distribution
+from setuptools import Distribution, Extension
+from setuptools._distutils.ccompiler import new_compiler
+from setuptools._distutils.sysconfig import customize_compiler
 
 __all__ = ["CompiledHook"]
 
@@ -49,8 +52,7 @@ MESSAGE_PATH: Final = (
     "storage/store/session_journal.py",
 )
 GROUP: Final = 3
-"""Modules in one C file. Each file takes the compiler a second for mypyc's runtime; with more modules it needs more
-memory (0.34 GB for nine)."""
+"""Modules in one C file. With more, the compiler needs more memory (0.34 GB for nine)."""
 COMPILER_MB: Final = 250
 
 
@@ -99,13 +101,35 @@ def _compile(modules: list[str], into: Path) -> None:
                 for start in range(0, len(modules), GROUP)
             ],
             target_dir=scratch,
+            include_runtime_files=False,
         )
+        _share_runtime(extensions, scratch)
         distribution = Distribution({"name": "flockmq", "ext_modules": extensions})
         build = distribution.get_command_obj("build_ext")
         build.build_lib, build.build_temp = str(into), scratch
         build.parallel = max(1, min(os.cpu_count() or 1, _available_mb() // COMPILER_MB))
         build.ensure_finalized()
         build.run()
+
+
+def _share_runtime(extensions: list[Extension], scratch: str) -> None:
+    """Compile mypyc's runtime once, and link each group with its objects. mypyc would compile it for each group."""
+    groups = [each for each in extensions if len(each.sources) > 1]  # the others only load a group
+    runtime = sorted(set.intersection(*({*each.sources} for each in groups)))
+    compiler = new_compiler()
+    customize_compiler(compiler)
+    objects = compiler.compile(
+        runtime,
+        output_dir=scratch,
+        include_dirs=[
+            *groups[0].include_dirs,
+            *map(sysconfig.get_path, ("include", "platinclude")),
+        ],
+        extra_postargs=groups[0].extra_compile_args,
+    )
+    for group in groups:
+        group.sources = [each for each in group.sources if each not in runtime]
+        group.extra_objects = objects
 
 
 def _available_mb() -> int:
