@@ -1,8 +1,8 @@
 """Finds the retained values that match a topic filter.
 
 The sorted list of topics serves as a tree: all topics below a level are one range, which bisection finds. A filter
-visits only the children of the levels at which it has a `+`, however many topics lie below them. So a client may
-subscribe to thousands of filters while the table is full.
+visits only the children of the levels at which it has a `+`, however many topics lie below them. If few topics end as
+the filter does, it checks only those. So a client may subscribe to thousands of filters while the table is full.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.topics.topic_names import is_of_other_site
+from flockmq_broker.topics.topic_names import is_of_other_site, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -37,7 +37,7 @@ def retained_values(
     if topic_filter == "#":
         topics: Iterable[str] = (topic for topic, _ in values.items())
     elif "+" in topic_filter or "#" in topic_filter:
-        topics = _expand(values.sorted_topics(), "", topic_filter)
+        topics = _candidates(values, topic_filter)
     else:
         topics = (topic_filter,)
     hides_system = topic_filter.startswith(("+", "#"))  # MQTT-4.7.2-1
@@ -49,6 +49,16 @@ def retained_values(
         and not (hides_system and topic.startswith("$"))
         and not (site and is_of_other_site(topic, site))
     ]
+
+
+def _candidates(values: RetainedMap, topic_filter: str) -> Iterable[str]:
+    """Return the names that match a filter with wildcards, from whichever end fewer topics have in common with it."""
+    topics, ending = values.sorted_topics(), topic_filter.rpartition("+")[2]
+    if ending and not ending.endswith("#"):
+        first, last = _range_below(topics, topic_filter.partition("+")[0])
+        if len(similar := values.ending_with(ending)) < last - first:
+            return sorted(filter(topic_matcher(topic_filter), similar))
+    return _expand(topics, "", topic_filter)
 
 
 def _expand(topics: list[str], start: str, rest: str) -> Iterator[str]:

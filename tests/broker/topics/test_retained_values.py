@@ -57,6 +57,11 @@ def test_filter_with_a_plus_does_not_visit_the_topics_below_other_names():
     for room, name in product(range(5), ["x", *range(200)]):
         values.merge(f"home/{room}/{name}", RetainedEntry(0, 5, "o", b"v", 1))
     topics = Counted(values.sorted_topics())
-    view = SimpleNamespace(sorted_topics=lambda: topics, get=values.get)
-    assert len(retained_values(view, "home/+/x")) == 5
-    assert topics.reads < 100
+    view = SimpleNamespace(
+        sorted_topics=lambda: topics, get=values.get, ending_with=values.ending_with
+    )
+    assert len(retained_values(view, "home/+/x/#")) == 5
+    assert topics.reads < 200
+    topics.reads = 0
+    assert retained_values(view, "home/+/none") == []
+    assert topics.reads < 25  # not even the rooms

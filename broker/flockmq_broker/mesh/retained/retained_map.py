@@ -126,6 +126,10 @@ class Comparison(NamedTuple):
     only_there: list[int]
 
 
+def _reversed(text: str) -> str:
+    return text[::-1]
+
+
 def _mark(topic: str, entry: RetainedEntry) -> int:
     return text_hash(f"{topic}\0{entry.rank}\0{entry.clock}\0{entry.origin}")
 
@@ -184,6 +188,7 @@ class RetainedMap:
         "_quotas",
         "_ranges",
         "_sorted",
+        "_sorted_by_end",
         "discarded",
         "floor",
         "graves",
@@ -211,6 +216,8 @@ class RetainedMap:
         """Heap of the next entries to evict. Only exists while the map is nearly full; rows may be out of date."""
         self._sorted: list[str] | None = None
         """All topics in order; None until they are first needed."""
+        self._sorted_by_end: list[str] | None = None
+        """The same, in the order of their reversed texts."""
         self.discarded = 0
         """Values evicted since the start, not counting tombstones."""
         self.floor = 0
@@ -269,6 +276,14 @@ class RetainedMap:
             if share_of(topic) == PROGRAMS
         }
 
+    def ending_with(self, text: str) -> list[str]:
+        """Return the topics that end with a text, those of tombstones included."""
+        if self._sorted_by_end is None:
+            self._sorted_by_end = sorted(self._entries, key=_reversed)
+        topics, end = self._sorted_by_end, _reversed(text)
+        first = bisect_left(topics, end, key=_reversed)
+        return topics[first : bisect_left(topics, end + _LAST, first, key=_reversed)]
+
     def has_room(
         self, topic: str, payload: bytes, properties: bytes = b"", writer: str = ""
     ) -> bool:
@@ -315,8 +330,8 @@ class RetainedMap:
             self._count(topic, present, -1)
             if not fills:
                 self._forget_proof(topic)
-        elif self._sorted is not None:
-            insort(self._sorted, topic)
+        else:
+            self._index(topic)
         self._entries[topic] = entry
         if entry.clock > self._ahead_of:
             self._ahead.add(topic)
@@ -339,6 +354,10 @@ class RetainedMap:
         entry = self._entries.pop(topic)
         if self._sorted is not None:
             del self._sorted[bisect_left(self._sorted, topic)]
+        if self._sorted_by_end is not None:
+            del self._sorted_by_end[
+                bisect_left(self._sorted_by_end, _reversed(topic), key=_reversed)
+            ]
         self._ahead.discard(topic)
         self._forget_proof(topic)
         self._ranges.remove(text_hash(topic))
@@ -481,6 +500,12 @@ class RetainedMap:
         return result
 
     # Internals.
+
+    def _index(self, topic: str) -> None:
+        if self._sorted is not None:
+            insort(self._sorted, topic)
+        if self._sorted_by_end is not None:
+            insort(self._sorted_by_end, topic, key=_reversed)
 
     def _resolve_hash_collision(self, key: int, topic: str, entry: RetainedEntry) -> bool:
         """Return whether a new topic may be stored, even if another topic has the same hash.
