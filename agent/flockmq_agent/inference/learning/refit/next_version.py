@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["NextVersion", "check_layers", "next_version"]
 
 DIFFERENCE_MAX: Final = 0.1
-"""Relative distance up to which two files have the same last layer. Quantising moves it by about 0.02."""
+"""Relative distance up to which two files have the same last layer. Quantising moves it less. An estimate."""
 
 
 class NextVersion(NamedTuple):

@@ -54,8 +54,8 @@ ATTEMPTS: Final = 2
 """Attempts for each call. The second outlasts the repair of a link."""
 RARE_SHARE: Final = 0.01
 """Classes below this share of the examples keep their weights, unless they are a tenth as frequent as the first. They
-are mostly a teacher's mistakes: with a fifth of this share, the delta was three times as large, and the model forgot
-twice as much (measured)."""
+are mostly a teacher's mistakes: with a fifth of this share, three times as many classes changed, and the model
+forgot twice as much (measured)."""
 TEACHER_SHARE_MIN: Final = 0.01
 """The lowest share of questions that is suggested. A few examples without a mistake do not prove that none occur."""
 

@@ -22,7 +22,7 @@ __all__ = ["is_repetition", "sketch_of"]
 GRID: Final = 8
 """A picture is compared by the mean colours of this many rows and columns of blocks, which average out noise."""
 LEVELS: Final = 3.0
-"""Largest difference of a block between equal pictures, of 255. Noise of 10 levels stays below it at 128 x 128."""
+"""Largest difference of a block between equal pictures, of 255. Noise of 10 levels gives 2.5 at 128 x 128."""
 VALUES: Final = 3 * GRID * GRID
 COMPARED_MAX: Final = 256
 """An input is compared with this many earlier ones, so that the work does not grow with their square."""
