@@ -75,7 +75,7 @@ demo: $(INSTALLED)
 
 bench: develop
 	$(MAKE) compiled || echo "its rows are left out"
-	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[bench]'
+	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[bench,camera]'
 	mkdir -p bench-results
 	for name in $(BENCHMARKS); do \
 	  echo "$$name"; $(BIN)/python -m bench $$name --json > bench-results/$$name.json || echo "$$name: see its problems"; \

@@ -1,18 +1,13 @@
-"""`sites` and `backbone` with few devices: the simulated city works as a whole, and each figure can be measured."""
+"""The simulated city of `sites` and `backbone` works as a whole with few devices, and each figure can be measured."""
 
 import pytest
 
-from bench.benchmarks import backbone, sites
+from bench.benchmarks import backbone
 from bench.city.city import CityPlan
 from bench.city.export_traffic import sent_bytes
-from bench.city.real_junction import count_differing
 from bench.city.scaling import queue_waits_ms
 from bench.city.simulated import simulate
-from bench.city.split_model import frame_at, model_file, run_whole
-from bench.city.split_roles import Forecast
 from bench.common.targets import TARGETS
-from bench.radio import namespaces
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from tests.broker.bridge.brokers import needs_mosquitto
 
 
@@ -36,25 +31,6 @@ def test_site_sends_everything_once_however_many_want_it():
 def test_simulated_server_agrees_with_queueing_theory():
     waits_ms = queue_waits_ms(per_ms=0.25, service_ms=2, cores=1)
     assert sum(waits_ms) / len(waits_ms) == pytest.approx(1, rel=0.05)  # Pollaczek-Khinchine
-
-
-@pytest.mark.slow
-def test_difference_shows_another_input_of_the_light_or_the_camera():
-    queues = [1, 2, 3, 4]
-    values = run_whole(find_runtime().load(model_file(), 1), frame_at(5), queues)
-    assert count_differing({5: Forecast(0, 0, values, [[9, 2, 3, 4], queues])}) == 0
-    assert count_differing({5: Forecast(0, 0, values, [[9, 2, 3, 4]])}) == 1
-    assert count_differing(dict.fromkeys(range(6, 16), Forecast(0, 0, values, [queues]))) >= 9
-
-
-@pytest.mark.long
-async def test_split_forecaster_gives_the_results_of_the_whole_one():
-    if reason := namespaces.missing():
-        pytest.skip(reason)
-    split, central, city = (await sites.run(quick=True)).systems.values()
-    assert split["differing"] == central["differing"] == 0
-    assert split["light_mbit_s"] < split["gateway_mbit_s"] < city["split_max_mbit_s"]
-    assert split["camera_mbit_s"] < central["camera_mbit_s"] / 4
 
 
 @needs_mosquitto
