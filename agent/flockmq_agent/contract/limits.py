@@ -57,7 +57,7 @@ ELEMENT_CHARACTERS_MAX: Final = 64
 AMOUNT_MAX: Final = 1_000_000_000
 """Maximum amount of one addition to a counter, so that a timestamp sent by mistake is refused."""
 COUNTERS_WRITTEN_MAX: Final = 200
-"""Maximum counters to which the agents of one device add. Every world has room for 224 of each device."""
+"""Maximum counters to which the agents of one device add. Every world has room for their largest shares."""
 OPERATION_IDS_MAX: Final = 1_024
 """Ids of additions that a device remembers. A client repeats at most its window, which is 20 messages in paho."""
 OBSTACLE_TTL_S: Final = 60.0

@@ -5,8 +5,13 @@ import asyncio
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.contract.limits import COUNTERS_WRITTEN_MAX, OPERATION_IDS_MAX
+from flockmq_agent.contract.limits import COUNT_MAX, COUNTERS_WRITTEN_MAX, OPERATION_IDS_MAX
+from flockmq_agent.contract.messages import encode
 from flockmq_agent.fleet.hourly_counts.part import HourlyCountsPart
+from flockmq_agent.fleet.telemetry.counters import STARTS_LISTED_ALONE
+from flockmq_agent.world.crdt.shares import Share
+from flockmq_agent.world.replicas import to_count
+from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.base.errors import Refused
 from tests.agent.fleet.disks import quiet, replace_disk
 from tests.agent.fleet.operations.swarm import merged, problems, send, swarm
@@ -142,8 +147,19 @@ async def test_counters_are_limited_and_a_deleted_one_makes_room():
         assert await merged(fleet, "a", "count/c1") == 0
 
 
+async def test_all_counters_of_a_device_fit_its_quota_after_many_starts_without_a_link():
+    async with swarm("a") as fleet:
+        device = fleet.device("a")
+        first, large = device.node.clock(), COUNT_MAX // STARTS_LISTED_ALONE
+        starts = {first + each: (large, large - 1) for each in range(STARTS_LISTED_ALONE)}
+        payload = encode(to_count(Share(starts=starts), first, device.node.incarnation))
+    quota = CLASS_QUOTAS["count"]
+    assert COUNTERS_WRITTEN_MAX * quota.cost(payload) <= quota.safe_bytes
+
+
 @pytest.mark.slow
-async def test_addition_to_a_share_that_the_world_has_evicted_keeps_the_share():
+async def test_addition_to_a_share_that_the_world_has_evicted_keeps_the_share(monkeypatch):
+    monkeypatch.setitem(CLASS_QUOTAS, "count", CLASS_QUOTAS["count"]._replace(bytes_max=512 * 1024))
     async with swarm("a") as fleet:
         await fleet.device("a").add_to_count("rocks", 5)
         await fleet.restart("a")
