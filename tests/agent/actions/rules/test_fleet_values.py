@@ -76,3 +76,25 @@ async def test_deleted_register_is_named():
             await retain("goal", payload)(a)
             await asyncio.sleep(1)
         assert "there is no value retained/goal" in a.report()["rules"]["r"]["problem"]
+
+
+async def test_camera_that_stays_dead_after_a_restart_is_no_all_clear():
+    rule = {"name": "r", "when": "floor/map/nearest.person.distance_m", "below": 4}
+
+    async def scan():
+        for _ in range(10):
+            await fleet.device("a").publish("local/flockmq/scan/camera", [])
+            await asyncio.sleep(0.2)
+
+    def problem():
+        return fleet.device("a").report()["rules"]["r"]["problem"]
+
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "a", "rule": [rule], "floor": {"pose": [0, 0, 0]}})
+        await scan()
+        for _ in range(2):
+            await fleet.restart("a")
+            await asyncio.sleep(10)
+            assert "no observer reports" in problem()
+        await scan()
+        assert not problem()

@@ -29,7 +29,8 @@ class ModelConfig(ConfigTable, frozen=True):
 
     Unwatched ground is not empty, so the model gives no result on the count of an unwatched zone, unless it also takes
     the zone's `watched`. `nearest` needs a living observer once one has scanned the map, and always on a device with
-    commands, unless the model also takes a `watched` or a grid.
+    commands, unless the model also takes a `watched` or a grid. The device remembers a scan across restarts, so to
+    give up scans for good, choose another `frame` in `[floor]`.
 
     A model with inputs from the map runs five to ten times a second, and at once for news on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.
