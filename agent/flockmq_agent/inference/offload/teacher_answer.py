@@ -21,6 +21,6 @@ class TeacherAnswer(NamedTuple):
     scores: FloatArray
     """The teacher's scores, flat, in the order of the student's classes (`other_models/class_mapping.py`)."""
     best: int | None
-    """The position of the teacher's best class among the student's; None if the student lacks that class."""
+    """The position of the teacher's best class among the student's; None if the student has no class of that name."""
     teacher: str
     teacher_version: str

@@ -157,8 +157,10 @@ class ReaderCheckPart(Part):
 def _mappings(
     name: str, others: tuple[str, ...], manifests: dict[str, Manifest]
 ) -> list[ClassMapping]:
-    """Match a model's classes with those of each other model that is published with labels."""
+    """Match a model's classes with those of each other model whose classes are matched by name."""
     own, *theirs = (
         manifests[each].usage.classes if each in manifests else None for each in (name, *others)
     )
-    return [class_mapping(own, each) for each in theirs if own is not None and each is not None]
+    found = [class_mapping(own, each) for each in theirs if own is not None and each is not None]
+    is_teacher = len(others) == 1  # a gate chooses among several experts
+    return [each for each in found if not (is_teacher and each.may_be_renamed)]

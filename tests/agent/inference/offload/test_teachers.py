@@ -95,14 +95,15 @@ async def test_experts_keep_classes_of_their_own(workbench):
 @pytest.mark.parametrize(
     ("labels", "options", "cause"),
     [
-        (["x", "y", "z"], SIGNED, "no class in common"),
+        (["x", "y"], SIGNED, "no class in common"),
         (["blue", "red", "green"], "", "pack it with --mean and --deviation"),
     ],
 )
 async def test_teacher_that_does_not_fit_is_a_problem_until_one_fits(
     workbench, labels, options, cause
 ):
-    models = [teacher(workbench, labels, options)], student(workbench)
+    misfit = classifier(96, [2, 0, 1][: len(labels)])
+    models = [workbench.version(misfit, f"--name large {options}", labels)], student(workbench)
     fitting = teacher(workbench)
     async with camera_and_gateway(workbench, CAMERA + ALWAYS, *models) as (camera, gateway):
         assert (await classify(camera, "red"))["kind"] == "student"
@@ -191,6 +192,21 @@ async def test_teacher_without_labels_answers_by_position_with_a_note(workbench)
     async with camera_and_gateway(workbench, CAMERA + ALWAYS, *models) as (camera, _):
         assert (await classify(camera, "blue"))["best"] == "red"
         assert "may be misread: its package has no --labels" in camera.problems
+
+
+async def test_teacher_with_translated_labels_answers_by_position_with_a_problem(workbench):
+    labels = ["rouge", "vert", "bleu"]
+    large = workbench.version(classifier(16, [0, 1, 2]), f"--name large {SIGNED}", labels)
+    tables, own = CAMERA + ALWAYS + rule("blue") + rule("bleu", "s"), student(workbench)
+    async with camera_and_gateway(workbench, tables, [large], own) as (camera, _):
+        taught = []
+        camera.device._inference.shared_inference.on_teacher_answer = taught.append
+        result = await classify(camera, "blue")
+        assert (result["by"], result["best"], taught[0].best) == ("gateway", "blue", None)
+        levels = {each.what: each.level for each in camera.device._inference.problems()}
+        assert levels["the answers of large may be misread"] == "bad"
+        await until(lambda: "rule s reads classes.bleu" in camera.problems, "the rule's problem")
+        assert "rule r" not in camera.problems
 
 
 async def test_helper_describes_a_version_that_is_not_the_published_one(workbench, monkeypatch):

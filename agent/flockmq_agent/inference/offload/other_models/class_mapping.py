@@ -1,7 +1,8 @@
 """Translates another model's scores into the classes of the device's own model. This module does no I/O.
 
 Rules and commands read a result by the positions and names of the own model's classes, so classes are matched by name.
-Case, underscores and spaces do not matter. If either package names no classes, they are matched by position.
+Case, underscores and spaces do not matter. If either package names no classes, they are matched by position. So are
+those of a teacher that has as many classes but no name in common, as with translated labels; that is also a problem.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class MappedScores(NamedTuple):
     further: dict[str, float]
     """The scores of the classes that only the other model has."""
     best: int | None
-    """The position of the best class in `output`; None if it is one of `further`."""
+    """The position of the best class in `output`; None if it is not known to be one of the own classes."""
 
 
 class ClassMapping(NamedTuple):
@@ -51,6 +52,11 @@ class ClassMapping(NamedTuple):
     def has_common_class(self) -> bool:
         """Whether the two models share any class."""
         return len(self.further) < len(self.positions)
+
+    @property
+    def may_be_renamed(self) -> bool:
+        """Whether the other model may have the own classes under other names: it has as many, and none in common."""
+        return len(self.positions) == self.own_count and not self.has_common_class
 
     def apply(self, output: FloatArray, shape: tuple[int, ...]) -> MappedScores:
         """Translate an output into the own `shape`. Several rows, such as a sound's frames, are averaged if need be."""

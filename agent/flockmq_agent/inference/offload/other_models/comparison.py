@@ -23,6 +23,7 @@ __all__ = [
     "describe_gate_misfit",
     "describe_input_misfit",
     "describe_output_misfit",
+    "is_renamed_teacher",
     "kind_of_scores",
 ]
 
@@ -54,7 +55,8 @@ def describe_output_misfit(own: ModelInterface, other: ModelInterface, *, is_tea
             f"it gives an output of shape {other.output.shape}, and this device's model {own.output.shape}; classes "
             "are matched by name only if both are packed with --labels"
         )
-    if is_teacher and not class_mapping(own.classes, other.classes).has_common_class:
+    mapping = class_mapping(own.classes, other.classes)
+    if is_teacher and not (mapping.has_common_class or is_renamed_teacher(own, other)):
         theirs, ours = other.classes.names()[-1], own.classes.names()[-1]
         return f'it has no class in common with this device\'s model: it has "{theirs:.40}", and that "{ours:.40}"'
     return ""
@@ -77,6 +79,13 @@ def describe_assumption(own: ModelInterface, other: ModelInterface, *, is_pictur
     if own.classes is not None and other.classes is None:
         return "its package has no --labels, so its classes are taken to be those of this device's model, in that order"
     return ""
+
+
+def is_renamed_teacher(own: ModelInterface, teacher: ModelInterface) -> bool:
+    """Return whether a teacher's classes are matched by position, although both packages name theirs."""
+    if own.classes is None or teacher.classes is None or teacher.output.shape != own.output.shape:
+        return False
+    return class_mapping(own.classes, teacher.classes).may_be_renamed
 
 
 def kind_of_scores(values: FloatArray, output: Tensor) -> Literal["logits", "probabilities", ""]:

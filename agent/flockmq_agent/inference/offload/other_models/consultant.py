@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
-from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
 from flockmq_agent.inference.offload.other_models.class_mapping import MappedScores, class_mapping
 from flockmq_agent.inference.offload.other_models.comparison import (
     describe_assumption,
+    is_renamed_teacher,
     kind_of_scores,
 )
 from flockmq_agent.inference.offload.other_models.question import Question, Role
@@ -38,7 +39,15 @@ class OtherAnswer(NamedTuple):
     result: InferenceResult
     """The answer as a result of the device's own model."""
     best: int | None
-    """The position of the best class among the own model's; None if that lacks the class."""
+    """The position of the best class among the own model's; None if that lacks the class, or may lack it."""
+
+
+class _Doubt(NamedTuple):
+    """Why a model's answer may not mean what the own model's would; empty if it does."""
+
+    why: str = ""
+    remedy: str = ""
+    level: str = NOTE
 
 
 class Consultant:
@@ -62,8 +71,8 @@ class Consultant:
         self._runner = runner
         self._selector = selector
         self._interfaces = interfaces
-        self._doubts: dict[str, tuple[str, str]] = {}
-        """By model: why its last answer may have been misread, and the remedy."""
+        self._doubts: dict[str, _Doubt] = {}
+        """By model, about its last answer."""
 
     async def ask_teacher(self, query: OffloadQuery, name: str) -> OtherAnswer:
         """Ask a teacher on another device, unless none is expected to answer in time."""
@@ -90,10 +99,10 @@ class Consultant:
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield the models whose last answer may have been misread."""
-        for name, (why, remedy) in self._doubts.items():
+        for name, (why, remedy, level) in self._doubts.items():
             if why:
                 what = f"the answers of {name} may be misread"
-                yield ProblemFinding("model", what, why, remedy, NOTE, about=f"{name}/package")
+                yield ProblemFinding("model", what, why, remedy, level, about=f"{name}/package")
 
     def _question(
         self, query: OffloadQuery, name: str, role: Role
@@ -109,7 +118,15 @@ class Consultant:
         own, other, output = ModelInterface.of(query.manifest), question.asked, answered.values()
         assert other is not None, "it has answered"
         self._doubts[name] = _doubt_about(name, other, output, query)
-        if own.classes is None or other.classes is None:
+        if question.role == "teacher" and is_renamed_teacher(own, other):
+            self._doubts[name] = _Doubt(
+                "it has no class name in common with this device's model, so its classes are taken to be the same in "
+                "that order, and no answer is kept for a refit",
+                f"if they are the same, pack {name} with the --labels of {query.manifest.name}, and publish it",
+                BAD,
+            )
+            scores = MappedScores(output, {}, None)
+        elif own.classes is None or other.classes is None:
             scores = MappedScores(output, {}, int(output.argmax()))
         else:
             scores = class_mapping(own.classes, other.classes).apply(output, own.output.shape)
@@ -123,18 +140,18 @@ class Consultant:
 
 def _doubt_about(
     name: str, other: ModelInterface, output: FloatArray, query: OffloadQuery
-) -> tuple[str, str]:
-    """Return why a model's answer may not mean what the own model's would, and the remedy; both empty if it does."""
+) -> _Doubt:
+    """Return what the two packages leave in doubt about an answer."""
     own = ModelInterface.of(query.manifest)
     if assumption := describe_assumption(own, other, is_picture=query.picture is not None):
-        return assumption, f"pack {name} with that, and publish it"
+        return _Doubt(assumption, f"pack {name} with that, and publish it")
     if own.classes is not None:
         # A rule's limit, such as `above = 0.5`, and the mean of several experts need one kind of scores.
         ours = kind_of_scores(np.array(query.manifest.sample.expected, np.float32), own.output)
         theirs = kind_of_scores(output, other.output)
         if ours and theirs and ours != theirs:
-            return (
+            return _Doubt(
                 f"it gives {theirs}, and this device's model {ours}",
                 f"pack {name if theirs == 'logits' else query.manifest.name} with --softmax, and publish it",
             )
-    return "", ""
+    return _Doubt()

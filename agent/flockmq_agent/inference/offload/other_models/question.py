@@ -60,7 +60,7 @@ class Question(JobAdapter):
     ) -> None:
         self._own = own
         self._picture = picture
-        self._role = role
+        self.role = role
         self._interfaces = interfaces
         self._deadline_ms = ask.deadline_ms
         self._experts = ask.experts
@@ -96,10 +96,10 @@ class Question(JobAdapter):
         self, job: InferenceJob, other: ModelInterface, quality: int | None
     ) -> InferenceJob:
         """Return the job for a version, with the picture as JPEG if it has a `quality`. Raises ModelMisfitError."""
-        if self._role == "gate":
+        if self.role == "gate":
             misfit = describe_gate_misfit(other, self._experts)
         else:
-            misfit = describe_output_misfit(self._own, other, is_teacher=self._role == "teacher")
+            misfit = describe_output_misfit(self._own, other, is_teacher=self.role == "teacher")
         if misfit:
             raise ModelMisfitError(misfit)
         self.asked = other
