@@ -37,7 +37,7 @@ def device(folder, text, near=None):
 async def test_camera_learns_from_its_teacher(tmp_path, monkeypatch):
     cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
     monkeypatch.setattr(
-        fitter_process, "lower_priority", lambda _: None
+        fitter_process, "lower_priority", lambda *_, **__: None
     )  # tests leave no idle time
     (tmp_path / "small.tflite").write_bytes(classifiers.tflite("int8", per_channel=True))
     (tmp_path / "large.onnx").write_bytes(classifiers.teacher())

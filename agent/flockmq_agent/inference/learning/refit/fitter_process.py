@@ -1,7 +1,9 @@
-"""Runs a `Fitter` in a process of its own, which gets only the CPU time that no other process wants.
+"""Runs a `Fitter` in a process of its own, which yields the CPU to all others.
 
-With the policy SCHED_IDLE, the kernel preempts the process as soon as the device or a worker wakes. If memory runs out,
-the kernel ends this process first. It also ends when the device closes its connection.
+With the policy SCHED_IDLE, the kernel preempts the process as soon as the device or a worker wakes. On cores that are
+never idle, that leaves it 0.3 % of one, and a refit would take hours. The device then replaces it with a process that
+gets BUSY_SHARE; only a privileged user could change the policy back. If memory runs out, the kernel ends this process
+first. It also ends when the device closes its connection.
 
 The device sends the settings, the model's file, and then one job after the other. The process answers each job with
 replies in JSON, of which the last has a result or a refusal.
@@ -27,17 +29,22 @@ from flockmq_agent.inference.engine.worker.fork_server.process import worker_env
 from flockmq_agent.inference.learning.refit.fitter import Fitter, FitterSettings
 from flockmq_agent.inference.learning.refit.messages import Job, Reply
 
-__all__ = ["FitterProcess"]
+__all__ = ["BUSY_SHARE", "FitterProcess"]
 
-NICE: Final = 19
-"""The lowest priority, for sandboxes that lack SCHED_IDLE."""
+BUSY_SHARE: Final = 0.05
+"""The share of one core that fitting takes from a device without idle time. That is 30 s of CPU time in the 600 s that
+a step may last, or 200 examples of 150 ms."""
+NICE: Final = 13
+"""The niceness at which Linux gives a process BUSY_SHARE beside an ordinary one: their weights are 56 and 1,024."""
 OOM_SCORE: Final = 1000
 
 
 class FitterProcess:
     """The device's handle on the process. Starting it and `do` block. Raises OSError if it cannot be started."""
 
-    def __init__(self, settings: FitterSettings, model: bytes) -> None:
+    def __init__(self, settings: FitterSettings, model: bytes, *, is_idle_only: bool) -> None:
+        self.is_idle_only = is_idle_only
+        """Whether it gets only the CPU time that no other process wants."""
         self.progress = 0.0
         """The share of the present job that is done."""
         self._unsent = [msgspec.json.encode(settings), model]
@@ -57,7 +64,7 @@ class FitterProcess:
             except OSError:
                 self._socket.close()
                 raise
-        lower_priority(self._process.pid)
+        lower_priority(self._process.pid, is_idle_only=is_idle_only)
         # On a busy machine, even ending takes this process long, so the device never waits for that.
         threading.Thread(target=self._process.wait, name="fitter's end", daemon=True).start()
 
@@ -77,6 +84,17 @@ class FitterProcess:
         except (EOFError, OSError):
             return Reply(refused="its process for fitting has ended, perhaps for lack of memory")
 
+    def cpu_s(self) -> float:
+        """Return the CPU time that the process has used; 0 if it has ended."""
+        try:
+            fields = (
+                Path(f"/proc/{self._process.pid}/stat").read_bytes().rpartition(b")")[2].split()
+            )
+        except OSError:
+            return 0.0
+        user_ticks, system_ticks = map(int, fields[11:13])
+        return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
+
     def kill(self) -> None:
         """End the process, and let `do` return."""
         self._process.kill()
@@ -89,12 +107,13 @@ class FitterProcess:
         self._socket.close()
 
 
-def lower_priority(pid: int) -> None:
+def lower_priority(pid: int, *, is_idle_only: bool) -> None:
     """Let a process yield its CPU and its memory to all others, as far as the system allows."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, pid, NICE)
-    with suppress(OSError):
-        os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
+    with suppress(OSError):  # SCHED_BATCH preempts nobody when it wakes
+        policy = os.SCHED_IDLE if is_idle_only else os.SCHED_BATCH
+        os.sched_setscheduler(pid, policy, os.sched_param(0))
     with suppress(OSError):
         Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE), encoding="ascii")
 

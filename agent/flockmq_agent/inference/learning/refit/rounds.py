@@ -261,7 +261,7 @@ class Refit:
             elif self._clock() > due_s.setdefault(device, self._clock() + self._within_s):
                 self._leave_out(
                     device,
-                    f"it has not finished in {self._within_s:g} s, since it fits only in idle time; raise --within",
+                    f"it has not finished in {self._within_s:g} s, since its own work comes first; raise --within",
                 )
             else:
                 self._done[device] = reply.progress

@@ -18,7 +18,7 @@ import msgspec
 
 from flockmq_agent.inference.learning.refit.classifier import cpu_variants, version_id
 from flockmq_agent.inference.learning.refit.fitter import FitterSettings
-from flockmq_agent.inference.learning.refit.fitter_process import FitterProcess
+from flockmq_agent.inference.learning.refit.fitter_process import BUSY_SHARE, FitterProcess
 from flockmq_agent.inference.learning.refit.messages import (
     SIGNATURE_KIND,
     AddressedRequest,
@@ -47,8 +47,11 @@ logger = get_logger(__name__)
 
 POLL_S: Final = 2.0
 """How long a request for a result waits for the job to end."""
-IDLE_S: Final = 120.0
-"""Time without a request after which the process ends, as after Ctrl-C of the command."""
+IDLE_S: Final = 600.0
+"""Time without a request after which the process ends, as after Ctrl-C of the command. By default, the command waits
+this long for the slowest device, so the others need not compute their features again."""
+STARVED_S: Final = 10.0
+"""Time over which a job must get BUSY_SHARE from idle time. It outlasts a burst of work, such as loading a model."""
 
 
 class _Session:
@@ -188,24 +191,44 @@ class RefitService:
             except TimeoutError:
                 return
 
-    async def _do(self, job: Job, manifest: Manifest) -> Reply:
+    async def _do(self, job: Job, manifest: Manifest, *, is_idle_only: bool = True) -> Reply:
+        """Do a job in idle time or, if there is too little of that, again with a share of the CPU."""
         if self._process is None:
             variant = cpu_variants(manifest)[0]
             version = version_id(manifest)
             settings = FitterSettings(variant.kind, manifest.usage, version, *self._sources)
             try:
                 model = await self._library.read(variant.content, manifest.deltas)
-                await run_to_completion(asyncio.to_thread(self._start, settings, model))
+                starting = asyncio.to_thread(
+                    self._start, settings, model, is_idle_only=is_idle_only
+                )
+                await run_to_completion(starting)
             except (TransferError, OSError) as error:
                 return Reply(refused=f"it cannot begin to fit: {error!s:.300}")
         assert self._process is not None
-        doing = asyncio.ensure_future(asyncio.to_thread(self._process.do, job))
-        try:
-            return await asyncio.shield(doing)
-        except asyncio.CancelledError:
-            self._process.kill()  # or the thread would wait for the job
-            await doing
-            raise
+        if (reply := await _reply_unless_starved(self._process, job)) is not None:
+            return reply
+        logger.info("%s: no core is idle, so the refit takes a share of one", self._here.device)
+        self._process.close()
+        self._process = None
+        return await self._do(job, manifest, is_idle_only=False)
 
-    def _start(self, settings: FitterSettings, model: bytes) -> None:
-        self._process = FitterProcess(settings, model)
+    def _start(self, settings: FitterSettings, model: bytes, *, is_idle_only: bool) -> None:
+        self._process = FitterProcess(settings, model, is_idle_only=is_idle_only)
+
+
+async def _reply_unless_starved(process: FitterProcess, job: Job) -> Reply | None:
+    """Return the last reply to a job; None if the process was killed, since it found too little idle time."""
+    doing = asyncio.ensure_future(asyncio.to_thread(process.do, job))
+    try:
+        while True:
+            before_s = process.cpu_s()
+            await asyncio.wait({doing}, timeout=STARVED_S)
+            if doing.done():
+                return doing.result()
+            if process.is_idle_only and process.cpu_s() - before_s < BUSY_SHARE * STARVED_S:
+                return None
+    finally:
+        if not doing.done():
+            process.kill()  # or the thread would wait for the job
+            await doing

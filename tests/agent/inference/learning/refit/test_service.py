@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import signal
+import subprocess
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -12,7 +14,7 @@ import pytest
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.device import Device
-from flockmq_agent.inference.learning.refit import fitter_process
+from flockmq_agent.inference.learning.refit import fitter_process, service
 from flockmq_agent.inference.learning.refit.classifier import version_id
 from flockmq_agent.inference.learning.refit.messages import (
     SERVICE,
@@ -91,14 +93,14 @@ class Fleet:
 
     async def begin(self):
         """Let `a` count its examples, and return the session and the fitter's process."""
-        service = self.devices["a"]._parts.require(RefitPart)._service
-        before, session = service._process, (await self.call(self.signed(Request()))).session
+        served = self.devices["a"]._parts.require(RefitPart)._service
+        before, session = served._process, (await self.call(self.signed(Request()))).session
         assert (
             await self.call(self.signed(Request(session, 0, Count(version_id(self.small.draft)))))
             == Reply()
         )
-        await until(lambda: service._process not in {None, before}, "a fitter")
-        return session, service._process._process
+        await until(lambda: served._process not in {None, before}, "a fitter")
+        return session, served._process._process
 
     async def result(self, session):
         while not (
@@ -117,7 +119,7 @@ async def fleet(tmp_path):
 @pytest.fixture
 def usual_priority(monkeypatch):
     """Let fitters compete for the CPU, since other tests may leave no idle time."""
-    monkeypatch.setattr(fitter_process, "lower_priority", lambda _: None)
+    monkeypatch.setattr(fitter_process, "lower_priority", lambda *_, **__: None)
 
 
 async def test_operator_refits_publishes_and_rolls_back(fleet, usual_priority):
@@ -193,13 +195,35 @@ async def test_new_refit_replaces_the_last_whose_requests_are_then_refused(fleet
     assert "another refit has begun" in (await fleet.call(replayed)).refused
 
 
-async def test_fitter_yields_to_all_other_processes(fleet):
+async def test_fitter_yields_to_all_other_processes(fleet, monkeypatch):
+    monkeypatch.setattr(service, "STARVED_S", 600.0)
     await fleet.start(a=20)
     _, process = await fleet.begin()
 
     assert os.sched_getscheduler(process.pid) == os.SCHED_IDLE
     assert os.getsid(process.pid) == os.getsid(0)
     assert Path(f"/proc/{process.pid}/oom_score_adj").read_text() == "1000\n"  # noqa: ASYNC240 - it does not block
+
+
+async def test_fitter_without_idle_time_gets_a_share_of_the_cpu(fleet, monkeypatch):
+    priorities, lower = [], fitter_process.lower_priority
+
+    def stop_if_idle(pid, **options):
+        """Imitate busy cores, and let the other fitter compete with the tests at their priority."""
+        if options["is_idle_only"]:
+            os.kill(pid, signal.SIGSTOP)
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as probe:
+            lower(probe.pid, **options)
+            priorities.append(os.sched_getscheduler(probe.pid))
+
+    monkeypatch.setattr(fitter_process, "lower_priority", stop_if_idle)
+    monkeypatch.setattr(service, "STARVED_S", 0.2)
+    await fleet.start(a=20)
+
+    session, _ = await fleet.begin()
+
+    assert (await fleet.result(session)).result.examples == 20
+    assert priorities == [os.SCHED_IDLE, os.SCHED_BATCH]
 
 
 async def test_end_of_the_fitter_costs_only_the_refit_and_it_ends_with_the_device(
