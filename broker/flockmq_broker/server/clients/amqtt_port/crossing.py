@@ -401,7 +401,9 @@ class Crossing(MessageTap):
     def initial_values(
         self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
     ) -> list[InitialValue]:
-        """Return the values that a subscription of the inside begins with, given those of the fleet."""
+        """Return the values that a subscription begins with, given those of the fleet."""
+        if not is_inside(session):
+            return values
         self._has_subscriber.set()
         found: dict[str, InitialValue] = {}
         undecided: set[str] = set()

@@ -36,7 +36,7 @@ def replay_retained(
     """Queue the mesh's and the broker's own retained messages, as a subscription with these options gets them."""
     found = (*ingress.retained_matching(topic_filter), *sys_topics.matching(topic_filter))
     values = [InitialValue(*each) for each in found]
-    if crossing is not None and session.client.amqtt is not None:
+    if crossing is not None:
         values = crossing.initial_values(session, topic_filter, options, values)
     qos = options & QOS_MASK
     retained: list[SessionMessage] = []

@@ -320,7 +320,8 @@ class SharedSubscriptions:
     ) -> None:
         """Give a message to a subscription that it matches. `source` is None if only this device has it."""
         if source is None:
-            self._local_serial += 1
+            # By the clock, so that it differs from the ids that were stored before the last start.
+            self._local_serial = max(self._local_serial + 1, self._clock())
             source = ("", self._local_serial, False)
         origin, clock, late = source
         message = SharedMessage((origin, clock), flags, topic_field, payload, passed_on)

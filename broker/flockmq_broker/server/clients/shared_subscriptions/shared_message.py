@@ -59,8 +59,8 @@ class SharedMessage:
         self.message_id = message_id
         self.flags = flags  # as in `queues/queued_message.py`, without HAS_PROPERTIES
         self.topic_field = topic_field
-        # Whether its topic stays on this device, so that only local members may get it.
-        self.is_local = classify(topic_field[2:].decode()).route is Route.LOCAL
+        # Whether only local members may get it: it has no origin in the mesh, or its topic stays on this device.
+        self.is_local = not message_id[0] or classify(topic_field[2:].decode()).route is Route.LOCAL
         self.payload = payload
         self.passed_on = passed_on  # MQTT 5 properties
         self.responsible = (
