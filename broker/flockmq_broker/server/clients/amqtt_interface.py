@@ -65,8 +65,10 @@ class ClientHooks(Protocol):
     def on_filter(self, topic_filter: str, qos: int | None) -> None:
         """Note that the client has subscribed, or with None, unsubscribed."""
 
-    def before_publish(self, session: Session, topic: str) -> None:
-        """Raise `AccessUndecidedError` if a publish must wait for `prepare_publish`."""
+    def before_publish(
+        self, session: Session, topic: str, payload: bytes, flags: int, packet_id: int
+    ) -> bytes:
+        """Return the payload to publish. Raises `AccessUndecidedError` if it must wait for `prepare_publish`."""
 
     async def prepare_publish(self, topic: str) -> None:
         """Wait for the plugins."""
@@ -74,7 +76,7 @@ class ClientHooks(Protocol):
     def on_published(
         self, topic: str, payload: bytes, flags: int, packet_id: int, code: int
     ) -> None:
-        """Note that a publish was handled."""
+        """Note that a publish was handled or dropped."""
 
     def on_packet(self, kind: int, flags: int, body: bytes) -> None:
         """Note that a packet has arrived."""
@@ -120,7 +122,7 @@ class CrossingHooks(Protocol):
     def initial_values(
         self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
     ) -> list[InitialValue]:
-        """Return the values that a subscription at the port begins with."""
+        """Return the values that a subscription begins with, given those of the fleet."""
 
     def has_will(self, held: HeldWill) -> bool:
         """Return whether the rules apply to a will."""

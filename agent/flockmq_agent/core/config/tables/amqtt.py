@@ -37,7 +37,8 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     """Messages from the mesh to amqtt's clients; default: all."""
     username: str | None = None
     """Only what amqtt's plugins let this user subscribe to enters the fleet, and only what it may publish reaches
-    amqtt. By default only `in` and `out` limit that."""
+    amqtt. Default: the rights of an anonymous client, if the plugins admit one; the status then reports what they keep
+    from crossing."""
     password_file: str | None = None
     """File with that user's password, for plugins that derive rights from it; mode 0600."""
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
@@ -48,8 +49,9 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     1884, unless `[broker]` names one. A port that is written out is opened on `host` of `[broker]`, but only on
     127.0.0.1 if `[users]`, `plugins` or `proxies` guard that address and `guarded` is false."""
     guarded: bool = False
-    """Whether `[users]`, and `plugins` and `proxies` of `[broker]`, apply at amqtt's listeners too. Otherwise only
-    amqtt's own plugins judge a login there. A certificate of the fleet counts in either case."""
+    """Whether `[users]`, `plugins` and `proxies` of `[broker]`, and the limits for connections and message size apply
+    at amqtt's listeners too. Otherwise only amqtt's own plugins judge a login there. A certificate of the fleet counts
+    in either case."""
 
     def problem(self) -> str:
         """Check the port, and filters and login like those of a bridge. Return the first error, or an empty string."""

@@ -67,7 +67,7 @@ class AmqttPart(Part):
         self._settings = read_settings(table, config)
         self._bypasses_guards = bypasses_guards(table, config)
         self._own_host = config.broker.host
-        rules = CrossingRules(
+        self._rules = CrossingRules(
             _filters(table.inward),
             _filters(table.outward),
             is_public=bool(self._settings.public),
@@ -75,7 +75,7 @@ class AmqttPart(Part):
         )
         self._port = AmqttPort(
             node.clients,
-            rules,
+            self._rules,
             f"amqtt-{short_hash(config.device)}",
             messages_s=table.messages_s,
             is_guarded=table.guarded,
@@ -96,8 +96,8 @@ class AmqttPart(Part):
         try:
             async with asyncio.timeout(START_S):
                 broker = await self._thread.call(self._open(asyncio.get_running_loop()))
+                await self._log_in(broker)
                 self._port.attach(broker, admits_strangers=self._admits_strangers)
-                await self._log_in()
                 self._broker = broker
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             reason = error if isinstance(error, ConfigError) else root_reason(error)
@@ -127,14 +127,15 @@ class AmqttPart(Part):
         """Try the password of the device's user until the plugins accept it."""
         return {"amqtt": self._retry_login} if self._settings.passwords else {}
 
-    async def _log_in(self) -> None:
-        if (name := self._table.username) is not None:
-            self._is_user_refused = not await self._port.log_in(name, self._settings.passwords)
+    async def _log_in(self, broker: AmqttBroker) -> None:
+        name, passwords = self._table.username, self._settings.passwords
+        self._is_user_refused = not await self._port.log_in(broker, name, passwords)
 
     async def _retry_login(self) -> None:
         while self._is_user_refused:
             await asyncio.sleep(_LOGIN_RETRY_S)
-            await self._log_in()
+            if self._broker is not None:
+                await self._log_in(self._broker)
 
     def problems(self) -> Iterable[ProblemFinding]:
         """Return the problems of amqtt. The server reports those of its clients."""
@@ -163,6 +164,13 @@ class AmqttPart(Part):
                 "amqtt_login", "nothing crosses between amqtt and the fleet",
                 f"the plugins in {source} refuse the password of {self._table.username}",
                 "correct username and password_file in [amqtt], or remove both",
+            )  # fmt: skip
+        if self._table.username is None and (denials := self._rules.denials):
+            yield ProblemFinding(
+                "amqtt_rights", "amqtt's plugins keep messages from crossing between amqtt and the fleet",
+                f"the device has the rights of an anonymous client in {source}, which do not cover "
+                f"{self._rules.last_denied[:80]!r}",
+                "write a username in [amqtt] that may subscribe to and publish what is to cross", times=denials,
             )  # fmt: skip
         if dropped := broker.events.dropped:
             yield ProblemFinding(

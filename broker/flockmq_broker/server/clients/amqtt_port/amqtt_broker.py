@@ -196,12 +196,14 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
                 return True
         return False
 
-    async def identify(self, name: str, passwords: Sequence[str]) -> tuple[PluginSession, bool]:
-        """Log the device's user in. Return its session, which may have got rights, and whether it is refused."""
+    async def identify(
+        self, name: str | None, passwords: Sequence[str]
+    ) -> tuple[PluginSession, bool]:
+        """Log the device's user in. Return its session, which may have got rights, and whether it is accepted."""
         for password in passwords or (None,):
             if is_accepted := await self._accepts(login := _login(CLIENT_ID, name, password)):
                 break
-        return login, bool(passwords) and not is_accepted
+        return login, is_accepted
 
     async def _accepts(self, login: PluginSession) -> bool:
         try:

@@ -66,6 +66,11 @@ _NO_TLS: Final = b"no TLS\n"
 """Any answer in plain text tells a TLS client that the port is wrong. A bare close could also mean overload."""
 
 
+def _message(topic: str, payload: bytes, flags: int, packet_id: int) -> IncomingApplicationMessage:
+    qos, retained = flags >> 1 & 3, bool(flags & packets.FLAG_RETAIN)
+    return IncomingApplicationMessage(packet_id if qos else None, topic, qos, payload, retained)
+
+
 @dataclass
 class PortContext:
     """What the connections of one port share."""
@@ -110,6 +115,13 @@ class AmqttClient:
         self._slot: asyncio.Semaphore | None = None
         self._session: Session | None = None
         self._decisions_end: asyncio.TimerHandle | None = None
+        self._shows_first = self._broker.checks_topics and self._events.has_receiver
+        """Whether plugins see each message before it is published. Stock amqtt runs their handlers while it asks its
+        topic plugins, so that they can change the payload."""
+        self._shown: IncomingApplicationMessage | None = None
+        """Then, the message that is being published."""
+        self._unshown: IncomingApplicationMessage | None = None
+        """The same, until `prepare_publish` shows it."""
 
     # The login.
 
@@ -292,29 +304,45 @@ class AmqttClient:
 
     # Messages and packets.
 
-    def before_publish(self, session: Session, topic: str) -> None:
-        """Raise `AccessUndecidedError` if a publish must wait for the plugins."""
+    def before_publish(
+        self, session: Session, topic: str, payload: bytes, flags: int, packet_id: int
+    ) -> bytes:
+        """Return the payload to publish. Raises `AccessUndecidedError` if the publish must wait for the plugins."""
+        if self._shows_first:
+            if self._shown is None:
+                self._shown = self._unshown = _message(topic, payload, flags, packet_id)
+                raise AccessUndecidedError
+            payload = bytes(self._shown.data)
         if self._events.is_behind:
             raise AccessUndecidedError
         is_cached = session.access is not None and topic in session.writable_topics
         if is_cached and session.access is not None and not session.access.may_publish(topic):
             session.writable_topics.remove(topic)
+        return payload
 
     async def prepare_publish(self, topic: str) -> None:
         """Wait until the plugins have time for a message, and have decided whether its topic crosses."""
         if self._events.is_behind:
             await self._events.catch_up()
-        await self._port.crossing.rules.decide(topic)
+        message, self._unshown = self._unshown, None
+        if message is not None:
+            await self._events.show_first(self._login.client_id, message)
+        access = None if self._session is None else self._session.access
+        if access is None or await access.decide(PUBLISH, topic):
+            await self._port.crossing.rules.decide(topic)
 
     def on_published(
         self, topic: str, payload: bytes, flags: int, packet_id: int, code: int
     ) -> None:
-        """Note that a publish was handled, with this reason code."""
+        """Note that a publish was handled or dropped, with this reason code."""
         if self._events.hears_messages:
-            qos, retained = flags >> 1 & 3, bool(flags & packets.FLAG_RETAIN)
-            number = packet_id if qos else None
-            message = IncomingApplicationMessage(number, topic, qos, payload, retained)
-            self._events.on_message(self._login.client_id, message, is_allowed=not code)
+            shown, self._shown = self._shown, None
+            self._events.on_message(
+                self._login.client_id,
+                shown or _message(topic, payload, flags, packet_id),
+                is_allowed=not code,
+                was_shown=shown is not None,
+            )
 
     def on_packet(self, kind: int, flags: int, body: bytes) -> None:
         """Note that a packet has arrived. Call it only if the client `hears_packets`."""

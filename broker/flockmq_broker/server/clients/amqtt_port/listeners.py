@@ -1,7 +1,7 @@
 """`Listeners`: serves the sockets that amqtt has bound, with the server's transports and in the node's event loop.
 
-Decides: the limits of these connections, which are those that stock amqtt has had in a device. They have their own
-table, so they take no slot of flockmq's port.
+Decides: the limits of these connections. A guarded port has those of flockmq's port, and any other those that stock
+amqtt has had in a device. They have their own table, so they take no slot of flockmq's port.
 """
 
 from __future__ import annotations
@@ -63,6 +63,7 @@ class Listeners:
         router: The server's router.
         proxies: The proxies that may name their clients; None if none may.
         connect: Creates a connection, given its listener and the TLS session that an external listener has ended.
+        is_guarded: Whether the server's limits apply.
     """
 
     def __init__(
@@ -70,9 +71,11 @@ class Listeners:
         router: Router,
         proxies: Proxies | None,
         connect: Callable[[str, ssl.SSLObject | None], Connection],
+        *,
+        is_guarded: bool,
     ) -> None:
         most, own = _connections_max(), router.limits
-        limits = replace(
+        wide = replace(
             own,
             connections_max=most,
             connections_per_member_max=most,
@@ -86,6 +89,7 @@ class Listeners:
             message_bytes_max=MQTT_PACKET_BYTES_MAX,
             incomplete_bytes_max=MQTT_PACKET_BYTES_MAX + own.incomplete_bytes_max,
         )
+        limits = own if is_guarded else wide
         self.connections = ConnectionTable(limits, router.counters, router.slices)
         self.ports: dict[str, int] = {}
         """The port of each listener that is bound."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -77,6 +78,10 @@ class PluginEvents:
             hasattr(type(each), f"on_{event}") for each in plugins for event in _MESSAGE_EVENTS
         )
         """Whether a plugin's class has a method for messages. amqtt's logger, which takes any event, has none."""
+        self.has_receiver = any(
+            hasattr(type(each), f"on_{BrokerEvents.MESSAGE_RECEIVED}") for each in plugins
+        )
+        """Whether a plugin's class has the method in which it might change a payload."""
         self.dropped = 0
         self._loop = asyncio.get_running_loop()
         self._queue: deque[tuple[int, Callable[..., Awaitable[None]], tuple[Any, ...]]] = deque()
@@ -219,12 +224,25 @@ class PluginEvents:
 
     # Messages.
 
+    async def show_first(self, client_id: str, message: IncomingApplicationMessage) -> None:
+        """Fire the event of a received message at once, and wait until its handlers have begun."""
+        shown: Future[None] = Future()
+        shown.set_running_or_notify_cancel()  # so that only amqtt's thread ends it
+        self._post(self._fire_first, client_id, message, shown)
+        self._wake()
+        await asyncio.wrap_future(shown)
+
     def on_message(
-        self, client_id: str, message: IncomingApplicationMessage, *, is_allowed: bool
+        self,
+        client_id: str,
+        message: IncomingApplicationMessage,
+        *,
+        is_allowed: bool,
+        was_shown: bool = False,
     ) -> None:
-        """Note that a client has published."""
-        size_bytes = len(message.data)
-        self._post(self._fire_message, client_id, message, is_allowed, data_bytes=size_bytes)
+        """Note that a client has published. `was_shown` says that `show_first` was called."""
+        events = _MESSAGE_EVENTS[was_shown : 1 + is_allowed]
+        self._post(self._fire_message, client_id, message, events, data_bytes=len(message.data))
 
     def on_fleet_message(self, topic: str, payload: bytes, qos: int, *, retained: bool) -> None:
         """Note that one of the fleet's messages crosses."""
@@ -245,15 +263,24 @@ class PluginEvents:
         arguments = self._broker, None, topic, payload, qos
         self._post(Broker.retain_message, *arguments, data_bytes=len(payload))
 
+    async def _fire_first(
+        self, client_id: str, message: IncomingApplicationMessage, shown: Future[None]
+    ) -> None:
+        try:
+            await self._fire_message(client_id, message, _MESSAGE_EVENTS[:1])
+            await asyncio.sleep(0)
+        finally:
+            shown.set_result(None)
+
     async def _fire_message(
-        self, client_id: str, message: IncomingApplicationMessage, is_allowed: int
+        self, client_id: str, message: IncomingApplicationMessage, events: tuple[BrokerEvents, ...]
     ) -> None:
         if client_id is not CLIENT_ID:
             fields = message.topic, message.data, message.packet_id
             message.publish_packet = PublishPacket.build(
                 *fields, dup_flag=False, qos=message.qos, retain=message.retain
             )
-        for event in _MESSAGE_EVENTS[: 1 + is_allowed]:
+        for event in events:
             await self._fire(event, client_id=client_id, message=message)
 
     async def _fire_retained(self, client_id: str | None, message: object) -> None:

@@ -10,7 +10,8 @@
 Decides: a client id means the same session at both ports, so a client may move between them. But if plugins or rules
 make this port differ, its sessions are *apart*: they have names of their own, and stay on this device.
 
-Assumes: it is created before the node starts, and `make_broker` and `attach` are called before that, too.
+Assumes: it is created before the node starts, and `make_broker`, `log_in` and `attach` are called before that, too,
+in this order.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class AmqttPort:
         rules: What crosses between the port's clients and the fleet.
         name: The name under which its backlog is stored.
         messages_s: The most messages a second that cross from the fleet; None for no limit.
-        is_guarded: Whether the server's users, plugins and proxies apply to the port's clients.
+        is_guarded: Whether the server's users, plugins, proxies and limits apply to the port's clients.
         has_moved_server: Whether the port may have taken the server's usual port number.
     """
 
@@ -72,7 +73,8 @@ class AmqttPort:
         values = PrivateValues(router.log.entries, AMQTT_VALUES, server.take_amqtt_values())
         self._crossing = Crossing(router, rules, Backlog(router, rules, name, messages_s), values)
         self._requests = PluginRequests(router, self._crossing)
-        self._listeners = Listeners(router, server.proxies if is_guarded else None, self._connect)
+        proxies = server.proxies if is_guarded else None
+        self._listeners = Listeners(router, proxies, self._connect, is_guarded=is_guarded)
         self.ports = self._listeners.ports
         """The port of each listener that is bound."""
         self._server = server
@@ -112,15 +114,19 @@ class AmqttPort:
         router.use_crossing(crossing)
         crossing.start(broker.events, self._name)
 
-    async def log_in(self, name: str, passwords: Sequence[str]) -> bool:
-        """Log the device's user in, whose rights then limit what crosses. Return False if the plugins refuse it."""
-        broker = self._context.broker
-        login, is_refused = await broker.call(broker.identify(name, passwords))
+    async def log_in(self, broker: AmqttBroker, name: str | None, passwords: Sequence[str]) -> bool:
+        """Log the device's user in, whose rights then limit what crosses. Return False if its password is refused.
+
+        Without a name, the rights are those of an anonymous client, if the plugins admit one.
+        """
+        login, is_accepted = await broker.call(broker.identify(name, passwords))
+        is_refused = bool(passwords) and not is_accepted
+        is_limited = broker.checks_topics and (is_accepted or name is not None)
 
         async def may(action: str, topic: str) -> bool:
             return await broker.call(broker.may(login, action, topic))
 
-        self._crossing.rules.set_user(may if broker.checks_topics else None, is_refused=is_refused)
+        self._crossing.rules.set_user(may if is_limited else None, is_refused=is_refused)
         return not is_refused
 
     async def start(self) -> None:

@@ -1,7 +1,7 @@
 """Decides which topics cross between amqtt's clients and the fleet: by `in` and `out`, and by the device's user.
 
-If the device has a user name, the topic plugins are asked as if it were a client with the id `flockmq`, which
-subscribes to the filters of `in` and publishes what `out` matches. That is how release 0.6.0 limited it.
+The topic plugins are asked as if the device were a client with the id `flockmq`, which subscribes to the filters of
+`in` and publishes what `out` matches. That is how release 0.6.0 limited it.
 
 The topics below `local/` can release a robot. So they cross only by a filter that names them, or by the default filters
 if no listener is public.
@@ -88,6 +88,9 @@ class CrossingRules:
         self.is_open = inward is None and outward is None and not (is_public or has_user)
         """Whether all topics of the fleet cross in both directions."""
         self.outward = _EVERYTHING if outward is None else outward
+        self.denials = 0
+        """How often the user's rights have narrowed a rule."""
+        self.last_denied = ""
         self._inward = _EVERYTHING if inward is None else inward
         self._is_public = is_public
         self._has_statistics = True
@@ -102,8 +105,9 @@ class CrossingRules:
     def set_user(
         self, may: Callable[[str, str], Awaitable[bool]] | None, *, is_refused: bool
     ) -> None:
-        """Limit all rules to the user's rights; None if no plugin checks topics. A refused user has no rights."""
+        """Limit all rules to the user's rights; None if these are unlimited. A refused user has no rights."""
         self._user_may, self._is_refused = may, is_refused
+        self.is_open = self.is_open and may is None
         self._rules.clear()
 
     def hide_statistics(self) -> None:
@@ -188,6 +192,8 @@ class CrossingRules:
         if rule.outward_qos is not None and not await may(PUBLISH, topic):
             rule = _CLOSED
         rule = rule._replace(inward_qos=max(entering, default=None))
+        if rule != self._by_filters(topic):
+            self.denials, self.last_denied = self.denials + 1, topic
         if len(self._decisions) >= _DECISIONS_MAX:
             self._decisions = dict(list(self._decisions.items())[_DECISIONS_MAX // 2 :])
         self._decisions[topic] = rule, time.monotonic()

@@ -166,3 +166,16 @@ async def test_blocking_plugin_stalls_nobody_until_its_queue_is_full_and_misses_
         assert eye.acknowledged < 60
         Blocker.released.set()
         await until(lambda: (Blocker.seen["picture"], Blocker.seen["fleet"]) == (60, 10), "all")
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("is_guarded", [True, False])
+async def test_guarded_port_has_the_limits_of_flockmqs_own(tmp_path, is_guarded):
+    async with (
+        device_with(tmp_path, amqtt={"guarded": is_guarded}) as device,
+        client_at(device, reads=False) as sender,
+    ):
+        sender.send(publish("t", bytes(2_000_000), 1, retain=True))
+        await sender.expect(packets.PUBACK)
+        assert ("t" in device.node.clients.router.crossing.values) != is_guarded
+        assert (device._amqtt._port._listeners.connections.limits == Limits()) == is_guarded

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+from contextlib import AsyncExitStack
 
 import amqtt.broker
 import pytest
@@ -118,6 +119,64 @@ async def test_shared_subscription_gets_the_jobs_that_do_not_enter_the_fleet(tmp
         worker.send(publish("jobs", b"1", 1))
         await asyncio.sleep(2)
     assert (worker.payloads("jobs"), outside.got) == ([b"1"], [])
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_jobs_that_do_not_enter_the_fleet_never_reach_a_member_elsewhere(tmp_path, qos):
+    def jobs(numbers):
+        return [publish("jobs", b"%d" % n, qos, packet_id=n) for n in numbers]
+
+    async with (
+        device_with(tmp_path, amqtt={"in": []}) as a,
+        device_with(tmp_path, "b", neighbour=neighbour(a)) as b,
+        client_at(a) as desk,
+        client_at(b, "$share/crew/jobs", 1) as far,
+    ):
+        await b.linked("a")
+        async with client_at(a, "$share/crew/jobs", 1, **CART) as worker:
+            await asyncio.sleep(10)
+            desk.send(*jobs(range(1, 21)))
+            await asyncio.sleep(1)
+        desk.send(*jobs(range(21, 41)))
+        await asyncio.sleep(30)
+        async with client_at(a, **CART) as returned:
+            await asyncio.sleep(1)
+    assert (len(worker.got), len(returned.got), far.got) == (20, 20 * qos, [])
+
+
+async def test_jobs_that_do_not_enter_the_fleet_survive_restarts(tmp_path):
+    for job in b"1", b"2":
+        async with device_with(tmp_path, amqtt={"in": []}) as device, client_at(device) as desk:
+            if job == b"1":
+                async with client_at(device, "$share/crew/jobs", 1, **CART):
+                    pass
+            await asyncio.sleep(0.1)
+            desk.send(publish("jobs", job, 1))
+            await until(lambda: desk.acknowledged, "the acknowledgement")
+    async with device_with(tmp_path, amqtt={"in": []}) as device, client_at(device, **CART) as cart:
+        await asyncio.sleep(10)
+    assert cart.payloads("jobs") == [b"1", b"2"]
+
+
+async def test_replay_that_a_restart_has_interrupted_stays_within_out(tmp_path):
+    async with device_with(tmp_path, amqtt=ONLY_OPEN) as device:
+        for topic in "open/x", "shut/x":
+            await device.publish(topic, b"1", qos=1, retain=True)
+        async with client_at(device, "+/x", **CART):
+            await asyncio.sleep(1)
+    async with device_with(tmp_path, amqtt=ONLY_OPEN) as device:
+        device.node.clients.sessions["cart@port:amqtt"].replaying = True  # as after a kill
+        async with client_at(device, **CART) as cart:
+            await asyncio.sleep(1)
+    assert [each[0] for each in cart.got] == ["open/x"]
+
+
+async def test_two_clients_with_one_id_at_the_two_ports_are_reported(tmp_path):
+    async with device_with(tmp_path) as device, AsyncExitStack() as clients:
+        for port in [device.port, port_of(device)] * 5:
+            await clients.enter_async_context(client_at(device, port=port, client_id="twin"))
+            await asyncio.sleep(1)
+        await until(lambda: "twin" in str(device.report()["problems"]), "the problem")
 
 
 async def test_events_that_do_not_fit_into_the_plugins_queue_are_reported(tmp_path, monkeypatch):
@@ -239,18 +298,26 @@ async def test_value_that_is_too_large_for_the_fleet_ends_its_predecessor(tmp_pa
 
 
 @pytest.mark.filterwarnings("ignore:The 'acl' option is deprecated")
-async def test_acl_for_anonymous_clients_does_not_limit_the_device(tmp_path):
-    acl = {"acl": {"anna": ["home/#"], "anonymous": ["public/#"]}}
-    acl["publish_acl"] = {"anna": ["home/#"]}
+@pytest.mark.parametrize(
+    ("table", "crosses"),
+    [({}, False), ({"username": "anonymous"}, False), ({"username": "device"}, True)],
+)
+async def test_acl_for_anonymous_clients_limits_the_device_but_not_in_silence(
+    tmp_path, table, crosses
+):
+    acl = {"acl": {"anna": ["home/#"], "anonymous": ["public/#"], "device": ["#"]}}
+    acl["publish_acl"] = {"anna": ["home/#"], "device": ["#"]}
+    text = configured({ANONYMOUS: {}, ACL: acl})
     async with (
-        device_with(tmp_path, text=configured({ANONYMOUS: {}, ACL: acl})) as device,
+        device_with(tmp_path, text=text, amqtt=table) as device,
         client_at(device, "home/#", username="anna") as anna,
         client_at(device, "home/#", port=device.port) as fleet,
     ):
         anna.send(publish("home/lamp", b"1"))
         fleet.send(publish("home/door", b"1"))
-        await until(lambda: len(anna.got) == len(fleet.got) == 2, "both messages at both ports")
-        assert not problems_of(device)
+        await asyncio.sleep(5)
+        assert len(anna.got) == len(fleet.got) == 1 + crosses
+        assert problems_of(device) == (set() if table else {"amqtt_rights"})
 
 
 async def test_connection_leaves_nothing_for_the_garbage_collector(tmp_path):

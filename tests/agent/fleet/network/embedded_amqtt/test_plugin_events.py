@@ -78,6 +78,11 @@ class Taboo(BaseTopicPlugin):
         return topic not in self.topics
 
 
+class Redactor(BasePlugin):
+    async def on_broker_message_received(self, *, client_id, message):
+        message.data = message.data.replace(b"anna", b"***")
+
+
 class StoredValues(BasePlugin):
     """Restores values as amqtt's SessionDBPlugin does."""
 
@@ -152,6 +157,20 @@ async def test_session_has_the_certificate(tmp_path):
     ):
         await asyncio.sleep(0.1)
         assert "board" in str(Recorder.latest.session.ssl_object.getpeercert()["subject"])
+
+
+@pytest.mark.parametrize("qos", [0, 1, 2])
+async def test_beside_a_topic_plugin_a_plugin_can_change_a_clients_payload(tmp_path, qos):
+    async with (
+        device_with(tmp_path, text=recording("Taboo", "Redactor")) as device,
+        client_at(device, "t") as inside,
+        client_at(device, "t", port=device.port) as outside,
+    ):
+        async with client_at(device) as client:
+            client.send(*(publish("t", b"anna %d" % n, qos, packet_id=n) for n in (1, 2, 3)))
+            client.send(packets.DISCONNECT_PACKET)
+        await asyncio.sleep(1)
+    assert inside.payloads("t") == outside.payloads("t") == [b"*** 1", b"*** 2", b"*** 3"]
 
 
 async def test_each_message_is_received_once_and_broadcast_if_it_is_allowed(tmp_path):
