@@ -12,7 +12,13 @@ from flockmq.testing import LocalFleet, until
 from flockmq_broker.base.errors import NotBelieved
 from flockmq_broker.mesh.wire.expiry import Lease, with_expiry, with_lease
 from flockmq_broker.mqtt.client_packets import Will
-from flockmq_broker.mqtt.packets import PUBACK, publish_frame, string_field
+from flockmq_broker.mqtt.packets import (
+    PUBACK,
+    SUBACK,
+    encode_subscribe,
+    publish_frame,
+    string_field,
+)
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED
 from flockmq_broker.node.ownership import NAMED_MAX, NAMED_MS, Ownership
 from tests.broker.node.command_topics import (
@@ -370,7 +376,9 @@ async def test_release_0_5_0_relays_the_claim_and_follows_the_lease(tmp_path):
             raw.send(publish_frame(0, string_field(TOPIC), b"9"))
             await until(lambda: robot._node.other_writers(TOPIC), "the other writer")
             assert b"9" not in payloads(got)
-            await raw.subscribe(TOPIC)
+            raw.send(encode_subscribe(1, [(TOPIC, 0)]))
+            while (await raw.next_packet())[0] != SUBACK:  # the claim may come again before it
+                pass
             robot._node.publish_leased(TOPIC, b"go", 500, b"crawl")
             while await raw.take(1) != [b"crawl"]:
                 pass
