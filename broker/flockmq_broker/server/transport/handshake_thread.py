@@ -13,7 +13,6 @@ import asyncio
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 if TYPE_CHECKING:
@@ -54,7 +53,10 @@ class ThreadedHandshake:
         self._transport = transport
         self._connection: ssl.SSLObject | None = None
         self._is_asked = asyncio.Event()
-        self._outcome: asyncio.Future[None] | None = None
+        self._has_outcome = False
+        self._errors: list[OSError] = []
+        """The last step's error, if any. It is raised without being named, since a variable or a future would form a
+        reference cycle with its traceback. That would keep the TLS buffers until the next full collection."""
         self._in_step = threading.Lock()
         self._is_complete = False
         self.has_eof = False
@@ -96,11 +98,12 @@ class ThreadedHandshake:
 
     def _take_outcome(self) -> None:
         """Return or raise as the last step did, or else ask for a step."""
-        outcome, self._outcome = self._outcome, None
-        if outcome is None:
+        if not self._has_outcome:
             self._is_asked.set()
             raise ssl.SSLWantReadError
-        outcome.result()
+        self._has_outcome = False
+        if self._errors:
+            raise self._errors.pop()
         self._is_complete = True
 
     def abandon(self) -> None:
@@ -115,14 +118,12 @@ class ThreadedHandshake:
             if transport.is_closing():
                 return
             transport.pause_reading()
-            step = loop.run_in_executor(_THREAD, self._step)
-            with suppress(OSError):  # the TLS protocol gets the error as the outcome
-                await step
+            await loop.run_in_executor(_THREAD, self._step)
             if transport.is_closing():
                 return
             if not self.has_eof:
                 transport.resume_reading()
-            self._outcome = step
+            self._has_outcome = True
             self._is_asked.clear()
             tls = cast("asyncio.BufferedProtocol", transport.get_protocol())
             tls.get_buffer(1)
@@ -131,4 +132,7 @@ class ThreadedHandshake:
     def _step(self) -> None:
         with self._in_step:
             if self._connection is not None:
-                ssl.SSLObject.do_handshake(self._connection)
+                try:
+                    ssl.SSLObject.do_handshake(self._connection)
+                except OSError as error:
+                    self._errors.append(error.with_traceback(None))

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import gc
 import ssl
 import threading
+import weakref
 from contextlib import AsyncExitStack
 
 import pytest
@@ -421,3 +423,23 @@ async def test_message_that_comes_with_the_end_of_the_handshake_and_of_the_conne
         writer.write(outgoing.read())
         writer.write_eof()
         await node.until(lambda: node.published)
+
+
+@pytest.mark.event_loop("asyncio", "uvloop")
+async def test_handshake_leaves_nothing_to_the_garbage_collector(fleet, monkeypatch):
+    """A device makes a full collection about once an hour, and a connection's TLS buffers have 256 kB."""
+    take_over, connections = ThreadedHandshake._take_over, weakref.WeakSet()
+
+    def watch(handshake, connection):
+        connections.add(connection)
+        take_over(handshake, connection)
+
+    monkeypatch.setattr(ThreadedHandshake, "_take_over", watch)
+    async with running(tls=fleet.tls("self")) as node:
+        gc.disable()
+        try:
+            async with member(fleet, node):
+                assert connections
+            await until(lambda: not connections, "the release of the connection")
+        finally:
+            gc.enable()
