@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
 from flockmq_broker.mesh.topic_cache import CACHED_TOPICS_MAX
 from flockmq_broker.mqtt.limits import KIB, MESSAGE_BYTES_MAX, MIB
 
@@ -202,8 +203,13 @@ class Limits:
     refused_stall_s: float = 10.0
     refused_retry_s: float = 0.02
 
-    def is_cache_full(self, size: int, all_sizes: Iterable[int]) -> bool:
-        """Return whether a client's topic cache of this size must be emptied, given those of all clients."""
+    def is_cache_full(self, topic: str, size: int, all_sizes: Iterable[int]) -> bool:
+        """Return whether a client's cache of this size must be emptied for a new topic, given the sizes of all.
+
+        Very long topics fill only the first block, since they would multiply the memory of a full cache.
+        """
+        if len(topic) > CACHED_CHARACTERS_MAX:
+            return size >= self.cached_topics_block
         return (
             size > 0
             and size % self.cached_topics_block == 0

@@ -8,7 +8,7 @@ message must neither be lost nor reach a client that may not see it.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -134,11 +134,15 @@ class TopicAccess:
         return self.rules.allow(Access.WRITE if action == PUBLISH else Access.READ, topic)
 
     def _remember(self, action: str, topic: str, *, decision: bool) -> bool:
-        sizes = (len(each._decisions) for each in self.all_clients() or [self])  # noqa: SLF001 - the same class
-        if self._limits.is_cache_full(len(self._decisions), sizes):
+        if self._limits.is_cache_full(topic, len(self._decisions), self._cache_sizes()):
             self._decisions.clear()
         self._decisions[action, topic] = decision
         return decision
+
+    def _cache_sizes(self) -> Iterator[int]:
+        """Yield the size of each client's cache. Nothing is looked up unless the sizes are read, which is rare."""
+        for each in self.all_clients() or [self]:
+            yield len(each._decisions)  # noqa: SLF001 - the same class
 
     @property
     def is_asking(self) -> bool:

@@ -9,6 +9,7 @@ import pytest
 
 from flockmq_broker.base.token_bucket import TokenBuckets
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.admission.topic_access import TopicAccess
 from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
 from flockmq_broker.server.clients.sessions.trie import Trie
 from flockmq_broker.server.limits import Limits
@@ -401,6 +402,23 @@ async def test_cached_topics_of_all_sessions_share_a_limit_and_each_keeps_a_bloc
 
         assert await sizes(first, "a", 18) == 2 * list(range(1, 10))
         assert await sizes(second, "b", 6) == [1, 2, 3, 1, 2, 3]
+
+
+async def test_very_long_topics_fill_only_one_block_of_a_cache() -> None:
+    limits = Limits(cached_topics_max=9, cached_topics_block=3)
+    async with running(limits=limits) as node, client(node, "a") as raw:
+        for number in range(1, 9):
+            raw.send(publish(f"{'t' * 1000}/{number}", b"x", 1, packet_id=number))
+            await raw.expect(packets.PUBACK)
+            assert len(node.broker._router.sessions["a"].writable_topics) <= 3
+
+
+def test_new_access_decision_does_not_visit_the_other_clients() -> None:
+    visits = []
+    access = TopicAccess(None, Limits(cached_topics_block=100))
+    access.all_clients = lambda: visits.append(1) or [access]
+    assert all(access.may_publish(f"t/{number}") for number in range(250))
+    assert len(visits) == 2
 
 
 async def test_wills_of_all_connections_are_limited_and_released() -> None:

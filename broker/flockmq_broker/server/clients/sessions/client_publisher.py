@@ -191,7 +191,7 @@ class ClientPublisher:
         if not remember:
             return True
         sizes = (len(each.writable_topics) for each in self._sessions.values())
-        if self._limits.is_cache_full(len(session.writable_topics), sizes):
+        if self._limits.is_cache_full(topic, len(session.writable_topics), sizes):
             session.writable_topics.clear()
         session.writable_topics.add(topic)
         return True
