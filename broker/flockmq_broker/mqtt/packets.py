@@ -292,6 +292,10 @@ def decode_topic(data: bytes) -> str:
         OversizedPublishError: The topic is too long or too deep.
         MalformedPacket: The topic is empty, not UTF-8, or contains NUL or a wildcard.
     """
+    return _decoded_topics.get(data) or remember(_decoded_topics, data, _decode_new_topic(data))
+
+
+def _decode_new_topic(data: bytes) -> str:
     if not data:
         raise MalformedPacket("an empty topic")
     try:
@@ -361,9 +365,7 @@ def read_publish(
         if alias or not topic_data:
             topic_data = resolve(topic_data, alias)
     try:
-        topic = _decoded_topics.get(topic_data) or remember(
-            _decoded_topics, topic_data, decode_topic(topic_data)
-        )
+        topic = _decoded_topics.get(topic_data) or decode_topic(topic_data)  # a hit saves the call
     except OversizedPublishError as oversized:
         raise OversizedPublishError(str(oversized), packet_id) from None
     if size > PROPERTIES_BYTES_MAX:
