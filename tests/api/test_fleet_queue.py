@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import time
 from collections import Counter
 from functools import partial
 from itertools import pairwise
@@ -12,11 +11,17 @@ from random import Random
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from flockmq.testing.network import LATENCY_S
 from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
 
 TASKS = "$share/robots/tasks/+"
 RUNS = int(os.environ.get("QUEUE_RUNS", "20"))
+REPORTS_WAIT = pytest.mark.xfail(
+    reason="reports of finished jobs wait behind a full send window, so a kill repeats these jobs",
+    raises=AssertionError,
+    strict=True,
+)
+FILLS_THE_WINDOW = 1
+"""The seed with which a robot is killed while the 100 jobs and their reports fill its link's send window."""
 
 
 class Robots:
@@ -26,7 +31,6 @@ class Robots:
         self.fleet, self._work_s = fleet, work_s
         self.done = []
         """Topic and robot."""
-        self._done_s = {}
         self.in_hand = {}
         self.broken = set()
 
@@ -45,7 +49,6 @@ class Robots:
                             raise OSError
                         await asyncio.sleep(self._work_s())
                         self.done.append((job.topic, name))
-                        self._done_s[job.topic, name] = time.monotonic()
 
     async def publish(self, name, count):
         for number in range(count):
@@ -56,10 +59,6 @@ class Robots:
         await until(lambda: len(dict(self.done)) == count, "each task", timeout=timeout)
         await asyncio.sleep(15)
         return {task for task, times in Counter(task for task, _ in self.done).items() if times > 1}
-
-    def done_within(self, name, seconds):
-        since_s = time.monotonic() - seconds
-        return {task for task, by in self.done if by == name and self._done_s[task, by] > since_s}
 
     def done_by(self, name):
         return sum(robot == name for _, robot in self.done)
@@ -86,7 +85,13 @@ async def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(RUNS))
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(each, marks=REPORTS_WAIT) if each == FILLS_THE_WINDOW else each
+        for each in range(RUNS)
+    ],
+)
 @pytest.mark.virtual_time
 async def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(seed):
     random = Random(seed)
@@ -102,12 +107,28 @@ async def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(se
         for name in random.sample([dies, restarts], 2):
             await asyncio.sleep(random.uniform(0, 8 * work_s))
             in_hand.add(robots.in_hand.get(name))
-            # Hundreds of jobs a second fill a new link's send window, and their reports then wait for one round trip.
-            in_hand |= robots.done_within(name, 2 * LATENCY_S)
             await fleet.kill(name)
         await asyncio.sleep(random.choice([0, 0.5, 2, 3, 8]))
         await fleet.restart(restarts)
         assert await robots.finish(100) <= in_hand
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pictures", [0, pytest.param(20, marks=REPORTS_WAIT)])
+@pytest.mark.virtual_time
+async def test_robot_that_is_killed_while_it_sends_pictures_repeats_only_the_task_in_hand(pictures):
+    async with LocalFleet("a", "b") as fleet:
+        robots = Robots(fleet, lambda: 0.001)
+        await robots.start("a", "b")
+        await asyncio.sleep(2)
+        await robots.publish("b", 30)
+        await asyncio.sleep(0.005)
+        for number in range(pictures):
+            await fleet["a"].publish("pictures", Random(number).randbytes(20_000), qos=1)
+        await asyncio.sleep(0.004)
+        in_hand = robots.in_hand["a"]
+        await fleet.kill("a")
+        assert await robots.finish(30) <= {in_hand}
 
 
 @pytest.mark.slow
