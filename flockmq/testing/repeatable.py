@@ -53,11 +53,12 @@ class Seed:
     def applied(self) -> Iterator[None]:
         """Use this seed in the calling thread, and print it if the block fails."""
         thread, real_bytes, real_seed = threading.get_ident(), os.urandom, random.Random.seed
+        is_over = False  # `from os import urandom` within the block keeps the function below
 
         def urandom(size: int) -> bytes:
             caller = _caller()
             # Tests in other processes must not get the same temporary files.
-            if threading.get_ident() != thread or caller.startswith("tempfile:"):
+            if is_over or threading.get_ident() != thread or caller.startswith("tempfile:"):
                 return real_bytes(size)
             if caller not in self._sources:
                 self._sources[caller] = random.Random(f"{self._number} {caller}")  # noqa: S311 - it is to be predictable
@@ -82,6 +83,8 @@ class Seed:
             except BaseException:
                 sys.stderr.write(f"flockmq.testing: this run failed with {self._how}\n")
                 raise
+            finally:
+                is_over = True
 
 
 def _caller() -> str:

@@ -45,6 +45,13 @@ def test_other_threads_and_later_code_get_real_randomness():
     assert asyncio.run(draw()) != asyncio.run(draw())
 
 
+def test_function_that_was_imported_during_a_run_is_random_afterwards():
+    async def import_urandom():
+        return os.urandom
+
+    assert run(import_urandom())(16) != run(import_urandom())(16)
+
+
 def test_failure_prints_its_seed(monkeypatch, capsys):
     async def fail():
         raise AssertionError
