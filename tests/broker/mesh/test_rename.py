@@ -103,3 +103,20 @@ def test_renamed_clone_neither_loses_a_message_nor_disturbs_its_original(network
     assert jobs(network) == [b"original", b"renamed", b"sent", b"unsent"]
     assert jobs(network, "gate") == [b"original", b"renamed"]
     assert_all_is_well(network)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("network", [TagStrength.SIGNED], indirect=True)
+def test_revoked_former_name_costs_no_link_and_its_unsent_values_are_named(network):
+    network.partition([("office", "door")])
+    publish_alone(network, "door")
+    network.kill("door")
+    door, office = map(network._make_authenticator, ("door", "office"))
+    revoked = {door.signers.get(door.signers.own_number).serial}
+    office._revoked = lambda: revoked
+    start_as_gate(network, network.devices["door"].disk)
+    link_gate(network)
+    network.run(60_000)
+    assert jobs(network) == [b"renamed", b"sent"]
+    assert network.devices["gate"].running.statistics().differing == {"office": ("mode", "plan")}
+    assert not any(each.violations for each in network.devices.values())
