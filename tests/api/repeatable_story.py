@@ -5,8 +5,6 @@ import sys
 import time
 import uuid
 
-import aiomqtt
-
 from flockmq.testing import LocalFleet, run
 
 RULE = {
@@ -16,6 +14,19 @@ RULE = {
     "publish": [{"topic": "fan", "on": "ON", "off": "OFF"}],
 }
 DEVICES = "gate", "hall", "yard"
+CONNECT = b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c"
+PUBLISH = b"\x33\x0c\x00\x04door\x00\x01open"
+"""Retained, at QoS 1."""
+
+
+async def open_door(port):
+    """Publish as an MQTT client. aiomqtt would connect in a thread, whose speed depends on the machine's load."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    for packet in (CONNECT, PUBLISH):
+        writer.write(packet)
+        await reader.readexactly(4)
+    writer.close()
+    await writer.wait_closed()
 
 
 async def story(pause_s=12):
@@ -42,8 +53,7 @@ async def story(pause_s=12):
             await device.publish(f"orders/{uuid.uuid4()}", name, qos=1, retain=True)
         await asyncio.sleep(pause_s)
         await fleet.heal()
-        async with aiomqtt.Client("127.0.0.1", fleet["desk"].port) as client:
-            await client.publish("door", "open", qos=1, retain=True)
+        await open_door(fleet["desk"].port)
         await fleet.restart("gate")
         await fleet.kill("yard")
         await asyncio.sleep(pause_s)

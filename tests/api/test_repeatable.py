@@ -87,6 +87,8 @@ def test_same_story_gives_the_same_messages_at_the_same_times():
     command = [sys.executable, "-c", "from tests.api.repeatable_story import main; main()"]
     here = [str(each) for each in run(story())]
     assert any("'fan', b'ON'" in each for each in here)
+    assert any("'door', b'open'" in each for each in here)
+    assert [str(each) for each in run(story())] == here  # no run leaves anything to the next
     for hash_seed in "12":
         environment = os.environ | {"PYTHONHASHSEED": hash_seed}
         there = subprocess.check_output(command, cwd=ROOT, env=environment, text=True)

@@ -54,7 +54,7 @@ from flockmq_broker.topics.contract import CALL_DEADLINE_MS, parse
 from flockmq_broker.topics.topic_names import call_topic, is_id, reply_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.mesh.events import UndeliveredMessage
@@ -116,8 +116,8 @@ class _Service(NamedTuple):
     answers: bool
 
 
-_serials: Final = count(1)
-"""Serial numbers of calls. They are global because every `Calls` of a node sees all answers and must find its own."""
+_serials: Final[WeakKeyDictionary[Node, Iterator[int]]] = WeakKeyDictionary()
+"""Serial numbers of a node's calls. All its `Calls` share them, because each sees all answers and must find its own."""
 _own_sites: Final[WeakKeyDictionary[Node, str]] = WeakKeyDictionary()
 """The site of the first `Calls` of a node, which `flockmq.Node` and `Device` create."""
 _served: Final[WeakKeyDictionary[Node, set[tuple[str, str]]]] = WeakKeyDictionary()
@@ -156,6 +156,7 @@ class Calls:
         node.watch_undelivered(self._on_undelivered)
         node.watch_links(self._on_link)
         node.links.receive_direct(self._on_direct)
+        self._serials = _serials.setdefault(node, count(1))
         self._served = _served.setdefault(node, set())
         _own_sites.setdefault(node, site)
         node.callers.setdefault(site, self.call)
@@ -288,7 +289,7 @@ class Calls:
 
     def _new_call(self, to: str, service: str) -> tuple[str, str]:
         """Return the number and topic of a new call."""
-        call, sender = f"{self._node.incarnation:x}-{next(_serials):x}", self._node.device
+        call, sender = f"{self._node.incarnation:x}-{next(self._serials):x}", self._node.device
         return call, call_topic(site=self._site, to=to, service=service, sender=sender, call=call)
 
     def serve(
