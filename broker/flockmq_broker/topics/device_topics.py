@@ -33,7 +33,7 @@ OBSERVER_CHARACTERS_MAX: Final = 15
 """Maximum length of an observer's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 _ANSWERS: Final = re.compile(
     r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
-    r"|obstacles|agents|(floor|setting|label)/.*|(count|set)/[^/]*)"
+    r"|readers|obstacles|agents|(floor|setting|label)/.*|(count|set)/[^/]*)"
 )
 
 
