@@ -370,6 +370,7 @@ def test_subscriptions_of_the_readme_print_short_lines(fleet):
         )
 
 
+@pytest.mark.timeout(600)  # it starts the pump three times
 def test_own_sensor_model_and_agent_join_the_fleet(fleet, tmp_path):
     def until_verdict(ending):
         watch = "mosquitto_sub -p 1884 -v -C 1 -t plant/pump"

@@ -33,7 +33,7 @@ async def check(reference, on_tpu):
         return SimpleNamespace(output=on_tpu(features))
 
     assert not sample.agrees(on_tpu(sample_features(sample, INPUT.shape)).ravel())
-    manifest = SimpleNamespace(sample=sample, cases=())
+    manifest = SimpleNamespace(sample=sample, cases=(), tensors=None)
     return await check_accelerator(manifest, SimpleNamespace(infer=infer), INFO)
 
 
