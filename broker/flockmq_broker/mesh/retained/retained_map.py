@@ -217,7 +217,7 @@ class RetainedMap:
         self._sorted: list[str] | None = None
         """All topics in order; None until they are first needed."""
         self._sorted_by_end: list[str] | None = None
-        """The same, in the order of their reversed texts."""
+        """All topics in the order of their reversed texts; None until they are first needed."""
         self.discarded = 0
         """Values evicted since the start, not counting tombstones."""
         self.floor = 0

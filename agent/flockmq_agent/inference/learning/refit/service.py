@@ -63,7 +63,7 @@ class _Session:
         self.number = -1
         """The number of the newest job."""
         self.job: Job | None = None
-        """That job, until it begins."""
+        """The newest job, until it begins."""
         self.reply = Reply()
         self.is_done = asyncio.Event()
 

@@ -36,7 +36,7 @@ NUMBER_HEADINGS: Final = (
     "label",
     "class",
 )
-"""The same for the class numbers. pandas leaves the heading of its index empty."""
+"""Headings of the column with the class numbers. pandas leaves the heading of its index empty."""
 
 
 def in_table(lines: list[str]) -> dict[int, str]:

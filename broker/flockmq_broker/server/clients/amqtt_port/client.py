@@ -121,7 +121,7 @@ class AmqttClient:
         self._shown: IncomingApplicationMessage | None = None
         """Then, the message that is being published."""
         self._unshown: IncomingApplicationMessage | None = None
-        """The same, until `prepare_publish` shows it."""
+        """The message that is being published, until `prepare_publish` has shown it to the plugins."""
 
     # The login.
 
