@@ -105,6 +105,7 @@ class StandInNode:
         self._on_command, self._clock = on_command, 0
         self._leases = Leases(device, self._to_subscribers, lambda _: None, lambda *_: False)
         self.own_topic, self.other_writers = self._leases.own, self._leases.other_writers
+        self.stored_values = SimpleNamespace(restored=lambda _prefix: {})  # a run has no disk
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(
             wills=SimpleNamespace(
