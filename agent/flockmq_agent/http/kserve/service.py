@@ -16,7 +16,7 @@ from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefuse
 from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX
 from flockmq_agent.http.kserve.tensors import FLOAT, datatype_of
 from flockmq_agent.inference.models.manifest import NOT_SHARED
-from flockmq_agent.inference.offload.published_models import PublishedModels
+from flockmq_agent.inference.models.published_models import PublishedModels
 from flockmq_agent.inference.offload.runner import InferenceJob
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo

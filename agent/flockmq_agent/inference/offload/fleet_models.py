@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest, Tensor
+    from flockmq_agent.inference.models.published_models import PublishedModels
     from flockmq_agent.inference.offload.other_models.detector_frame import PrepareFrame
     from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
-    from flockmq_agent.inference.offload.published_models import PublishedModels
     from flockmq_agent.inference.offload.runner import JobRunner
 
 __all__ = ["Answered", "SharedModels", "packed_input"]

@@ -28,12 +28,12 @@ from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
+from flockmq_agent.inference.models.published_models import PublishedModels
 from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.fleet_models import SharedModels
 from flockmq_agent.inference.offload.other_models.consultant import Consultant
 from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
 from flockmq_agent.inference.offload.privacy import FILE, Privacy, PrivacyBudget
-from flockmq_agent.inference.offload.published_models import PublishedModels
 from flockmq_agent.inference.offload.runner import JobRunner
 from flockmq_agent.inference.offload.scheduling.status import (
     OffloadTarget,

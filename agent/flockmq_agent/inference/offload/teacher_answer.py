@@ -19,7 +19,7 @@ class TeacherAnswer(NamedTuple):
     values: FloatArray
     """The student's input."""
     scores: FloatArray
-    """The teacher's scores, flat, in the order of the student's classes (`other_models/class_mapping.py`)."""
+    """The teacher's scores, flat, in the order of the student's classes (`models/class_mapping.py`)."""
     best: int | None
     """The position of the teacher's best class among the student's; None if the student has no class of that name."""
     teacher: str

@@ -22,8 +22,8 @@ from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.core.parts.protocols import HasInputPaths
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.problem_list import problem_of
-from flockmq_agent.inference.offload.other_models.class_mapping import ClassMapping, class_mapping
-from flockmq_agent.inference.offload.published_models import PublishedModels
+from flockmq_agent.inference.models.class_mapping import ClassMapping, class_mapping
+from flockmq_agent.inference.models.published_models import PublishedModels
 from flockmq_agent.inference.readers import Readers, describe_lack, paths_in
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from flockmq_agent.inference.engine.usage import Classes
+from flockmq_agent.inference.models.class_mapping import class_mapping
 from flockmq_agent.inference.models.manifest import Tensor
-from flockmq_agent.inference.offload.other_models.class_mapping import class_mapping
 from flockmq_agent.inference.offload.other_models.comparison import (
     describe_assumption,
     describe_gate_misfit,

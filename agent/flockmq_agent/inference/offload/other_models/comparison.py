@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import numpy as np
 
-from flockmq_agent.inference.offload.other_models.class_mapping import class_mapping
+from flockmq_agent.inference.models.class_mapping import class_mapping
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -10,7 +10,7 @@ import numpy as np
 from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
-from flockmq_agent.inference.offload.other_models.class_mapping import MappedScores, class_mapping
+from flockmq_agent.inference.models.class_mapping import MappedScores, class_mapping
 from flockmq_agent.inference.offload.other_models.comparison import (
     describe_assumption,
     is_renamed_teacher,

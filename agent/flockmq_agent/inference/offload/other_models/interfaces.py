@@ -19,7 +19,7 @@ from flockmq_broker.api.errors import CallError, Refused
 from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
-    from flockmq_agent.inference.offload.published_models import PublishedModels
+    from flockmq_agent.inference.models.published_models import PublishedModels
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
     from flockmq_broker.api.node import Calls
 
