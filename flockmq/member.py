@@ -101,9 +101,9 @@ class FleetClient:
     @cached_property
     def _models(self) -> SharedModels:
         """The models that devices share."""
+        from flockmq_agent.inference.models.published_models import PublishedModels  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.fleet_models import SharedModels  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces  # noqa: PLC0415 - numpy takes 12 MB
-        from flockmq_agent.inference.offload.published_models import PublishedModels  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.runner import JobRunner  # noqa: PLC0415 - numpy takes 12 MB
         from flockmq_agent.inference.offload.scheduling.worker_selection import (  # noqa: PLC0415 - numpy takes 12 MB
             RemoteWorkerSelector,
