@@ -130,19 +130,17 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
         assert page.locator("header").evaluate("header => header.scrollWidth") <= width
 
 
-def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(hall, page, tmp_path):
+def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(hall, page):
     page.goto(hall)
     page.locator("#map").get_by_text("12 solids").wait_for()
     page.locator("#map").get_by_text("all 5 devices agree").wait_for()
     page.locator("#caption").get_by_text("slows down for a person").wait_for()
     page.locator("#map .placed span", has_text=re.compile(r"^speed [\d.]+$")).nth(2).wait_for()
-    picture = tmp_path / "page.png"
     if os.environ.get("README_PICTURE"):  # wait for a moment that fits the caption
-        picture, robot = PICTURE, page.locator("#caption p").inner_text().split()[0]
-        slow = page.locator("#map .placed li", has_text=re.compile(rf"{robot}speed 0\.[1-6]"))
-        slow.wait_for()
-    page.screenshot(path=picture, clip={"x": 0, "y": 0, "width": 1440, "height": 880})
-    assert picture.stat().st_size <= PICTURE_BYTES_MAX
+        robot = page.locator("#caption p").inner_text().split()[0]
+        page.locator("#map .placed li", has_text=re.compile(rf"{robot}speed 0\.[1-6]")).wait_for()
+        page.screenshot(path=PICTURE, clip={"x": 0, "y": 0, "width": 1440, "height": 880})
+    assert PICTURE.stat().st_size <= PICTURE_BYTES_MAX
 
 
 def test_ages_count_on_while_no_answer_comes(run, tmp_path):
