@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from bench.common.node_role import NodeRole
@@ -83,8 +84,9 @@ class DecidingDevice(NodeRole):
 
     async def close(self) -> None:
         """Stop everything."""
-        self._loop.stop_nowait()
-        await self._running
+        self._running.cancel()
+        with suppress(asyncio.CancelledError):
+            await self._running
         await self._client.stop()
         await super().close()
 

@@ -12,14 +12,15 @@ from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import (
     InferenceResult,
+    InputIncomplete,
     InputRefused,
     ModelInfo,
     NoModel,
     WorkerLost,
 )
-from flockmq_agent.inference.loop import InferenceLoop, InputAge
+from flockmq_agent.inference.loop import DropCause, InferenceLoop, InputAge
 from tests.agent.inference.engine import tiny_models
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S
 
 MODEL = ModelInfo("00", 1, TensorInfo((1, 1), "float32"), TensorInfo((1, 1), "float32"))
 
@@ -41,6 +42,10 @@ class ScriptedClient:
         return filled, InferenceResult(into * 2, 7, MODEL)
 
 
+class Finished(Exception):
+    """Raised by `on_decision` to end the loop."""
+
+
 class Bench:
     """A loop with readings (captured_ns, value) and a clock that tests set."""
 
@@ -59,7 +64,7 @@ class Bench:
 
     def decide(self, decision):
         self.decisions.append(decision)
-        self.loop.stop_nowait()
+        raise Finished
 
     @property
     def values(self):
@@ -67,8 +72,18 @@ class Bench:
 
 
 async def run(bench):
-    async with asyncio.timeout(DEADLINE_S):
-        await bench.loop.run()
+    with pytest.raises(Finished):
+        await asyncio.wait_for(bench.loop.run(), DEADLINE_S)
+
+
+async def run_until_idle(loop):
+    """Run a loop whose client never waits, until it has no reading left."""
+    running = asyncio.create_task(loop.run())
+    for _ in range(5):
+        await asyncio.sleep(0)
+    running.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await running
 
 
 async def test_newest_reading_is_used():
@@ -117,7 +132,7 @@ async def test_reading_that_arrives_during_an_inference_is_used_next():
     def decide(decision):
         bench.decisions.append(decision)
         if len(bench.decisions) == 2:
-            bench.loop.stop_nowait()
+            raise Finished
 
     bench.loop = InferenceLoop(client, bench.fill, decide, clock=lambda: 0)
     client.after = another_comes
@@ -239,25 +254,162 @@ async def test_no_decision_is_made_on_state_that_is_too_old(age_ns, decided, sta
     assert len(caplog.records) == (1 if stale else 0)  # once while it lasts
 
 
-def test_default_limits_are_those_of_the_configuration():
-    for client_age, field in ((DEADLINE_MS, "late"), (STATE_AGE_MAX_MS, "stale")):
-        bench = Bench(ScriptedClient())
-        if field == "late":
-            bench.now_ns = client_age * MS + 1
+@pytest.mark.parametrize(
+    ("now_ns", "state_age_ns", "late_and_stale"),
+    [(DEADLINE_MS * MS + 1, 0, (1, 0)), (0, STATE_AGE_MAX_MS * MS + 1, (0, 1))],
+)
+async def test_default_limits_are_those_of_the_configuration(now_ns, state_age_ns, late_and_stale):
+    bench = Bench(ScriptedClient())
+    bench.now_ns, bench.state_age_ns = now_ns, state_age_ns
+    bench.loop.submit_nowait((0, 1))
+    await run_until_idle(bench.loop)
+    statistics = bench.loop.statistics()
+    assert (statistics.late, statistics.stale) == late_and_stale
+    assert bench.values == []
+
+
+class QueueingBench(Bench):
+    """A loop that takes its readings from a queue, and goes on after a decision."""
+
+    def __init__(self, client, *values):
+        super().__init__(client)
+        self.queued = [(0, value) for value in values]
+        self.loop = InferenceLoop(
+            client,
+            self.fill,
+            self.decisions.append,
+            clock=lambda: self.now_ns,
+            take_queued=lambda: self.queued.pop(0) if self.queued else None,
+        )
+        for _ in values:
+            self.loop.wake_nowait()
+
+
+async def test_queued_readings_are_used_in_order_and_only_they_have_no_deadline():
+    bench = QueueingBench(ScriptedClient(), 1, 2, 3)
+    bench.now_ns = DEADLINE_MS * MS + 1
+    await run_until_idle(bench.loop)
+    bench.loop.submit_nowait((0, 4))
+    await run_until_idle(bench.loop)
+    assert bench.values == [2.0, 4.0, 6.0]
+    statistics = bench.loop.statistics()
+    assert (statistics.submitted, statistics.decided, statistics.late) == (4, 3, 1)
+    assert (statistics.superseded, statistics.failed) == (0, 0)
+
+
+async def test_queued_reading_gets_no_second_attempt():
+    """Its failure has restarted the model's state, which must not begin with the reading that it was said to skip."""
+    client = ScriptedClient()
+    bench = QueueingBench(client, 1, 2)
+
+    async def refuse_once():
+        client.before = client.nothing
+        raise NoModel("none yet")
+
+    client.before = refuse_once
+    await run_until_idle(bench.loop)
+    assert bench.values == [4.0]
+    assert bench.loop.statistics().failed == 1
+
+
+async def test_reading_that_is_submitted_during_a_queued_one_is_used_next():
+    client = ScriptedClient()
+    bench = QueueingBench(client, 1, 2)
+
+    async def another_comes():
+        client.after = client.nothing
+        bench.loop.submit_nowait((0, 9))
+
+    client.after = another_comes
+    await run_until_idle(bench.loop)
+    assert bench.values == [2.0, 18.0, 4.0]
+
+
+def test_readings_that_never_reached_the_loop_are_counted_by_cause():
+    loop = Bench(ScriptedClient()).loop
+    for _ in range(2):
+        loop.count_superseded(2)
+        loop.count_dropped(DropCause.NO_VERSION, 3)
+    loop.count_dropped(DropCause.DELAYED, 5, "it was late")
+    assert not loop.problem
+    loop.count_dropped(DropCause.INVALID, 1, "it was invalid")
+    statistics = loop.statistics()
+    assert (statistics.submitted, statistics.superseded, statistics.failed) == (4, 4, 0)
+    assert statistics.dropped == {"no_version": 6, "delayed": 5, "invalid": 1}
+    assert loop.problem == "it was invalid"
+
+
+FILLING, BROKEN, OTHER = InputIncomplete("1 of 8"), InputRefused("NaN"), InputRefused("null")
+
+
+@pytest.mark.parametrize(
+    ("attempts", "failed", "last_failure", "problem", "warnings"),
+    [
+        ([FILLING, FILLING], 0, "1 of 8", "", 0),
+        ([FILLING, None], 0, "", "", 0),
+        ([FILLING, BROKEN], 1, "NaN", "", 1),
+        ([FILLING, "refused", None], 1, "refused", "", 0),
+        ([FILLING, "dropped", None], 0, "dropped", "", 0),
+        (["refused", "refused", "refused"], 3, "refused", "refused", 0),
+        ([BROKEN], 1, "NaN", "", 1),
+        ([BROKEN, BROKEN], 2, "NaN", "NaN", 1),
+        ([BROKEN, OTHER], 2, "null", "null", 2),
+        ([BROKEN, BROKEN, FILLING], 2, "1 of 8", "", 1),
+        ([BROKEN, None], 1, "NaN", "", 1),
+        ([BROKEN, None, BROKEN], 2, "NaN", "", 2),
+    ],
+)
+async def test_failures_in_a_row_are_a_problem_but_a_window_that_fills_is_none(
+    attempts, failed, last_failure, problem, warnings, caplog
+):
+    def fill(error, _):
+        if error is not None:
+            raise error
+        return InputAge(0, 0)
+
+    reasons = []
+    loop = InferenceLoop(
+        ScriptedClient(), fill, lambda _: None, on_failure=reasons.append, clock=lambda: 0
+    )
+    for attempt in attempts:
+        if attempt == "refused":
+            loop.refuse_nowait(attempt)
+        elif attempt == "dropped":
+            loop.count_dropped(DropCause.INVALID, 1, attempt)
         else:
-            bench.state_age_ns = client_age * MS + 1
-        bench.loop.submit_nowait((0, 1))
+            loop.submit_nowait(attempt)
+            await run_until_idle(loop)
+    statistics = loop.statistics()
+    assert (statistics.failed, statistics.last_failure) == (failed, last_failure)
+    assert loop.problem == problem
+    assert sum(each.levelno == logging.WARNING for each in caplog.records) == warnings
+    assert len(reasons) == sum(each not in {None, "dropped"} for each in attempts)
 
-        async def one_attempt(bench=bench, field=field):
-            running = asyncio.create_task(bench.loop.run())
-            async with asyncio.timeout(DEADLINE_S):
-                while not getattr(bench.loop.statistics(), field):
-                    await asyncio.sleep(0)
-            bench.loop.stop_nowait()
-            await running
 
-        asyncio.run(one_attempt())
-        assert bench.values == []
+@pytest.mark.parametrize(
+    ("age", "reason", "failed_and_stale"),
+    [
+        (InputAge(0, 0, lacks="no scan", runs_anyway=True), "no scan", (1, 0)),
+        (InputAge(0, 10 * MS, "the door", runs_anyway=True), "the door is older than 9 ms", (0, 1)),
+    ],
+)
+async def test_output_for_an_incomplete_input_is_passed_on_but_is_no_decision(
+    age, reason, failed_and_stale
+):
+    incomplete, decisions = [], []
+    loop = InferenceLoop(
+        ScriptedClient(),
+        lambda *_: age,
+        decisions.append,
+        on_usable=decisions.append,
+        on_incomplete=lambda _, why: incomplete.append(why.partition(";")[0]),
+        limits=LoopLimits(state_age_max_ms=9),
+        clock=lambda: 0,
+    )
+    loop.submit_nowait(1)
+    await run_until_idle(loop)
+    assert (incomplete, decisions) == ([reason], [])
+    assert (loop.statistics().failed, loop.statistics().stale) == failed_and_stale
 
 
 class FailingOver(ScriptedClient):
@@ -293,20 +445,6 @@ async def test_fallback_worker_gets_a_newer_reading_if_there_is_one():
     assert (statistics.submitted, statistics.superseded, statistics.decided) == (2, 1, 1)
 
 
-async def test_stop_waits_for_the_current_inference():
-    client = ScriptedClient()
-    bench = Bench(client)
-
-    async def stopped_meanwhile():
-        bench.loop.stop_nowait()
-        bench.loop.submit_nowait((0, 2))
-
-    client.after = stopped_meanwhile
-    bench.loop.submit_nowait((0, 1))
-    await run(bench)
-    assert bench.values == [2.0]
-
-
 async def test_exception_in_fill_ends_the_loop():
     bench = Bench(ScriptedClient())
     bench.loop.submit_nowait("not a pair of numbers")
@@ -328,11 +466,12 @@ async def test_loop_with_a_real_worker_makes_a_decision():
 
         def decide(decision):
             decisions.append(decision)
-            loop.stop_nowait()
+            raise Finished
 
         loop = InferenceLoop(client, fill, decide)
         loop.submit_nowait(loop._clock())
-        await loop.run()
+        with pytest.raises(Finished):
+            await loop.run()
     (decision,) = decisions
     np.testing.assert_allclose(decision.output, tiny_models.dense(x), rtol=1e-6)
     assert decision.latency_ns > decision.invoke_ns > 0
@@ -370,9 +509,6 @@ async def test_scans_are_surveyed_after_the_command_unless_they_may_be_too_old(
         limits=LoopLimits(state_age_max_ms=1_000),
         clock=lambda: 0,
     )
-    running = asyncio.create_task(loop.run())
     loop.submit_nowait(1)
-    await until(lambda: len(steps) == len(expected), "the steps")
-    loop.stop_nowait()
-    await running
+    await run_until_idle(loop)
     assert steps == expected
