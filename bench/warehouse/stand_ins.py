@@ -28,6 +28,7 @@ from bench.warehouse.hall import (
     square,
 )
 from flockmq import Sighting
+from flockmq.version import VERSION
 from flockmq_agent.contract.messages import Heartbeat, Inference, Resources, Status
 from flockmq_agent.contract.payloads.floor import (
     Coverage,
@@ -187,7 +188,7 @@ class StandIn:
             if second % SLOW_S == 0:
                 self._publish(
                     f"{HOME}resources/{name}",
-                    Resources(20.0, 80.0, 1.0, 55.0, _now_ms(), release="bench"),
+                    Resources(20.0, 80.0, 1.0, 55.0, _now_ms(), release=VERSION),
                 )
             if counted < self._events.appeared:
                 counted = self._events.appeared

@@ -5,8 +5,9 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
+from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
 from flockmq_agent.core.parts.protocols import ReadsClientTopics
@@ -22,9 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["NetworkPart"]
-
-_WITHOUT_SKIPS: Final = frozenset({"", "0.2.", "0.3.", "0.4.", "0.5.", "0.6."})
-"""How the releases begin that take no skips in the mesh's log. Release 0.1.0 names none."""
 
 
 class NetworkPart(Part):
@@ -108,6 +106,5 @@ class NetworkPart(Part):
         states = world.snapshot().states(time.monotonic_ns())
         self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
         others = (world.resources(each) for each in states if each != world.device)
-        self._context.node.expect_earlier_release(
-            is_expected=any(not each or each.release[:4] in _WITHOUT_SKIPS for each in others)
-        )
+        all_skip = all(each and supports(each.release, Feature.SKIPPED_BUNDLES) for each in others)
+        self._context.node.expect_earlier_release(is_expected=not all_skip)

@@ -11,7 +11,6 @@ A removed or revoked device has no status in the world, and nobody asks for its 
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.disagreement import disagreement
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
@@ -51,8 +51,6 @@ RETRY_S: Final = 30.0
 """Interval between exchanges about a difference that does not settle, or does not go away. An estimate."""
 FETCHES_MAX: Final = 4
 """Concurrent exchanges, so that a device that does not answer holds up no others. An estimate."""
-_EARLIER_RELEASE: Final = re.compile(r"0\.[1-7]\.|\Z")
-"""Matches the releases that send no checksums. Release 0.1.0 names none."""
 
 
 @dataclass(slots=True)
@@ -134,7 +132,7 @@ class ReadingsPart(Part):
             return
         if device == self._here.device:
             self._world.readings.verify(device, time.monotonic_ns())
-        elif not _EARLIER_RELEASE.match(resources.release):
+        elif supports(resources.release, Feature.READING_CHECKSUMS):
             before = quiet_before(message.incarnation, resources.at_ms)
             difference = resources.quiet - self._replica.checksum(device, before)
             if not difference:

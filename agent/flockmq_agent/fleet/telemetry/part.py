@@ -12,6 +12,7 @@ from flockmq.version import version
 from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Heartbeat, Resources
+from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
@@ -164,13 +165,14 @@ class TelemetryPart(Part):
             self._publish_resources()
 
     def _heartbeat_seconds(self) -> int:
-        """Return the interval of this device's heartbeats, in seconds.
-
-        Release 0.1.0 would declare a device lost that sends fewer than one per second. It is recognised by resources
-        messages without a release.
-        """
+        """Return the interval of this device's heartbeats, in seconds: 1 while a live peer needs that."""
         world, peers = self._world, self._world.liveness.peers.frozen()
-        old = {each for each in peers if (sent := world.resources(each)) and not sent.release}
+        old = {
+            each
+            for each in peers
+            if (sent := world.resources(each))
+            and not supports(sent.release, Feature.SLOW_HEARTBEATS)
+        }
         if old and not old.isdisjoint(world.snapshot().alive(time.monotonic_ns())):
             return 1
         return heartbeat_seconds(len(peers))
