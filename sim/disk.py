@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import INCARNATION_STEP
-from flockmq_broker.mesh.retained.graves import bucket_of, with_grave
+from flockmq_broker.mesh.retained.compacted_tombstones import bucket_of, with_tombstone
 from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class _Content:
     known_since: int | None = None
     linked: int | None = 0
     """The last incarnation that has had a link; None if that is the stored one."""
-    graves: dict[int, bytes] = field(default_factory=dict)
+    compacted: dict[int, bytes] = field(default_factory=dict)
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class _Content:
     def copy(self) -> _Content:
         return replace(
             self,
-            graves=dict(self.graves),
+            compacted=dict(self.compacted),
             heard=dict(self.heard),
             own=dict(self.own),
             passed=dict(self.passed),
@@ -77,9 +77,9 @@ class _Content:
             self.known_since = changes.known_since
         if changes.is_linked:
             self.linked = None
-        for grave in changes.graves:
-            number = bucket_of(grave[1])
-            self.graves[number] = with_grave(self.graves.get(number, b""), grave)
+        for tombstone in changes.graves:
+            number = bucket_of(tombstone[1])
+            self.compacted[number] = with_tombstone(self.compacted.get(number, b""), tombstone)
         self.clock_run = changes.clock_run or self.clock_run
         if changes.forgotten is not None:
             self.forgotten, gone = changes.forgotten, set(changes.departed)
@@ -182,7 +182,7 @@ class Disk:
             content.bound,
             content.known_since,
             linked=None if self.full else content.linked,
-            graves=dict(content.graves),
+            compacted=dict(content.compacted),
             clock_run=content.clock_run,
             heard=dict(content.heard),
             own=own,

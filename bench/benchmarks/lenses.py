@@ -65,7 +65,7 @@ def _measure(optics: Optics, posture: str, aspect: float, calibrations: int) -> 
         refused += bool(calibration_flaw(floor, None))
         pairs[random.integers(6), random.integers(2, 4)] += 1
         mistyped = Options(source=0, floor=tuple(map(tuple, pairs.tolist())))
-        typos += bool(calibration_flaw(mistyped.floor, None) or FloorView(mistyped, aspect).doubt)
+        typos += bool(calibration_flaw(mistyped.floor, None) or FloorView(mistyped, aspect).warning)
         view = FloorView(Options(source=0, floor=floor), aspect)
         for x, y in random.choice(ground[:, 2:], 2 * PEOPLE if aspect != ASPECT else 0):
             view.place("person", optics.box(x, y))

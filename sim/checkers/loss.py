@@ -185,7 +185,7 @@ class LossChecker(Checker):
         if mesh is None or message.at_ns > self._delivery.received[name].born_ns + NEWCOMER_NS:
             return False
         lane, position = message.positions[-1]
-        return mesh._state.log.floors.get((message.origin, lane), (0, 0)) >= position
+        return mesh._state.log.low_water_marks.get((message.origin, lane), (0, 0)) >= position
 
     def _skipped_by_new_incarnation(self, name: str, message: PublishedMessage) -> bool:
         """Return whether the device has passed to a later incarnation, whose publisher had forgotten the message."""
@@ -232,8 +232,8 @@ class LossChecker(Checker):
                 continue
             log = mesh._state.log
             stream = (message.origin, message.positions[-1][0])
-            floor = log.floors.get(stream, (0, 0))
-            if not log.evicted or any(place > floor for _, place in message.positions):
+            low_water = log.low_water_marks.get(stream, (0, 0))
+            if not log.evicted or any(place > low_water for _, place in message.positions):
                 return name
         return None
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.retained import horizon
-from flockmq_broker.mesh.retained.graves import Graveyard
+from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from sim.faults.plants import PlantedBug, planted
 
 if TYPE_CHECKING:
@@ -26,10 +26,10 @@ STEP = 1_000 << LOGICAL_BITS
 
 
 def _forgetful(_: Any) -> Any:
-    return lambda _self, _grave: None
+    return lambda _self, _tombstone: None
 
 
-BUG = PlantedBug("no graves are kept", "", Graveyard, "add", _forgetful)
+BUG = PlantedBug("no graves are kept", "", CompactedTombstones, "add", _forgetful)
 
 
 def run(scene: Scene) -> None:

@@ -352,7 +352,7 @@ def test_packed_models_and_manifest_history_of_the_release_are_read(folders):
     state = folders / "state-lot-1"
     assert package.read_content(digest) == ContentStore(state / "models").read(digest)
     memory = ManifestHistory(state / "manifests.json", lambda _: False)
-    assert memory.floor("occupancy").counter == 1
+    assert memory.highest_counter("occupancy").counter == 1
     assert memory.good("occupancy")
 
 

@@ -34,7 +34,7 @@ class KnownShares:
     """The newest message on the device's topic."""
     newest: Share = field(default_factory=Share)
     """The share in that message."""
-    outdone: dict[str, Share] = field(default_factory=dict)
+    superseded: dict[str, Share] = field(default_factory=dict)
     """The shares on `outdone-count/`, by the id in their topic."""
     joined: Share = field(default_factory=Share)
     """The join of all shares, which is what counts."""
@@ -42,7 +42,7 @@ class KnownShares:
     @property
     def is_retained(self) -> bool:
         """Whether the retained values alone give the same sums, so that a new device would agree."""
-        return reduce(Share.join, self.outdone.values(), self.newest).sums == self.joined.sums
+        return reduce(Share.join, self.superseded.values(), self.newest).sums == self.joined.sums
 
 
 class Counts:
@@ -83,24 +83,24 @@ class Counts:
         if key in self._shares:
             self._update(key, share_of(message, clock))
 
-    def set_outdone(self, key: Key, share_id: str, message: Count | None) -> None:
+    def set_superseded(self, key: Key, share_id: str, message: Count | None) -> None:
         """Apply a value on `outdone-count/`; None for its deletion."""
-        outdone = self._shares.setdefault(key, KnownShares()).outdone
+        superseded = self._shares.setdefault(key, KnownShares()).superseded
         if message is None:
-            outdone.pop(share_id, None)
+            superseded.pop(share_id, None)
         else:
-            outdone[share_id] = share_of(message, 0)
+            superseded[share_id] = share_of(message, 0)
         self._update(key, Share())
 
     def _update(self, key: Key, seen: Share) -> None:
         (device, name), known = key, self._shares[key]
         if known.newest.starts:
-            shares = (known.joined, seen, *known.outdone.values())
+            shares = (known.joined, seen, *known.superseded.values())
             known.joined = reduce(Share.join, shares).fold(REPLICAS_MAX)
         else:
             known.joined = known.newest
         is_whole = known.joined.sums == known.newest.sums
-        if is_whole and not known.outdone:
+        if is_whole and not known.superseded:
             self.unsettled.pop(key, None)
         else:
             self.unsettled[key] = known
@@ -108,7 +108,7 @@ class Counts:
         if not is_whole:
             replica = PnCounter.of({replica_name(device, 0): known.joined.sums})
         self._counters.put(name, device, replica)
-        if known.message is None and not (known.outdone or known.newest.folded_until):
+        if known.message is None and not (known.superseded or known.newest.folded_until):
             del self._shares[key]
         joined = self._counters.get(name)
         total = None if joined is None else max(-_TOTAL_MAX, min(joined.value, _TOTAL_MAX))

@@ -55,12 +55,12 @@ if TYPE_CHECKING:
         is_publishable,
         model_topic,
         obstacle_topic,
-        outdone_topic,
         picture_topic,
         resources_topic,
         revocation_topic,
         sensor_topic,
         setting_topic,
+        superseded_topic,
         topic_matcher,
         wanted_topic,
     )

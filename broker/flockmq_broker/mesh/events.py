@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from flockmq_broker.mesh.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
-from flockmq_broker.mesh.limits import GRAVES_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
-from flockmq_broker.mesh.retained.graves import Grave  # noqa: TC001 - msgspec reads it, too
+from flockmq_broker.mesh.limits import COMPACTED_TOMBSTONES_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone  # noqa: TC001 - msgspec reads it, too
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry  # noqa: TC001 - msgspec reads them, too
 from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
     START,
@@ -269,8 +269,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     skips: list[Skip] | None = None
     """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
     0.6.0 ignore this field."""
-    graves: list[Grave] = []
-    """New graves; see `retained/graves.py`. Releases up to 0.7.0 ignore this and the next fields."""
+    graves: list[CompactedTombstone] = []
+    """New graves; see `retained/compacted_tombstones.py`. Releases up to 0.7.0 ignore this and the next fields."""
     is_linked: bool = False
     """Whether this start has got its first link; see `incarnations.py`. The store syncs such a commit at once."""
     forks: dict[Stream, StreamForks] = {}
@@ -318,7 +318,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         self.returned = newer.returned or self.returned
         if newer.graves:
             self.graves += newer.graves
-            del self.graves[:-GRAVES_MAX]
+            del self.graves[:-COMPACTED_TOMBSTONES_MAX]
         self.clock_run = newer.clock_run or self.clock_run
         if newer.postponed:
             self.postpone_expiries(newer.postponed)
@@ -408,14 +408,14 @@ class RestoredState:
     slept_ms: int = 0
     """How long the machine was suspended since the clock's offset was stored."""
     skips: list[Skip] = field(default_factory=list)
-    graves: dict[int, bytes] = field(default_factory=dict)
+    compacted: dict[int, bytes] = field(default_factory=dict)
     """The buckets of graves, by number. The mesh takes the dictionary over."""
     previous: int = 0
     """The last stored incarnation before this boot."""
     linked: int | None = None
     """The last incarnation that has had a link, or 0. None if all earlier ones may have had one."""
     forks: dict[Stream, StreamForks] = field(default_factory=dict)
-    graves_since: int = 0
+    tombstones_since: int = 0
     """The stamp before which an earlier release may have forgotten deletions on this disk."""
     returned: dict[str, tuple[int, int]] = field(default_factory=dict)
 

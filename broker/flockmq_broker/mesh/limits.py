@@ -152,13 +152,13 @@ WILLS_KNOWN_MAX: Final = 4_096
 """Non-retained wills remembered for deduplication: eight times the clients of a device. An estimate, not measured."""
 TOMBSTONE_MS: Final = 10 * 24 * 3600 * 1000
 """How long a deletion stays in the retained map before it becomes a grave. All releases must agree on it."""
-GRAVE_BUCKETS: Final = 1_024
+TOMBSTONE_BUCKETS: Final = 1_024
 """Buckets of graves. A search reads one, and a change writes one: 10 kB at most. Part of the stored format."""
-GRAVES_PER_BUCKET: Final = 432
+TOMBSTONES_PER_BUCKET: Final = 432
 """Graves in a bucket. A year of 1,000 deletions a day leaves 347 in each, with a standard deviation of 19."""
-GRAVES_MAX: Final = GRAVE_BUCKETS * GRAVES_PER_BUCKET
+COMPACTED_TOMBSTONES_MAX: Final = TOMBSTONE_BUCKETS * TOMBSTONES_PER_BUCKET
 """Deleted topics that are remembered: fourteen months at 1,000 a day, in 10.6 MB."""
-GRAVE_DAYS: Final = 512
+TOMBSTONE_DAYS: Final = 512
 """Days whose graves are compared separately. Earlier days share their sums."""
 
 # Retained values. The first six limits are checked where a message is published, and hold for the whole fleet.
@@ -316,9 +316,9 @@ WORK_RESEND: Final = 4
 WORK_CERTIFICATE: Final = 1_000
 """Steps charged for a certificate, which takes two signature checks, 0.3 ms in all (measured). Allows 4,000 in a
 window."""
-WORK_GRAVE_BUCKET: Final = 16
+WORK_TOMBSTONE_BUCKET: Final = 16
 """Steps for searching a bucket of graves. A neighbour can request all graves three times as often as it should."""
-WORK_GRAVES_PER_STEP: Final = 8
+WORK_TOMBSTONES_PER_STEP: Final = 8
 """Received graves that count as one step, so that all graves and the largest map fit into one time window."""
 WORK_PROOF: Final = 3
 """Charged to RECONCILE_WORK_MAX for a retained value with its proof: allows the largest map in one window. Checking a
@@ -431,9 +431,9 @@ RECONCILE_PAUSE_MS: Final = 500
 """Shortest time between two reconciliations with a neighbour. Doubles while they achieve no lasting change."""
 RECONCILE_PAUSE_MAX_MS: Final = 16_000
 """Longest time between two reconciliations. Two maps that cannot agree cost about 1 KB in this time."""
-GRAVES_PAUSE_MS: Final = 2_000
+TOMBSTONES_PAUSE_MS: Final = 2_000
 """Time without arriving graves before more are requested, so that a new board fetches them from one neighbour only."""
-GRAVES_PAUSE_MAX_MS: Final = 3_600_000
+TOMBSTONES_PAUSE_MAX_MS: Final = 3_600_000
 """Longest time between two requests for a neighbour's graves. Tombstones become graves once an hour."""
 DIFFERENCE_LASTING_MS: Final = 30_000
 """How long a neighbour must lack a retained value before that is reported: about six reconciliations."""

@@ -223,12 +223,12 @@ def setting_topic(*, site: str, name: str, device: str = "") -> str:
     return _join(f"flock/v1/{_id(site)}/setting", name)
 
 
-def outdone_topic(*, site: str, kind: str, name: str) -> str:
+def superseded_topic(*, site: str, kind: str, name: str) -> str:
     """Topic of superseded manifests, which lost a conflict with another operator's. `kind` is model or setting."""
     return _join(f"flock/v1/{_id(site)}/outdone", kind, name)
 
 
-def outdone_count_topic(*, site: str, device: str, name: str, share: str) -> str:
+def superseded_count_topic(*, site: str, device: str, name: str, share: str) -> str:
     """Topic of a share of a count that its device's newest message lacks."""
     return _join(f"flock/v1/{_id(site)}/outdone-count", device, name, share)
 

@@ -86,7 +86,7 @@ VALID = {
         at_ms=AT_MS,
     ),
     "link": messages.Link(state="up", rtt_ms=None, at_ms=AT_MS),
-    "outdone-count": messages.OutdoneCount(replicas={"0": (5, 1)}),
+    "outdone-count": messages.SupersededCount(replicas={"0": (5, 1)}),
     "hourly": messages.Hourly(from_ms=AT_MS, count=1391, noise=10.0),
     "alert": messages.Alert(
         rule="gas",

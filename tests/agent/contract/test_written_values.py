@@ -80,7 +80,7 @@ def test_one_value_shows_what_the_marks_of_another_mean(shown, text, number):
     notation = Notation()
     notation.note(shown)
     assert notation.number(text) == number
-    assert bool(notation.doubt(text)) is (number is None)
+    assert bool(notation.ambiguity(text)) is (number is None)
 
 
 def test_marks_that_contradict_each_other_show_nothing():
@@ -88,7 +88,7 @@ def test_marks_that_contradict_each_other_show_nothing():
     for text in ("21,5", "21.5", "21,5"):
         notation.note(text)
     assert notation.number("1,250") is None
-    assert notation.doubt("1,250") == "may be 1.250 or 1250"
+    assert notation.ambiguity("1,250") == "may be 1.250 or 1250"
     assert notation.number("1.250") == 1.25
     assert Notation(",").number("1,250") == 1.25
     assert Notation(",").number("1.250") == 1250

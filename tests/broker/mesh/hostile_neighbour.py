@@ -27,8 +27,6 @@ from flockmq_broker.mesh.wire.control import (
     EntryRequest,
     Forks,
     GraftPrune,
-    GraveRequest,
-    Graves,
     Hello,
     IHave,
     Mutes,
@@ -37,6 +35,8 @@ from flockmq_broker.mesh.wire.control import (
     Proofs,
     Ranges,
     TallyRequest,
+    TombstoneRequest,
+    Tombstones,
     Totals,
     _decoders,
     decode_control,
@@ -106,7 +106,7 @@ class HostileNeighbour:
         """Return a control message of a class in KINDS."""
         random, number = self.random, self.number
         flag = random.random() < 0.5
-        floor = 0 if flag or self.only else number()
+        horizon = 0 if flag or self.only else number()
         make = {
             Attachment: lambda: Attachment(
                 abs(number()) % 2**63,
@@ -122,8 +122,8 @@ class HostileNeighbour:
             TallyRequest: lambda: TallyRequest([row[:2] for row in self.rows(4)]),
             Mutes: lambda: Mutes(flag, *([abs(number()) % 2**63 for _ in range(3)] for _ in "ab")),
             Forks: lambda: Forks([("a", 5, number(), number(), number())]),
-            GraveRequest: lambda: GraveRequest([(number(), number())]),
-            Graves: lambda: Graves([(number(), number(), abs(number()) % 2**63)]),
+            TombstoneRequest: lambda: TombstoneRequest([(number(), number())]),
+            Tombstones: lambda: Tombstones([(number(), number(), abs(number()) % 2**63)]),
             Totals: lambda: Totals(
                 [
                     (*row[:2], *(abs(each) % 2**62 for each in (*row[2:], number())))
@@ -131,7 +131,7 @@ class HostileNeighbour:
                 ]
             ),
             Ranges: lambda: Ranges(
-                floor,
+                horizon,
                 [(*self.range(), random.randbytes(128)) for _ in range(2)],
                 [(*self.range(), [] if self.only else self.versions())],
             ),
@@ -141,7 +141,7 @@ class HostileNeighbour:
                     for _ in range(random.randrange(5))
                 ]
             ),
-            EntryRequest: lambda: EntryRequest(floor, self.topics(), self.topics()),
+            EntryRequest: lambda: EntryRequest(horizon, self.topics(), self.topics()),
             IHave: lambda: IHave(
                 [(*self.row(2), random.randrange(256)) for _ in range(random.randrange(6))]
             ),

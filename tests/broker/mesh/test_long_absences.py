@@ -12,7 +12,7 @@ from msgspec import msgpack
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import TOMBSTONE_MS
 from flockmq_broker.mesh.retained.horizon import horizon_of
-from flockmq_broker.mesh.wire.control import Graves
+from flockmq_broker.mesh.wire.control import Tombstones
 from flockmq_broker.mesh.wire.hashes import text_hash
 from sim.network import Network
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
@@ -225,7 +225,7 @@ def test_clock_far_ahead_deletes_nothing(synchronised):
     network.run(3_000)
     network.heal()
     network.run(4_000)
-    assert network.devices["d"].mesh.retained.floor > network.devices["a"].mesh.retained.floor
+    assert network.devices["d"].mesh.retained.horizon > network.devices["a"].mesh.retained.horizon
     assert_values_everywhere(network, {"x": b"1"})
 
 
@@ -313,13 +313,13 @@ def test_value_that_a_neighbour_keeps_refusing_is_named_until_it_arrives(tmp_pat
     assert secured.mesh("r").statistics().differing == {}
 
 
-def test_forged_grave_does_not_delete_a_recent_status(tmp_path):
+def test_forged_compacted_tombstone_does_not_delete_a_recent_status(tmp_path):
     secured = TaggedFleet(tmp_path)
     clock = secured.network.publish("a", CONTROL, b"up", qos=1, retained=True, priority=0)
     secured.network.run(500)
-    secured.send_control(Graves([(clock + 1, text_hash(CONTROL), 0)]))
+    secured.send_control(Tombstones([(clock + 1, text_hash(CONTROL), 0)]))
     assert secured.network.retained("b") == {CONTROL: b"up"}
-    secured.send_control(Graves([(-1, 1, 0)]))
+    secured.send_control(Tombstones([(-1, 1, 0)]))
     assert secured.violations() == ["grave outside its limits"]
 
 
@@ -429,10 +429,10 @@ def test_clock_of_a_neighbour_that_is_years_ahead_moves_no_stamp():
         "text",
     ],
 )
-def test_invalid_inquiry_about_graves_is_ignored(inquiry):
+def test_invalid_inquiry_about_compacted_tombstones_is_ignored(inquiry):
     mesh = fleet("ab", LINE[:1]).devices["b"].mesh
     mesh._reconciler.on_inquiry(msgpack.encode(inquiry), 0)
-    assert not mesh.retained.graves.numbers()
+    assert not mesh.retained.compacted.numbers()
 
 
 def test_new_board_gets_values_before_the_deletions_that_it_lacks():

@@ -45,7 +45,7 @@ async def delete_while_off(fleet, spare, deleter):
 
 
 @pytest.mark.parametrize(("between", "tags"), [(1, "signed"), (2, "")])
-def test_grave_reaches_a_spare_through_earlier_releases(between, tags):
+def test_compacted_tombstone_reaches_a_spare_through_earlier_releases(between, tags):
     async def story(fleet, spare, old, *others):
         await delete_while_off(fleet, spare, old)
         await spare.start()
@@ -56,7 +56,7 @@ def test_grave_reaches_a_spare_through_earlier_releases(between, tags):
     run_line(story, PRESENT, *[OLD] * between, PRESENT, tags=tags)
 
 
-def test_spare_keeps_its_old_stamps_so_that_a_late_grave_still_counts():
+def test_spare_keeps_its_old_stamps_so_that_a_late_compacted_tombstone_still_counts():
     async def story(fleet, spare, near, far, witness):
         await delete_while_off(fleet, spare, near)
         await witness.end("stop")
@@ -125,7 +125,7 @@ def test_count_that_an_earlier_release_has_dropped_returns_to_its_world():
     run_line(story, PRESENT, OLD, OLD)
 
 
-def test_thousands_of_values_each_wait_for_their_grave():
+def test_thousands_of_values_each_wait_for_their_compacted_tombstone():
     topics = [f"x/{number}" for number in range(3_000)]
 
     async def write(board, payload):

@@ -167,12 +167,12 @@ def test_queues_for_neighbour_that_does_not_read_are_bounded(monkeypatch):
     assert len(exchange.ranges_due) == len(exchange.unknown) == 1_000
 
 
-@pytest.mark.parametrize("floor", [CLOCK_MAX, -1])
-def test_impossible_floor_is_reported_and_deletes_nothing(floor):
+@pytest.mark.parametrize("horizon", [CLOCK_MAX, -1])
+def test_impossible_horizon_is_reported_and_deletes_nothing(horizon):
     for control in (
-        Digest(True, True, False, 0, 0, floor, []),
-        Ranges(floor, [], [(0, 0, [])]),
-        EntryRequest(floor, [text_hash("r/1")], []),
+        Digest(True, True, False, 0, 0, horizon, []),
+        Ranges(horizon, [], [(0, 0, [])]),
+        EntryRequest(horizon, [text_hash("r/1")], []),
     ):
         mesh = mesh_with_neighbour(5)
         receive(mesh, control)
@@ -181,7 +181,7 @@ def test_impossible_floor_is_reported_and_deletes_nothing(floor):
         assert len(mesh.retained) == 5
 
 
-def test_floor_far_in_the_future_deletes_nothing():
+def test_horizon_far_in_the_future_deletes_nothing():
     mesh = mesh_with_neighbour(5)
     receive(mesh, Ranges((1 << 59) - 1, [], [(0, 0, [])]))
     (entries,) = [a for a in answers(mesh) if isinstance(a, Entries)]
@@ -199,7 +199,7 @@ def test_older_value_from_neighbour_does_not_cancel_sending_the_newer_one():
     assert [row[0] for row in entries.entries] == ["r/1"]
 
 
-def test_floor_of_an_earlier_release_deletes_nothing():
+def test_horizon_of_an_earlier_release_deletes_nothing():
     mesh = mesh_with_neighbour(0)
     old = RetainedEntry(0, CLOCK - (20 * 24 * 3600 * 1000 << 16), "o", b"v", 1)
     mesh.retained.merge("old", old)

@@ -74,7 +74,7 @@ def test_counters_and_hash_match_the_entries(rows, dropped):
     assert held.hash == fresh.hash
 
 
-def test_tombstones_below_the_floor_are_removed_and_not_accepted_again():
+def test_tombstones_below_the_horizon_are_removed_and_not_accepted_again():
     held = RetainedMap()
     old, value = RetainedEntry(0, 7, "a", b"", 1), RetainedEntry(0, 7, "a", b"v", 1)
     held.merge("gone", old)
@@ -85,7 +85,7 @@ def test_tombstones_below_the_floor_are_removed_and_not_accepted_again():
     assert not held.merge("gone", old)
     assert held.get("here") == value
     assert held.purge(6) == []
-    assert held.floor == 6, "it follows a clock that is set back"
+    assert held.horizon == 6, "it follows a clock that is set back"
 
 
 @pytest.mark.interpreted

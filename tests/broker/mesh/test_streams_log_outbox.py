@@ -111,7 +111,7 @@ def test_fresh_stream_accepts_each_sequence_once_within_its_window(rows):
     st.integers(5, 40),
 )
 @pytest.mark.interpreted
-def test_log_evicts_the_oldest_and_reports_its_floor(sequences, after, upto, bound):
+def test_log_evicts_the_oldest_and_reports_its_low_water_mark(sequences, after, upto, bound):
     log = BundleLog()
     limit, log_module.LOG_BUNDLES_MAX = log_module.LOG_BUNDLES_MAX, bound
     try:
@@ -126,7 +126,9 @@ def test_log_evicts_the_oldest_and_reports_its_floor(sequences, after, upto, bou
     assert len(log) == len(held)
     assert log.size_bytes == sum(stored(1, sequence).weight_bytes for sequence in held)
     evicted = sequences[: len(sequences) - len(held)]
-    assert log.floors.get(("o", KEPT), (0, 0)) == max(((1, s) for s in evicted), default=(0, 0))
+    assert log.low_water_marks.get(("o", KEPT), (0, 0)) == max(
+        ((1, s) for s in evicted), default=(0, 0)
+    )
 
 
 def test_expired_bundle_keeps_only_its_header():
@@ -178,17 +180,17 @@ def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     assert later_bytes / full_bytes < 1.05
 
 
-def test_older_bundles_lower_the_floor_as_far_as_they_are_contiguous():
+def test_older_bundles_lower_the_low_water_mark_as_far_as_they_are_contiguous():
     log = BundleLog()
-    log.floors["o", KEPT] = (1, 5)
+    log.low_water_marks["o", KEPT] = (1, 5)
     for sequence in (2, 4, 5):
         log.add(stored(1, sequence))
-    assert log.lower_floor(("o", KEPT))
-    assert log.floors["o", KEPT] == (1, 3)
+    assert log.lower_low_water_mark(("o", KEPT))
+    assert log.low_water_marks["o", KEPT] == (1, 3)
     log.add(stored(1, 3))
-    assert log.lower_floor(("o", KEPT))
-    assert log.floors["o", KEPT] == (1, 1)
-    assert not log.lower_floor(("o", KEPT))
+    assert log.lower_low_water_mark(("o", KEPT))
+    assert log.low_water_marks["o", KEPT] == (1, 1)
+    assert not log.lower_low_water_mark(("o", KEPT))
 
 
 def pop_all(outbox, now_ns=0):

@@ -21,8 +21,10 @@ BUILT = {
     "model-status": topic_names.model_status_topic(site="town", device="j-1", name="forecast"),
     "setting": topic_names.setting_topic(site="town", name="speed"),
     "device-setting": topic_names.setting_topic(site="town", name="speed", device="j-1"),
-    "outdone": topic_names.outdone_topic(site="town", kind="setting", name="speed"),
-    "outdone-count": topic_names.outdone_count_topic(site="town", device="j", name="n", share="1"),
+    "outdone": topic_names.superseded_topic(site="town", kind="setting", name="speed"),
+    "outdone-count": topic_names.superseded_count_topic(
+        site="town", device="j", name="n", share="1"
+    ),
     "unconfirmed-setting": topic_names.unconfirmed_topic(
         site="town", digest="7f", name="flockmq-zones"
     ),

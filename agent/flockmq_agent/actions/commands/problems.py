@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.config.tables.commands import curve_doubt
+from flockmq_agent.core.config.tables.commands import curve_warning
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import Sector
@@ -116,8 +116,8 @@ class CommandProblems:
                 "remove view_deg for a robot that reverses or drives sideways; otherwise check the pose's heading",
                 about=config.topic,
             )  # fmt: skip
-        if doubt := curve_doubt(config):
-            why, _, do = doubt.partition("; ")
+        if warning := curve_warning(config):
+            why, _, do = warning.partition("; ")
             yield ProblemFinding(
                 "curve", f"{config.topic} may not stop for an object", why, do, about=config.topic
             )

@@ -166,7 +166,7 @@ class Rule:
             return ""  # a sensor may send "error" instead of a number
         if _type_of(_parsed(value)) is _type_of(0.0 if equals is None else equals):
             return ""
-        reason = Notation().doubt(value) if isinstance(value, str) else ""
+        reason = Notation().ambiguity(value) if isinstance(value, str) else ""
         if not reason:
             reason = "is no number" if equals is None else f"never equals {_as_toml(equals)}"
         return f"{_as_toml(value)}, which {reason}"

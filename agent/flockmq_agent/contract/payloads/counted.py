@@ -1,4 +1,4 @@
-"""The payloads of counters: `Count`, `OutdoneCount` and `Hourly`."""
+"""The payloads of counters: `Count`, `SupersededCount` and `Hourly`."""
 
 from typing import Annotated
 
@@ -7,7 +7,7 @@ from msgspec import Meta, field
 from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.payloads.base import AtMs, Payload, Tally
 
-__all__ = ["Count", "Hourly", "OutdoneCount"]
+__all__ = ["Count", "Hourly", "SupersededCount"]
 
 StartId = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
@@ -28,7 +28,7 @@ class Count(Payload, frozen=True, omit_defaults=True):
     """The id of the last start that `starts` no longer lists."""
 
 
-class OutdoneCount(Count, frozen=True):
+class SupersededCount(Count, frozen=True):
     """A device's share as another device knows it, if the device's newest `Count` lacks some of it."""
 
 

@@ -145,7 +145,7 @@ class Notation:
             decimal = thousands[1] if thousands[1] == self._default_decimal else None
         return None if decimal is None else _number(text, decimal)
 
-    def doubt(self, text: str) -> str:
+    def ambiguity(self, text: str) -> str:
         """Describe the two numbers that an ambiguous text may mean; empty if the text is unambiguous."""
         if "," not in text and "." not in text:
             return ""

@@ -17,7 +17,7 @@ from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.api.errors import Refused, SecretUnusable
 from flockmq_broker.api.runtime import get_logger, start_task
 from flockmq_broker.api.security import ManifestSignatureError
-from flockmq_broker.api.topics import classify, outdone_topic, parse
+from flockmq_broker.api.topics import classify, parse, superseded_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.history import ManifestHistory, PastVersion
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["ConflictTracker", "are_concurrent", "outdone_topic_of"]
+__all__ = ["ConflictTracker", "are_concurrent", "superseded_topic_of"]
 
 TASKS_MAX: Final = 64
 """Maximum number of superseded documents being stored or published at once. Human operators publish fewer."""
@@ -42,11 +42,11 @@ def are_concurrent(topic: str, *payloads: bytes) -> bool:
         return False
 
 
-def outdone_topic_of(topic: str) -> str:
+def superseded_topic_of(topic: str) -> str:
     """Return the `outdone/` topic for a document that was superseded on `topic`."""
     named = parse(topic)
     kind = classify(topic).name.removeprefix("device-")
-    return outdone_topic(site=named["site"], kind=kind, name=named["name"])
+    return superseded_topic(site=named["site"], kind=kind, name=named["name"])
 
 
 class ConflictTracker:
@@ -140,7 +140,7 @@ class ConflictTracker:
         if sha256(payload).hexdigest() in self._announced:
             return
         last = name.rpartition("/")[2]
-        topic = outdone_topic(site=self._here.site, kind=self._kind, name=last)
+        topic = superseded_topic(site=self._here.site, kind=self._kind, name=last)
         try:
             self._here.node.publish_nowait(topic, payload, qos=1)
         except Refused as error:

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = [
-    "CounterFloor",
     "FailedManifest",
+    "HighestCounter",
     "ManifestHistory",
     "OperatorKey",
     "PastVersion",
@@ -65,7 +65,7 @@ class OperatorKey(msgspec.Struct, frozen=True):
     """Serial number of the certificate for this key."""
 
 
-class CounterFloor(msgspec.Struct, frozen=True):
+class HighestCounter(msgspec.Struct, frozen=True):
     """The highest counter seen in an operator's manifests."""
 
     counter: int
@@ -139,7 +139,7 @@ class StartedTrial(msgspec.Struct, frozen=True):
 class _History(msgspec.Struct):
     keys: Annotated[dict[str, OperatorKey], Meta(max_length=OPERATORS_MAX)] = {}
     """The newest key of each operator."""
-    floors: dict[str, dict[str, CounterFloor]] = {}
+    floors: dict[str, dict[str, HighestCounter]] = {}
     """The highest counter, by model and then by operator."""
     taken: dict[str, bytes] = {}
     """By model: the last accepted manifest, as published."""
@@ -181,11 +181,11 @@ class ManifestHistory:
         """The newest key of each operator when a manifest was last stored."""
         return self._history.keys
 
-    def floor(self, model: str) -> CounterFloor | None:
+    def highest_counter(self, model: str) -> HighestCounter | None:
         """Return a model's highest counter, or None. If two manifests share it, return the greater digest."""
-        floors = self._history.floors.get(model, {}).values()
-        valid = (floor for floor in floors if not self._is_revoked(floor.serial))
-        return max(valid, key=lambda floor: (floor.counter, floor.sha256), default=None)
+        counters = self._history.floors.get(model, {}).values()
+        valid = (highest for highest in counters if not self._is_revoked(highest.serial))
+        return max(valid, key=lambda highest: (highest.counter, highest.sha256), default=None)
 
     def of_revoked(self) -> dict[str, PastVersion]:
         """Return, by model, each latest version whose operator is revoked."""
@@ -193,8 +193,8 @@ class ManifestHistory:
             model: past[-1]
             for model, past in self._history.past.items()
             if past
-            and (floor := self._history.floors.get(model, {}).get(past[-1].operator))
-            and self._is_revoked(floor.serial)
+            and (highest := self._history.floors.get(model, {}).get(past[-1].operator))
+            and self._is_revoked(highest.serial)
         }
 
     def taken(self, model: str) -> tuple[bytes, ...]:
@@ -225,7 +225,7 @@ class ManifestHistory:
     def store_accepted(
         self,
         model: str,
-        floor: CounterFloor,
+        highest: HighestCounter,
         keys: Mapping[str, OperatorKey],
         payload: bytes,
         version: PastVersion,
@@ -240,21 +240,21 @@ class ManifestHistory:
         """
         with self._lock:
             old = self._history
-            floors = dict(old.floors.get(model, {}))
+            counters = dict(old.floors.get(model, {}))
             earlier = dict(old.earlier.get(model, {}))
             if before := old.taken.get(model):
                 digest = sha256(manifest_in(read_envelope(before))).hexdigest()
                 earlier |= {
                     operator_name: before
-                    for operator_name, each in floors.items()
+                    for operator_name, each in counters.items()
                     if each.sha256 == digest
                 }
-            floors.pop(version.operator, None)
-            floors = dict([*floors.items(), (version.operator, floor)][-OPERATORS_MAX:])
+            counters.pop(version.operator, None)
+            counters = dict([*counters.items(), (version.operator, highest)][-OPERATORS_MAX:])
             past = known = old.past.get(model, [])
             if all(each.sha256 != version.sha256 for each in known):
-                past = _latest([*known, version], floors)
-            others = floors.keys() - {version.operator}
+                past = _latest([*known, version], counters)
+            others = counters.keys() - {version.operator}
             earlier = {
                 operator_name: each
                 for operator_name, each in earlier.items()
@@ -263,7 +263,7 @@ class ManifestHistory:
             new = replace(
                 old,
                 keys=dict([*keys.items()][-OPERATORS_MAX:]),
-                floors={**old.floors, model: floors},
+                floors={**old.floors, model: counters},
                 taken={**old.taken, model: payload},
                 earlier={**old.earlier, model: earlier},
                 past={**old.past, model: past},
@@ -379,11 +379,11 @@ def _with_value(history: _History, key: str, past: list[PastVersion], payload: b
     return within_limit(history.values | {key: _whole_values(history, key, past, [payload])})
 
 
-def _latest(past: list[PastVersion], floors: Mapping[str, CounterFloor]) -> list[PastVersion]:
+def _latest(past: list[PastVersion], counters: Mapping[str, HighestCounter]) -> list[PastVersion]:
     """Trim the history to PAST_MAX versions.
 
     Each operator's last version is evicted last, because the next counter must exceed it.
     """
-    last = {floor.sha256 for floor in floors.values()}
+    last = {highest.sha256 for highest in counters.values()}
     evicted = sorted(past, key=lambda each: each.sha256 in last)[:-PAST_MAX]
     return [each for each in past if each not in evicted]

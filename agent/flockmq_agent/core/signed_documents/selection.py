@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.core.signed_documents.history import CounterFloor, OperatorKey, PastVersion
+from flockmq_agent.core.signed_documents.history import HighestCounter, OperatorKey, PastVersion
 from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
@@ -178,21 +178,21 @@ class DocumentValidator:
             SupersededError: Another document wins.
             DocumentRefusedError: The signing key has been replaced.
         """
-        version, floor = document.version, self._history.floor(name)
-        if floor is not None and version.counter < floor.counter:
-            detail = f"{version.counter} is below {floor.counter}, which was seen before"
+        version, highest = document.version, self._history.highest_counter(name)
+        if highest is not None and version.counter < highest.counter:
+            detail = f"{version.counter} is below {highest.counter}, which was seen before"
             raise SupersededError("lower counter", detail)
-        is_tie = floor is not None and version.counter == floor.counter
-        if floor is not None and is_tie and version.sha256 == floor.sha256:
+        is_tie = highest is not None and version.counter == highest.counter
+        if highest is not None and is_tie and version.sha256 == highest.sha256:
             return True
         if (
-            floor is not None
+            highest is not None
             and is_tie
-            and version.sha256 < floor.sha256
-            and not gives_way(floor.sha256)
+            and version.sha256 < highest.sha256
+            and not gives_way(highest.sha256)
         ):
             raise SupersededError(
-                "counter used twice", f"another one has {floor.counter}", floor.sha256
+                "counter used twice", f"another one has {highest.counter}", highest.sha256
             )
         signature, trust = document.signature, self._trust
         if signature is not None and trust is not None and trust.is_superseded(signature):
@@ -211,11 +211,11 @@ class DocumentValidator:
                 a restart.
         """
         version, signature = document.version, document.signature
-        floor = CounterFloor(
+        highest = HighestCounter(
             version.counter, version.sha256, 0 if signature is None else signature.serial
         )
         newest = {} if self._trust is None else self._trust.newest_keys()
         keys = {operator: OperatorKey(*each) for operator, each in newest.items()}
         self._history.store_accepted(
-            name, floor, keys, document.payload, version, counts_at_once=counts_at_once
+            name, highest, keys, document.payload, version, counts_at_once=counts_at_once
         )

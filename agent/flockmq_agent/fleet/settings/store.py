@@ -220,7 +220,7 @@ class SettingStore:
         revoked = self._history.of_revoked()
         for key in sorted({*self._history.past(), *ended} - self._current.keys()):
             unconfirmed = revoked.get(key) if is_saved_work(_name_of(key)) else None
-            wanted = unconfirmed or self._history.floor(key)
+            wanted = unconfirmed or self._history.highest_counter(key)
             for payload in self._history.taken(key):
                 with suppress(
                     SettingError, ManifestSignatureError

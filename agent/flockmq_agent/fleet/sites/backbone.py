@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.core.signed_documents.conflicts import are_concurrent, outdone_topic_of
+from flockmq_agent.core.signed_documents.conflicts import are_concurrent, superseded_topic_of
 from flockmq_agent.fleet.sites.gateway.mesh_view import MeshView
 from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
 from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
@@ -398,7 +398,7 @@ class BackboneConnection:
                 known = importing
             if _rank(topic, known) >= _rank(topic, payload):
                 if are_concurrent(topic, known, payload):
-                    self._publish(outdone_topic_of(topic), payload)
+                    self._publish(superseded_topic_of(topic), payload)
                 return
             if classify(topic).name != "model":
                 self._publish(topic, payload)

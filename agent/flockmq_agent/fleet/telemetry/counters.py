@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, cast
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import COUNT_MAX, COUNTERS_WRITTEN_MAX
 from flockmq_agent.contract.local_topics import COUNT_TOPIC
-from flockmq_agent.contract.messages import Count, OutdoneCount, PayloadInvalid, decode, encode
+from flockmq_agent.contract.messages import Count, PayloadInvalid, SupersededCount, decode, encode
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.replicas import share_of, to_count
 from flockmq_broker.api.topics import Delivered, topic_names
@@ -125,12 +125,12 @@ class FleetCounters:
         for (device, name), known in list(self._world.counts.unsettled.items()):
             if device != here.device:
                 if not known.is_retained:
-                    self._publish_outdone(device, name, known.joined)
+                    self._publish_superseded(device, name, known.joined)
             elif known.joined.sums != known.newest.sums:
                 self._publish_share(name, (0, 0))
             elif known.newest != Share():
-                for share_id in known.outdone:
-                    here.delete(self._outdone_topic(device, name, share_id))
+                for share_id in known.superseded:
+                    here.delete(self._superseded_topic(device, name, share_id))
 
     def _add_now(self, name: str, amount: int) -> None:
         counts, key = self._world.counts, (self._here.device, name)
@@ -177,22 +177,24 @@ class FleetCounters:
         share = share.fold(max(listed, sum(each >= start for each in share.starts)))
         return to_count(share, start, node.incarnation), (start, sums)
 
-    def _publish_outdone(self, device: str, name: str, share: Share) -> None:
+    def _publish_superseded(self, device: str, name: str, share: Share) -> None:
         starts = dict(sorted(share.starts.items()))
-        message = OutdoneCount(
+        message = SupersededCount(
             replicas={"0": share.sums}, starts=starts, folded_until=share.folded_until
         )
         share_id = blake2b(repr(message).encode(), digest_size=8).hexdigest()
-        topic = self._outdone_topic(device, name, share_id)
+        topic = self._superseded_topic(device, name, share_id)
         if not self._here.node.retained_value(topic):
             self._here.publish(topic, message)
 
     def _topic(self, name: str) -> str:
         return topic_names.count_topic(site=self._here.site, device=self._here.device, name=name)
 
-    def _outdone_topic(self, device: str, name: str, share_id: str) -> str:
+    def _superseded_topic(self, device: str, name: str, share_id: str) -> str:
         site = self._here.site
-        return topic_names.outdone_count_topic(site=site, device=device, name=name, share=share_id)
+        return topic_names.superseded_count_topic(
+            site=site, device=device, name=name, share=share_id
+        )
 
     def _add_pending(self, name: str, amount: int) -> None:
         if name in self._pending or len(self._pending) < COUNTERS_MAX:

@@ -50,7 +50,10 @@ from flockmq_agent.inference.offload.serving.served_model import ServedModel
 from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
 from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLatencyPlan
 from flockmq_agent.inference.offload.strategies.staged import StagedPlan, stage_problems
-from flockmq_agent.inference.offload.strategies.student_first import StudentFirstPlan, margin_doubt
+from flockmq_agent.inference.offload.strategies.student_first import (
+    StudentFirstPlan,
+    margin_uncertainty,
+)
 from flockmq_agent.inference.offload.strategies.voting import VotingPlan
 from flockmq_agent.inference.readers import Readers
 from flockmq_agent.inference.result_topic import ResultTopic
@@ -201,9 +204,9 @@ class OffloadManager:
         elif ask.voters > 1:
             plan = VotingPlan(self.runner, self.helpers, ask.voters, ask.combine)
         elif ask.teacher is not None:
-            doubt = features.doubt if isinstance(features, KnowsDoubt) else margin_doubt
+            uncertainty = features.doubt if isinstance(features, KnowsDoubt) else margin_uncertainty
             plan = StudentFirstPlan(
-                self._device, consultant, ask.teacher, ask.teacher_share, doubt, self._pass_on
+                self._device, consultant, ask.teacher, ask.teacher_share, uncertainty, self._pass_on
             )
         elif ask.gate is not None:
             plan = ExpertsPlan(consultant, ask.gate, ask.experts, ask.experts_at_once)

@@ -77,8 +77,8 @@ class CameraWatch:
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield questionable floor points, and a turn."""
         name = self._name
-        if self._view and self._view.doubt:
-            why, _, do = self._view.doubt.partition("; ")
+        if self._view and self._view.warning:
+            why, _, do = self._view.warning.partition("; ")
             yield ProblemFinding(
                 "calibration",
                 f"the camera {name} is badly calibrated",

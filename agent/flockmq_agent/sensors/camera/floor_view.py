@@ -16,7 +16,7 @@ from flockmq_agent.sensors.camera.geometry.ground import (
     ground_in_tiles,
     masked_ground,
 )
-from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt, contradiction
+from flockmq_agent.sensors.camera.geometry.point_checks import calibration_warning, contradiction
 from flockmq_agent.sensors.camera.tracking.lens import HEIGHT_M
 from flockmq_agent.world.floor.geometry import contains
 
@@ -80,7 +80,7 @@ class FloorView:
             filter(None, (masked_ground(camera, reach_m, each) for each in options.masks))
         )
         flaw = contradiction(options.floor, options.lens) or ("" if covers else TOO_SMALL)
-        self.doubt = flaw or calibration_doubt(options.floor, options.lens, camera)
+        self.warning = flaw or calibration_warning(options.floor, options.lens, camera)
         self._scan = FloorScan(
             camera.pose,
             covers or None,

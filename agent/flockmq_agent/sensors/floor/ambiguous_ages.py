@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorDetection, Sighting
-    from flockmq_agent.sensors.floor.safer_reading import SaferReading
+    from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
     from flockmq_agent.world.floor.own_pose import OwnPose
 
 __all__ = ["AgedPoses", "common_coverage"]
@@ -45,10 +45,12 @@ class AgedPoses:
         unsettled: The pose if the unsettled keys are read as well.
     """
 
-    def __init__(self, own: OwnPose, mount: Pose | None, reading: SaferReading, at_ns: int) -> None:
+    def __init__(
+        self, own: OwnPose, mount: Pose | None, interpretation: SaferInterpretation, at_ns: int
+    ) -> None:
         self._own, self._mount, self._at_ns = own, mount, at_ns
-        self._settled_ages = _AddedAges(reading.read)
-        self._all_ages = _AddedAges(reading.read + reading.unsettled)
+        self._settled_ages = _AddedAges(interpretation.read)
+        self._all_ages = _AddedAges(interpretation.read + interpretation.unsettled)
         self._documented = self._mounted(own.at(at_ns))
         self.settled, self.unsettled = self._poses(None)
 

@@ -2,7 +2,7 @@
 
 In a scan, any unknown key ends the coverage, so these are other spellings of the documented keys. In a sighting, a pose
 or a header, the other releases ignored them, so they may be a program's own. There they are *ambiguous*: this module
-says what 0.6.0 read from them, and `safer_reading.py` what follows from that.
+says what 0.6.0 read from them, and `safer_interpretation.py` what follows from that.
 """
 
 from __future__ import annotations

@@ -61,8 +61,8 @@ class OwnLayout:
         from flockmq_agent.sensors.floor.zone_setting import overridden_zones  # noqa: PLC0415 - few devices have the setting
 
         self._zones = overridden_zones(self._config, values)
-        doubted = values if ZONES_SETTING in self._world.unconfirmed else ()
-        self._unconfirmed = tuple(name for name in self._zones if name in doubted)
+        unconfirmed = values if ZONES_SETTING in self._world.unconfirmed else ()
+        self._unconfirmed = tuple(name for name in self._zones if name in unconfirmed)
         self.publish()
 
     def publish(self) -> None:
@@ -146,7 +146,7 @@ class OwnLayout:
                     "it counts as not watched until they agree",
                     "define it on one device only, or rename one of the zones", about=name,
                 )  # fmt: skip
-            elif name in floor.layouts.doubts:
+            elif name in floor.layouts.unwatchable:
                 continue  # the setting that awaits confirmation has its own problem
             elif name in floor.outlines and not floor.zone(name).is_watched():
                 yield ProblemFinding(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track, TrackReport, kind_name
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey
-from flockmq_agent.sensors.floor.safer_reading import SaferReading
+from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
 from flockmq_agent.world.floor.bodies import body_variance
 from flockmq_agent.world.floor.own_pose import body_id
 
@@ -90,7 +90,7 @@ class PoseReporter:
         )
         if 0 < own.ambiguous_ns < math.inf:
             age = AmbiguousKey(own.ambiguous_key, age_ms=own.ambiguous_ns / 1e6)
-            return SaferReading(unsettled=(age,)).report(self._last, safer_covers=None)
+            return SaferInterpretation(unsettled=(age,)).report(self._last, safer_covers=None)
         return self._last
 
     def _tracks(self, own: OwnPose, elsewhere: Pose | None) -> tuple[Track, ...]:

@@ -1,7 +1,7 @@
 """Puts a whole scan on the floor: finds its frame and pose, and sorts out the sightings that have no place there.
 
-The scans of cameras, mappings and programs all pass here, and here the rule of `doubts.py` decides what they cover.
-This module does no I/O.
+All scans pass through this module, whether from a camera, a mapping or a program. It decides which ground they cover,
+by the rule in `scan_faults.py`. It does no I/O.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.ambiguous_ages import AgedPoses, common_coverage
-from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
 from flockmq_agent.sensors.floor.last_view import LastView
 from flockmq_agent.sensors.floor.placement import (
     carried,
@@ -25,7 +24,8 @@ from flockmq_agent.sensors.floor.placement import (
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
-from flockmq_agent.sensors.floor.safer_reading import SaferReading
+from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
+from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.visibility import Occluders
@@ -140,21 +140,21 @@ class ScanPlacer:
         if viewpoint.aged and covers and viewpoint.pose:
             covers, safer_covers = self._aged_coverages(stated, viewpoint.aged)
             is_view_known = covers is not None
-        doubts, events = Doubts(self._reject), []
+        faults, events = ScanFaults(self._reject), []
         if scan.detections is not None:  # a camera has placed both itself
-            detections = [each for each in scan.detections if self._is_within_extent(each, doubts)]
+            detections = [each for each in scan.detections if self._is_within_extent(each, faults)]
             placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
         else:
             detections, placed = self._place_all(
-                sightings, viewpoint, covers, doubts, is_strict=is_strict
+                sightings, viewpoint, covers, faults, is_strict=is_strict
             )
             events = [each.kind for each in placed if not each.tracked]
         if problem := self._frame_problem(scan.frame):
-            doubts.doubt(problem, "scan")
+            faults.end_coverage(problem, "scan")
         self._view.note(None if problem else covers, viewpoint.pose)
-        scan = doubts.added_to(scan)
+        scan = faults.added_to(scan)
         own = self._poses.own
-        is_whole = scan.is_whole and is_view_known and not (own and own.is_doubted(at_ns))
+        is_whole = scan.is_whole and is_view_known and not (own and own.is_suspect(at_ns))
         return PlacedScan(
             self._frame,
             at_ns,
@@ -171,45 +171,45 @@ class ScanPlacer:
             safer_covers if is_whole else None,
         )
 
-    def safer_reading(self, scan: FloorScan | None) -> SaferReading:
+    def safer_interpretation(self, scan: FloorScan | None) -> SaferInterpretation:
         """Return what follows from the ambiguous keys of a scan, and from those of the pose that places it."""
         scan, floor = scan or FloorScan(), self._floor
         keys = *scan.ambiguous, *self._poses.ambiguous
         if not keys:
-            return SaferReading()
+            return SaferInterpretation()
         frame = self._frame or self._first_frame((), scan)
         frames = [frame, f"/{frame}"] + [OWN_FRAME] * bool(
             scan.pose or floor.pose or self._config.mount
         )
-        reading = SaferReading.of(keys, floor.ambiguous_keys, frames)
-        if flaw := next((each.key for each in reading.read if each.is_flaw), ""):
+        interpretation = SaferInterpretation.of(keys, floor.ambiguous_keys, frames)
+        if flaw := next((each.key for each in interpretation.read if each.is_flaw), ""):
             self._reject(
                 "coverage",
                 f"by the key {flaw}, a position is unusable; check it, and ambiguous_keys",
             )
-        return reading
+        return interpretation
 
     def safer_sightings(
         self,
-        reading: SaferReading,
+        interpretation: SaferInterpretation,
         sightings: Sequence[Sighting],
         scan: FloorScan | None,
         at_ns: int,
     ) -> Sequence[Sighting]:
-        """Return a scan's sightings in all the frames that its `safer_reading` gives them."""
-        if scan is None or not (reading.read or reading.unsettled):
+        """Return a scan's sightings in all the frames that its `safer_interpretation` gives them."""
+        if scan is None or not (interpretation.read or interpretation.unsettled):
             return sightings
         device = self._poses.last_known(at_ns) or self._floor.fixed_pose
         pose = scan.pose or mounted(device, self._config.mount)
-        return reading.sightings(sightings, pose)
+        return interpretation.sightings(sightings, pose)
 
     def _aged_poses(self, scan: FloorScan, at_ns: int) -> AgedPoses | None:
         """Return the poses that ambiguous keys give the sensor of a robot; None without such keys."""
         own = self._poses.own
         if own is None or not (scan.ambiguous or own.ambiguous_ns):
             return None
-        reading = SaferReading.of(scan.ambiguous, self._floor.ambiguous_keys, ())
-        return AgedPoses(own, self._config.mount, reading, at_ns)
+        interpretation = SaferInterpretation.of(scan.ambiguous, self._floor.ambiguous_keys, ())
+        return AgedPoses(own, self._config.mount, interpretation, at_ns)
 
     def _aged_coverages(
         self, scan: FloorScan, aged: AgedPoses
@@ -336,9 +336,9 @@ class ScanPlacer:
             self._reject("coverage", str(error))
             return None, False
 
-    def _is_within_extent(self, detection: FloorDetection, doubts: Doubts) -> bool:
+    def _is_within_extent(self, detection: FloorDetection, faults: ScanFaults) -> bool:
         if problem := place_problem(detection.x_m, detection.y_m, self._floor.extent_m):
-            doubts.unplace(detection.kind, f"a {detection.kind} {problem}")
+            faults.unplace(detection.kind, f"a {detection.kind} {problem}")
         return not problem
 
     def _place_all(
@@ -346,7 +346,7 @@ class ScanPlacer:
         sightings: Iterable[Sighting],
         viewpoint: _Viewpoint,
         covers: Coverage | None,
-        doubts: Doubts,
+        faults: ScanFaults,
         *,
         is_strict: bool,
     ) -> tuple[list[FloorDetection], list[Sighting]]:
@@ -359,14 +359,14 @@ class ScanPlacer:
                 placed.append(sighting)
                 continue
             try:
-                detection = self._lenient_detection(sighting, viewpoint, covers, extent_m, doubts)
+                detection = self._lenient_detection(sighting, viewpoint, covers, extent_m, faults)
             except PlacementError as error:
-                doubts.unplace(sighting.kind, error)
+                faults.unplace(sighting.kind, error)
                 if sighting.id and sighting.frame not in ("", self._frame):
                     placed.append(sighting)  # the sighting is an obstacle in its own frame
                 continue
             if sighting.frame == OWN_FRAME and viewpoint.pose is None:
-                doubts.unplace(sighting.kind, viewpoint.problem)  # its place is only a guess
+                faults.unplace(sighting.kind, viewpoint.problem)  # its place is only a guess
             detections.append(detection)
             if detection.id:
                 x_m, y_m = detection.x_m, detection.y_m
@@ -379,7 +379,7 @@ class ScanPlacer:
         viewpoint: _Viewpoint,
         covers: Coverage | None,
         extent_m: float,
-        doubts: Doubts,
+        faults: ScanFaults,
     ) -> FloorDetection:
         """Return a sighting's detection, if need be from its kind and position alone. Raises PlacementError."""
         try:
@@ -387,7 +387,7 @@ class ScanPlacer:
         except PlacementError as error:
             bare = sighting._replace(id="", error_m=None, other_m=None)
             detection = self._detection(bare, viewpoint, covers, extent_m)
-            doubts.doubt(error)
+            faults.end_coverage(error)
             return detection
 
     def _detection(

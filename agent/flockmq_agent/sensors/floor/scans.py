@@ -3,8 +3,8 @@
     [{"kind": "person", "x": 12.5, "y": 7.5}, {"id": "Pallet_7", "kind": "pallet", "x": 3, "y": 4}]
 
 A scan may also be an object with the list in `objects`, and with `frame`, `pose` and `covers`. What cannot be
-read is passed on with its reason, by the rule in `doubts.py`. An empty payload ends the observer. topics.md has all
-fields.
+read is passed on with its reason, by the rule in `scan_faults.py`. An empty payload ends the observer. topics.md has
+all fields.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation, Sighting
-from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE, Doubts
 from flockmq_agent.sensors.floor.former_keys import (
     ambiguous_in,
     ambiguous_in_pose,
@@ -37,6 +36,7 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_stamp,
 )
 from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.sensors.floor.sightings import EXAMPLE, kind_of, read_sighting
 from flockmq_agent.world.floor.geometry import from_pose, opened
 
@@ -130,14 +130,14 @@ def read_scan(
     repetitions: Repetitions | None = None,
 ) -> Observation:
     """Return a published scan as an observation; see `scan_of`."""
-    return scan_of(_decoded(payload), arrived_ns, config, Doubts(reject), poses, repetitions)
+    return scan_of(_decoded(payload), arrived_ns, config, ScanFaults(reject), poses, repetitions)
 
 
 def scan_of(
     scan: Mapping[str, Any],
     arrived_ns: int,
     config: FloorConfig,
-    doubts: Doubts,
+    faults: ScanFaults,
     poses: PoseReader | None,
     repetitions: Repetitions | None,
 ) -> Observation:
@@ -156,15 +156,15 @@ def scan_of(
         scan = with_documented_keys(scan, sorted(others), config.frame)
     if unknown := sorted(scan.keys() - _ALLOWED_KEYS):
         known = ", ".join(sorted(_SCAN_KEYS))
-        doubts.doubt(f"it has the unknown key {unknown[0]!r:.40}; use {known}", "scan")
-    age_ms = doubts.optional(read_age_ms, scan) or 0.0
+        faults.end_coverage(f"it has the unknown key {unknown[0]!r:.40}; use {known}", "scan")
+    age_ms = faults.optional(read_age_ms, scan) or 0.0
     try:
         frame = read_frame(scan, "scan") or config.frame
     except PlacementError as error:
-        doubts.doubt(error, "scan")
+        faults.end_coverage(error, "scan")
         for entry in entries:
-            doubts.unplace(kind_of(entry))
-        return Observation(arrived_ns, None, floor=doubts.added_to(FloorScan()))
+            faults.unplace(kind_of(entry))
+        return Observation(arrived_ns, None, floor=faults.added_to(FloorScan()))
     of_scan = [each for each in ambiguous_in(scan, frame, age_ms) if each.key not in unknown]
     pose, no_pose = None, ""
     if scan.get("pose") is not None:
@@ -177,8 +177,8 @@ def scan_of(
             if isinstance(scan["pose"], dict):
                 of_scan += ambiguous_in_pose(scan["pose"], pose_frame, age_ms + AGE_SPREAD_MS)
         except PlacementError as error:
-            doubts.doubt(no_pose := str(error), "scan")
-    read, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, doubts)
+            faults.end_coverage(no_pose := str(error), "scan")
+    read, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, faults)
     sightings = [sighting for _, sighting in read]
     places = [(each.kind, each.x_m, each.y_m) for each in sightings]
     if repetitions and repetitions.is_repeated(
@@ -187,9 +187,9 @@ def scan_of(
         raise RepeatedScanError
     if repetitions:
         of_scan += repetitions.ambiguous(places, former_stamps(scan), arrived_ns)
-    covers = doubts.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
+    covers = faults.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
     ambiguous = tuple(_ambiguous(of_scan, read, frame, age_ms))
-    floor = doubts.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))
+    floor = faults.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))
     # A scan of which nothing is left does not show that the observer's obstacles have gone.
     found = tuple(sightings) if sightings or floor.is_whole else None
     return Observation(arrived_ns - int(age_ms * 1e6), None, found, floor=floor)
@@ -213,26 +213,26 @@ def _sightings(
     pose: Pose | None,
     no_pose: str,
     age_ms: float,
-    doubts: Doubts,
+    faults: ScanFaults,
 ) -> tuple[list[tuple[Any, Sighting]], float]:
     """Return each usable entry with its sighting, and their age. `no_pose` says why the scan's pose is refused."""
     if len(entries) > TRACKS_MAX:
-        doubts.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
+        faults.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
     sightings, ages_ms, known = [], [], (OWN_FRAME, floor_frame, f"/{floor_frame}")
     for entry in entries[:TRACKS_MAX]:
         try:
-            sighting = read_sighting(entry, former_frame(entry, known) or frame, pose, doubts)
+            sighting = read_sighting(entry, former_frame(entry, known) or frame, pose, faults)
         except PlacementError as error:
-            doubts.unplace(kind_of(entry), error)
+            faults.unplace(kind_of(entry), error)
             continue
         if no_pose and sighting.frame == OWN_FRAME:
-            doubts.unplace(sighting.kind, no_pose)
+            faults.unplace(sighting.kind, no_pose)
         else:
             sightings.append((entry, sighting))
-            ages_ms.append(max(doubts.optional(read_age_ms, entry, SIGHTING_AGE_KEYS) or 0, age_ms))
+            ages_ms.append(max(faults.optional(read_age_ms, entry, SIGHTING_AGE_KEYS) or 0, age_ms))
     limit_ms = min(ages_ms, default=age_ms) + AGE_SPREAD_MS
     if max(ages_ms, default=age_ms) > limit_ms:
-        doubts.doubt(
+        faults.end_coverage(
             f"age_ms of a sighting exceeds that of another by over {AGE_SPREAD_MS}; "
             "list only what this scan has detected"
         )

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
 from flockmq_agent.core.config.tables.floor import HEADING_RAD_MAX
 from flockmq_agent.core.interfaces.sensor import Sighting
-from flockmq_agent.sensors.floor.doubts import ANY_KIND
 from flockmq_agent.sensors.floor.placement import event_distance_m
 from flockmq_agent.sensors.floor.position_keys import (
     PlacementError,
@@ -16,12 +15,13 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_number,
     read_text,
 )
+from flockmq_agent.sensors.floor.scan_faults import ANY_KIND
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.contract.payloads.floor import Point, Pose
-    from flockmq_agent.sensors.floor.doubts import Doubts
+    from flockmq_agent.sensors.floor.scan_faults import ScanFaults
 
 __all__ = ["EXAMPLE", "SAME_ANGLE_RAD", "kind_of", "read_sighting"]
 
@@ -40,36 +40,36 @@ def kind_of(entry: object) -> str:
         return ANY_KIND
 
 
-def read_sighting(entry: object, frame: str, pose: Pose | None, doubts: Doubts) -> Sighting:
+def read_sighting(entry: object, frame: str, pose: Pose | None, faults: ScanFaults) -> Sighting:
     """Return an entry of a scan with that frame and pose. Raises PlacementError if its kind or position is unusable."""
     if not isinstance(entry, dict):
         raise PlacementError(f"{entry!r:.40} is not a JSON object; send {EXAMPLE}")
     kind = read_text(entry, "kind")[:32]
     if not kind:
         raise PlacementError(f"an entry has no kind, but {_keys(entry)}; send {EXAMPLE}")
-    frame, places = read_frame(entry, "sighting") or frame, _cartesian(entry, doubts)
+    frame, places = read_frame(entry, "sighting") or frame, _cartesian(entry, faults)
     if not places:
-        frame, places = OWN_FRAME, _polar(entry, doubts)
+        frame, places = OWN_FRAME, _polar(entry, faults)
     if not places:
         raise PlacementError(
             f"a {kind} has no position, only {_keys(entry)}; give x and y in metres, or range_m and bearing_rad"
         )
     return Sighting(
-        doubts.optional(read_text, entry, "id") or "",
+        faults.optional(read_text, entry, "id") or "",
         kind,
         "",
         event_distance_m((0.0, 0.0, 0.0) if frame == OWN_FRAME else pose, places[0]),
         *places[0],
         frame=frame,
-        score=doubts.optional(_score, entry),
-        error_m=doubts.optional(read_number, entry, "error_m"),
+        score=faults.optional(_score, entry),
+        error_m=faults.optional(read_number, entry, "error_m"),
         other_m=places[1] if len(places) > 1 else None,
     )
 
 
-def _cartesian(entry: Mapping[str, Any], doubts: Doubts) -> list[Point]:
+def _cartesian(entry: Mapping[str, Any], faults: ScanFaults) -> list[Point]:
     """Return the place in `x` and `y`, if there is one, and that in `x_m` and `y_m` if it is another."""
-    (x, other_x), (y, other_y) = _coordinates(entry, "x", doubts), _coordinates(entry, "y", doubts)
+    (x, other_x), (y, other_y) = _coordinates(entry, "x", faults), _coordinates(entry, "y", faults)
     if x is None or y is None:
         return []
     if other_x is None and other_y is None:
@@ -78,19 +78,19 @@ def _cartesian(entry: Mapping[str, Any], doubts: Doubts) -> list[Point]:
 
 
 def _coordinates(
-    entry: Mapping[str, Any], axis: str, doubts: Doubts
+    entry: Mapping[str, Any], axis: str, faults: ScanFaults
 ) -> tuple[float | None, float | None]:
     """Return a coordinate, and a second one that contradicts it."""
     if (plain := read_number(entry, axis)) is None:
         return read_number(entry, f"{axis}_m"), None
-    metres = doubts.optional(read_number, entry, f"{axis}_m")
+    metres = faults.optional(read_number, entry, f"{axis}_m")
     if metres is None or abs(plain - metres) <= SAME_M:
         return plain, None
-    doubts.doubt(f"{axis} is {plain:g}, but {axis}_m is {metres:g}; give one, in metres")
+    faults.end_coverage(f"{axis} is {plain:g}, but {axis}_m is {metres:g}; give one, in metres")
     return plain, metres
 
 
-def _polar(entry: Mapping[str, Any], doubts: Doubts) -> list[Point]:
+def _polar(entry: Mapping[str, Any], faults: ScanFaults) -> list[Point]:
     """Return the place at `range_m`, if there is one, and a second if the two bearings contradict each other."""
     if (distance_m := read_number(entry, "range_m")) is None:
         return []
@@ -100,7 +100,9 @@ def _polar(entry: Mapping[str, Any], doubts: Doubts) -> list[Point]:
     bearings = [] if degrees is None else [math.radians(degrees % 360)]
     if radians is not None and degrees is not None:
         if abs(math.remainder(radians - bearings[0], math.tau)) > SAME_ANGLE_RAD:
-            doubts.doubt(f"bearing_rad is {radians:g}, but bearing_deg is {degrees:g}; give one")
+            faults.end_coverage(
+                f"bearing_rad is {radians:g}, but bearing_deg is {degrees:g}; give one"
+            )
             bearings.append(radians)
     elif radians is not None:
         if abs(radians) > HEADING_RAD_MAX:

@@ -73,7 +73,7 @@ class FieldNotations:
         """By topic and field: the notations for which there is evidence, least recently used first."""
         self._topics: dict[str, Notation] = {}
         """By topic: the notation of a field with a decimal comma, if there is one; least recently used first."""
-        self._doubt = ""
+        self._ambiguity = ""
 
     def value_of(self, topic: str, decimal: str, place: str, text: str) -> Any:
         """Parse the text of a field; None if it stands for a missing value.
@@ -95,14 +95,16 @@ class FieldNotations:
             _touch(self._notations, (topic, place), notation)
             if notation.decimal == ",":
                 _touch(self._topics, topic, notation)
-        if doubt := notation.doubt(text):
+        if ambiguity := notation.ambiguity(text):
             notation = self._topics.get(topic, notation)
-            if notation.doubt(text):
-                self._doubt = f'{place} is {text}, which {doubt}; write decimal = "," or "."'
+            if notation.ambiguity(text):
+                self._ambiguity = (
+                    f'{place} is {text}, which {ambiguity}; write decimal = "," or "."'
+                )
                 return text
         value = value_of(text, notation)
         if notation.has_numbers and isinstance(value, str) and not is_placeholder(text):
-            self._doubt = (
+            self._ambiguity = (
                 f"{place} was a number before, but {_shown(text)} is not, and stays text; if it has ids, write "
                 'decimal = "none"'
             )
@@ -110,8 +112,8 @@ class FieldNotations:
 
     def pop_ambiguity(self) -> str:
         """Return and clear the warning about a value that stayed text because it is ambiguous; empty if none did."""
-        doubt, self._doubt = self._doubt, ""
-        return doubt
+        ambiguity, self._ambiguity = self._ambiguity, ""
+        return ambiguity
 
 
 def _touch(notations: dict[Any, Notation], key: Any, notation: Notation) -> None:
@@ -182,7 +184,7 @@ def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX
     if text[:1] == '"' or text in {"true", "false", "null"}:
         with suppress(orjson.JSONDecodeError):
             return orjson.loads(text)
-    if not has_name and isinstance(value_of(text), str) and not Notation().doubt(text):
+    if not has_name and isinstance(value_of(text), str) and not Notation().ambiguity(text):
         raise ForeignPayloadError(
             f"{_shown(text)} is neither JSON nor a number; to publish it as text, name it with field"
         )

@@ -100,7 +100,7 @@ def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
         return NEVER
     if own is not None and own.problem:
         return Deadline.missing(own.problem)
-    if own is not None and own.is_doubted(basis.at_ns):
+    if own is not None and own.is_suspect(basis.at_ns):
         return Deadline.missing("the pose has jumped further than the robot can have moved")
     why = f"the pose {settings.pose} is missing, or older than {settings.age_ns // 1_000_000} ms"
     at_ns = -math.inf if own is None else own.at_ns - own.ambiguous_ns
@@ -175,7 +175,7 @@ def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]
     if isinstance(zone := need.where, str) and not is_told:
         kind_of_zone = next(iter(need.kinds), "")
         is_whole = need.coverage == "some" or moment.zone(zone).is_watched(kind_of_zone)
-        if not is_whole or zone in floor.layouts.doubts:
+        if not is_whole or zone in floor.layouts.unwatchable:
             yield moment.why_unwatched(zone, kind_of_zone)
     for each in floor.observers_near(ground.circle):
         if each.report.unplaced and any(may_hide(each, ground, kind) for kind in kinds):
@@ -252,11 +252,11 @@ def _lost_places(
 ) -> Iterator[_Gap]:
     """Yield the places of lost objects on some ground, and those that the device is passing."""
     grounds = [where] if isinstance(where, str) else [where, BESIDE]
-    for doubt in moment.floor.doubts.touching(*moment.surroundings(where)):
-        for ground in grounds if not kinds or doubt.kind in kinds else ():
-            if (way_m := moment.way_to(doubt.place, ground)) is not None:
-                why = f"{doubt.observer} has lost sight of a {doubt.kind} nearby"
-                edge_m = way_m - moment.floor.bodies.widest_m([doubt.kind])
+    for lost in moment.floor.possibly_occupied.touching(*moment.surroundings(where)):
+        for ground in grounds if not kinds or lost.kind in kinds else ():
+            if (way_m := moment.way_to(lost.place, ground)) is not None:
+                why = f"{lost.observer} has lost sight of a {lost.kind} nearby"
+                edge_m = way_m - moment.floor.bodies.widest_m([lost.kind])
                 yield _Gap(edge_m, why, is_remembered=True)
 
 

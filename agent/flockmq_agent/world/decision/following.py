@@ -73,7 +73,7 @@ class Followed:
     began_at: Point
     last: Member
     detected_ns: int
-    """When it was last detected. Of two readings of an ambiguous age, the later one is safer for a memory."""
+    """When it was last detected. With an ambiguous age this is the later time, so that it is remembered for longer."""
     patches: Mapping[str, Patch]
     """The reports of all observers at its last detection."""
     on_course_ns: int
@@ -88,8 +88,8 @@ class Followed:
     """The id of the track that was last merged into this one; empty if none was."""
     shifted_rest: Member | None = None
     """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
-    other_reading: Member | None = None
-    """If this is one of the two copies that `readings` makes, the track at the other copy's position."""
+    other_interpretation: Member | None = None
+    """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
 
     @property
     def is_sustained(self) -> bool:
@@ -120,18 +120,18 @@ class Followed:
             )
         )
 
-    def readings(self) -> list[Followed]:
+    def interpretations(self) -> list[Followed]:
         """Return this track, or an unshifted and a shifted copy if it has a `shift`. Each is remembered separately."""
         if not self.last.track.shift:
             return [self]
         first, second = copy(self), copy(self)
         first.last, second.last = with_shifted([self.last])
-        first.other_reading, second.other_reading = second.last, first.last
+        first.other_interpretation, second.other_interpretation = second.last, first.last
         second.rest = self.shifted_rest or self.rest
         return [first, second]
 
     def note_rest(self, member: Member) -> None:
-        """Update `rest` and `shifted_rest` with a new detection. An object may stand by one reading alone."""
+        """Update `rest` and `shifted_rest` with a new detection. An object may stand in only one interpretation."""
         if member.track.shift or self.shifted_rest:
             rest, shifted = self.shifted_rest or self.rest, with_shifted([member])[-1]
             moved_m = math.dist(detected_place(rest.track), detected_place(shifted.track))
@@ -142,13 +142,13 @@ class Followed:
     def others(self) -> Others:
         """Return what the other observers made of the track.
 
-        If observers detected the object only at the position of `other_reading`, none counts as having missed it.
+        If observers detected the object only at `other_interpretation`, none counts as having missed it.
         """
         others = self._others_of(self.last)
         if (
-            self.other_reading
+            self.other_interpretation
             and not others.seen_by
-            and self._others_of(self.other_reading).seen_by
+            and self._others_of(self.other_interpretation).seen_by
         ):
             return others._replace(missed_by=frozenset())
         return others

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["MISS_NS", "Decider", "Doubt", "LostObjects", "LostTrack", "Remembered"]
+__all__ = ["MISS_NS", "Decider", "LostObjects", "LostTrack", "PossiblyOccupied", "Remembered"]
 
 EMPTY_NS: Final = 1_000_000_000
 """How long a place must look empty to end a hold, which is as long as a missed track counts."""
@@ -117,7 +117,7 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"{self.device}/{self.sensor}" if self.sensor else self.device
 
 
-class Doubt(NamedTuple):
+class PossiblyOccupied(NamedTuple):
     """The place of a lost object that was more than a glimpse. It counts as unwatched."""
 
     place: Point
@@ -129,7 +129,7 @@ class Remembered(NamedTuple):
     """What the memory adds to one floor."""
 
     held: Scatter[CautiousObject] = Scatter()
-    doubts: Scatter[Doubt] = Scatter()
+    possibly_occupied: Scatter[PossiblyOccupied] = Scatter()
 
 
 @dataclass(slots=True, eq=False)
@@ -140,7 +140,7 @@ class _Lost:
     others: Others
     has_failed: bool = True
     """Whether its observer is silent or blind, or is fixed and has lost that part of its view."""
-    doubted_ns: int = 0
+    hold_ended_ns: int = 0
     """When the hold ended."""
     discarded_ns: int | None = None
     """When it is forgotten, if its tracker has taken it for a glitch or has merged it."""
@@ -209,7 +209,7 @@ class LostObjects:
         ]
         followed = [
             _Lost.of(each, each.others()).stored
-            for each in _by_each_reading(self._following)
+            for each in _by_each_interpretation(self._following)
             if self._decider.is_near(each.observer.report.frame, each.last.track.position)
             and each.is_sustained
             and self._decider.takes(each.last)
@@ -221,7 +221,7 @@ class LostObjects:
         for each in tracks:
             last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
             others = Others(each.seen_by, each.missed_by)
-            self._add(_Lost(each, last, detected_place(each.track), others, doubted_ns=now_ns))
+            self._add(_Lost(each, last, detected_place(each.track), others, hold_ended_ns=now_ns))
 
     def lasting(self) -> list[LostTrack]:
         """Return the lost tracks that time alone does not end."""
@@ -234,7 +234,7 @@ class LostObjects:
     def on_silence(self, name: str) -> None:
         """Note that an observer's report has expired."""
         self._unplaced.pop(name, None)
-        for each in _by_each_reading(self._following.on_silence(name)):
+        for each in _by_each_interpretation(self._following.on_silence(name)):
             self._lose(each, None, None)
 
     def on_report(self, observer: Observing, patch: Patch) -> Patch:
@@ -246,10 +246,10 @@ class LostObjects:
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
         step = self._following.on_report(observer, patch)
-        for each in _by_each_reading(step.ended):
+        for each in _by_each_interpretation(step.ended):
             self._lose(each, observer, before)
-        for each in _by_each_reading(step.jumped):
-            self._doubt_jump(each, observer)
+        for each in _by_each_interpretation(step.jumped):
+            self._keep_previous_place(each, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
             self._forget([each for each in concerned if not self._stays(each, observer, before)])
@@ -286,7 +286,7 @@ class LostObjects:
             lost.empty[lost.last.observer] = followed.detected_ns, before
         self._add(lost)
 
-    def _doubt_jump(self, followed: Followed, observer: Observing) -> None:
+    def _keep_previous_place(self, followed: Followed, observer: Observing) -> None:
         """Doubt the place from which a track has jumped, if its object stood or was merged, and is not found."""
         now_ns = observer.published_ns
         may_be_guess = followed.former_id or _Lost.of(followed, _NOBODY).stored.has_stood
@@ -294,7 +294,7 @@ class LostObjects:
             lost = _Lost.of(followed, followed.others())
             lost.has_failed = False
             if not self._is_found(lost, (observer.name, *lost.others.seen_by), now_ns):
-                self._doubt(lost, now_ns)
+                self._end_hold(lost, now_ns)
                 self._add(lost)
 
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
@@ -315,7 +315,7 @@ class LostObjects:
         two_misses_ns = 2e6 * observer.report.period_ms
         if empty_ns < max(self._hold_ns, two_misses_ns):
             return True
-        self._doubt(lost, observer.published_ns)
+        self._end_hold(lost, observer.published_ns)
         is_conclusive = self._is_witness(observer, lost) or not stored.has_stood
         return stored.reports >= _SUSTAINED and not (is_conclusive and empty_ns >= self._miss_ns)
 
@@ -324,14 +324,14 @@ class LostObjects:
     def _is_found(self, lost: _Lost, names: Iterable[str], now_ns: int) -> bool:
         """Return whether any of some observers follows a lost object. A guess that one does only ends the hold."""
         last = lost.last
-        doubts_ids = self._evidence_ns and not last.track.is_held
+        distrusts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
             for each in self._following.successors(name, last, lost.others):
                 is_bystander = each.former_id in lost.others.beside
-                is_guess = doubts_ids and (lost.stored.has_stood or is_bystander)
+                is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
                 if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
                     return True
-                self._doubt(lost, now_ns)
+                self._end_hold(lost, now_ns)
         return False
 
     def _sees(self, observer: Observing, lost: _Lost) -> bool:
@@ -415,9 +415,9 @@ class LostObjects:
             self._index = None
             self._lost, self._by_frame = [each for each in self._lost if each not in gone], None
 
-    def _doubt(self, lost: _Lost, now_ns: int) -> None:
+    def _end_hold(self, lost: _Lost, now_ns: int) -> None:
         if not lost.stored.is_doubted:
-            lost.stored, lost.doubted_ns = replace(lost.stored, is_doubted=True), now_ns
+            lost.stored, lost.hold_ended_ns = replace(lost.stored, is_doubted=True), now_ns
             self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
 
     def _end_ns(self, lost: _Lost) -> float:
@@ -427,19 +427,19 @@ class LostObjects:
         if lost.discarded_ns:
             return lost.discarded_ns
         if lost.stored.is_doubted:
-            return lost.doubted_ns + (STOOD_NS if lost.stored.has_stood else self._miss_ns)
+            return lost.hold_ended_ns + (STOOD_NS if lost.stored.has_stood else self._miss_ns)
         return math.inf if lost.stored.has_stood else detected_ns(lost.last) + WALKED_NS
 
     def _expire(self, now_ns: int) -> None:
         due = [each for each in self._lost if self._end_ns(each) <= now_ns]
         for each in due:
-            self._doubt(each, now_ns)
+            self._end_hold(each, now_ns)
         self._forget([each for each in due if self._end_ns(each) <= now_ns])
         self._expiry_ns = min(map(self._end_ns, self._lost), default=math.inf)
 
 
-def _by_each_reading(tracks: Iterable[Followed]) -> Iterator[Followed]:
-    return chain.from_iterable(map(Followed.readings, tracks))
+def _by_each_interpretation(tracks: Iterable[Followed]) -> Iterator[Followed]:
+    return chain.from_iterable(map(Followed.interpretations, tracks))
 
 
 def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
@@ -448,13 +448,16 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
         if not each.stored.is_doubted:
             object_id = each.last.track.object
             groups[object_id] = (*groups.get(object_id, ()), (each.last, each.has_failed))
-    doubts = [
-        (Circle(each.place, 0.0), Doubt(each.place, each.last.track.kind, each.last.observer))
+    possibly_occupied = [
+        (
+            Circle(each.place, 0.0),
+            PossiblyOccupied(each.place, each.last.track.kind, each.last.observer),
+        )
         for each in losts
         if each.stored.reports >= _SUSTAINED
     ]
     held = [each for group in groups.values() for each in _held(frame, group)]
-    return Remembered(Scatter(held), Scatter(doubts))
+    return Remembered(Scatter(held), Scatter(possibly_occupied))
 
 
 @lru_cache(maxsize=LOST_MAX)

@@ -36,7 +36,7 @@ class Layouts:
         self.disputed = {name: devices for name, devices in conflicts if name not in hall.zones}
         self.poses = {device: each.pose for device, each in by_device.items() if each.pose}
         unconfirmed = {name for _, each in layouts for name in each.unconfirmed} - hall.zones.keys()
-        self.doubts = {
+        self.unwatchable = {
             name: f"the zone {name} awaits confirmation, since its operator is revoked"
             for name in (unconfirmed if hall.is_confirmed else outlines)
         } | {

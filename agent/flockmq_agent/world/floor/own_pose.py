@@ -35,7 +35,7 @@ JUMP_RAD: Final = 0.5
 """By how much a localisation may correct itself, beyond what a robot moves at `SURPRISE_PER_S` (estimates)."""
 SURPRISE_PER_S: Final = 3.0
 """The most by which a robot's speed and turn rate differ from their last measurement, in m/s and rad/s."""
-DOUBT_NS: Final = 5_000_000_000
+SUSPECT_NS: Final = 5_000_000_000
 """For how long a jump is doubted, whatever its size. A localisation that restarts finds itself sooner (an estimate)."""
 UNDONE_NS: Final = 1_000_000_000
 """The same for a jump back to the earlier pose: for this long, tracks that the wrong pose has placed still count."""
@@ -111,7 +111,7 @@ class OwnPose(NamedTuple):
 
         After a pose has ended, scans were placed from it all the same. So any other place is a jump then.
         """
-        known = self.jump if self.is_doubted(at_ns) else None
+        known = self.jump if self.is_suspect(at_ns) else None
         expected, surprise = self.at(at_ns), SURPRISE_PER_S * (at_ns - self.at_ns) / 1e9
         if at_ns > self.expires_ns:
             is_near, before = _is_near(pose, expected, 0), expected
@@ -121,15 +121,15 @@ class OwnPose(NamedTuple):
         if is_near:
             return known
         before = known.before if known else before
-        return Jump(before, at_ns + (UNDONE_NS if _is_near(pose, before, 0) else DOUBT_NS))
+        return Jump(before, at_ns + (UNDONE_NS if _is_near(pose, before, 0) else SUSPECT_NS))
 
-    def is_doubted(self, at_ns: int) -> bool:
+    def is_suspect(self, at_ns: int) -> bool:
         """Return whether the pose has jumped so recently that it may be wrong."""
         return self.jump is not None and at_ns < self.jump.until_ns
 
     def is_reliable(self, at_ns: int) -> bool:
         """Return whether the pose is current, and has not jumped lately."""
-        return at_ns + self.ambiguous_ns <= self.expires_ns and not self.is_doubted(at_ns)
+        return at_ns + self.ambiguous_ns <= self.expires_ns and not self.is_suspect(at_ns)
 
     def at(self, at_ns: int) -> Pose:
         """Return the pose at a time: interpolated, or extrapolated along an arc for at most `POSE_LIFETIME_NS`."""

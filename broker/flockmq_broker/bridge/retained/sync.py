@@ -106,9 +106,9 @@ class RetainedSync:
         self._inward = inward
         self._outward = outward
         self._query = query
-        self._doubts = 1
+        self._invalidations = 1
         """How often the broker has lost this device's session, or another gateway may have written to it."""
-        self._settled_doubts = 0
+        self._compared_invalidations = 0
         """`_doubts` at the start of the last complete comparison."""
         self._has_other_gateways = False
         self._was_answered = True
@@ -124,7 +124,7 @@ class RetainedSync:
     def on_other_gateway(self) -> None:
         """Compare all values soon, because another gateway may have written to the broker."""
         self._has_other_gateways = True
-        self._doubts += 1
+        self._invalidations += 1
 
     def on_lost(self, client: Client) -> None:
         """Detect whether a query has displaced the bridge's connection. Without MQTT 5, this takes two occurrences."""
@@ -139,7 +139,7 @@ class RetainedSync:
     async def run(self, client: Client) -> None:
         """Exchange messages over a connection and compare retained values, until cancelled or disconnected."""
         if not client.session_present:
-            self._doubts += 1
+            self._invalidations += 1
         with suppress(ConnectionError):  # the bridge is notified by `Handler.lost`
             await self._run(client)
 
@@ -157,7 +157,7 @@ class RetainedSync:
         due_s = self._compared_s + ALL_S
         late_until_s = loop.time() + LATE_S if client.session_present else 0.0
         while True:
-            if self._doubts != self._settled_doubts or loop.time() >= due_s:
+            if self._invalidations != self._compared_invalidations or loop.time() >= due_s:
                 is_complete = await self._compare_all(
                     client, may_restore=loop.time() >= late_until_s
                 )
@@ -185,7 +185,7 @@ class RetainedSync:
 
         Two-way values that the broker lacks are sent only if `may_restore`. Return whether none was left out.
         """
-        doubts, filters = self._doubts, self._filters
+        invalidations, filters = self._invalidations, self._filters
         # As a member of a shared subscription, the query would take messages from the others.
         entering = [matched_filter(entry.topic_filter) for entry in self._inward.granted_filters()]
         found = await self._adopt_newer(entering) or {}
@@ -196,9 +196,9 @@ class RetainedSync:
             async for topic in self._topics([entry.topic_filter for entry in filters.outward])
             if filters.outward_qos(topic) is not None
         ]
-        in_doubt = doubts != self._settled_doubts
+        may_differ = invalidations != self._compared_invalidations
         missing: list[str] = []
-        if found_exactly is not None or in_doubt:
+        if found_exactly is not None or may_differ:
             lacking = set(unseen).difference(found_exactly or ())
             missing = [t for t in leaving if t in lacking and self._owner.retained_value(t)]
         if may_restore:
@@ -211,9 +211,9 @@ class RetainedSync:
             if not (filters.enters(t) and any(matches(t) for matches in is_read))
         ]
         answers = await self._run_query(outward_only)
-        if answers is not None or in_doubt:
+        if answers is not None or may_differ:
             await self._send_differing(client, outward_only, answers or {})
-        self._settled_doubts = doubts
+        self._compared_invalidations = invalidations
         return may_restore or not missing
 
     def _topics(self, filters: Sequence[str]) -> AsyncIterator[str]:

@@ -11,7 +11,7 @@ __all__ = ["OVERDUE_MS", "Arrivals"]
 OVERDUE_MS: Final = 250
 """When the next value of a topic is overdue. Track reports come at least every 200 ms, so the one at 400 ms takes the
 links again, in time for a command whose inputs may be 500 ms old. Slower topics always take both ways."""
-DOUBT_MS: Final = 5_000
+DISTRUST_MS: Final = 5_000
 """How long a topic takes both ways after a datagram was lost or overdue: for good from about 5 % loss on."""
 
 
@@ -21,7 +21,7 @@ class Arrivals:
     def __init__(self) -> None:
         self._datagram_due_ns: dict[int, int] = {}
         self._link_due_ns: dict[int, int] = {}
-        self._doubted_until_ns: dict[int, int] = {}
+        self._distrusted_until_ns: dict[int, int] = {}
 
     def on_datagram(self, key: int, now_ns: int) -> bool:
         """Note a value that came as a datagram. Return whether that starts a timer."""
@@ -37,13 +37,13 @@ class Arrivals:
         self._link_due_ns[key] = now_ns + OVERDUE_MS * MS
         return is_first
 
-    def doubt(self, key: int, now_ns: int) -> None:
-        """Let a topic take both ways for DOUBT_MS."""
-        self._doubted_until_ns[key] = now_ns + DOUBT_MS * MS
+    def distrust(self, key: int, now_ns: int) -> None:
+        """Let a topic take both ways for DISTRUST_MS."""
+        self._distrusted_until_ns[key] = now_ns + DISTRUST_MS * MS
 
     def needs_no_link(self, key: int) -> bool:
         """Return whether a topic's datagrams arrive, and none was lost or overdue lately."""
-        return key in self._datagram_due_ns and key not in self._doubted_until_ns
+        return key in self._datagram_due_ns and key not in self._distrusted_until_ns
 
     def next_ns(self) -> int | None:
         """Return when a value may be overdue; None if none is expected."""
@@ -55,13 +55,13 @@ class Arrivals:
         by_datagram = [key for key, due_ns in self._datagram_due_ns.items() if due_ns <= now_ns]
         for key in by_datagram:
             del self._datagram_due_ns[key]
-            self.doubt(key, now_ns)
+            self.distrust(key, now_ns)
         by_link = [key for key, due_ns in self._link_due_ns.items() if due_ns <= now_ns]
         for key in by_link:
             del self._link_due_ns[key]
         return bool(by_datagram or by_link)
 
-    def end_doubts(self, now_ns: int) -> None:
-        """Trust the datagrams again that have given no cause for doubt for DOUBT_MS."""
-        doubts = self._doubted_until_ns
-        self._doubted_until_ns = {key: end_ns for key, end_ns in doubts.items() if now_ns < end_ns}
+    def end_distrust(self, now_ns: int) -> None:
+        """Trust the datagrams again that have given no cause for doubt for DISTRUST_MS."""
+        ends = self._distrusted_until_ns
+        self._distrusted_until_ns = {key: end_ns for key, end_ns in ends.items() if now_ns < end_ns}

@@ -100,7 +100,7 @@ class Muting:
         if self.arrivals.on_datagram(key, now_ns):
             self._state.timers_changed = True
         if follows_loss:
-            self.arrivals.doubt(key, now_ns)
+            self.arrivals.distrust(key, now_ns)
             self.needs_review |= key in self.muted
 
     def expect_next(self, header: Header, now_ns: int) -> None:
@@ -149,7 +149,7 @@ class Muting:
         """Decide on every topic anew, and tell the neighbours. This runs once a second."""
         for peer in self._state.peers.values():
             peer.mutes.expire(now_ns)
-        self.arrivals.end_doubts(now_ns)
+        self.arrivals.end_distrust(now_ns)
         if not (self._topics or self._repeats):
             return
         self._topics = {

@@ -37,8 +37,6 @@ from flockmq_broker.mesh.wire.control import (
     EntryRequest,
     Forks,
     GraftPrune,
-    GraveRequest,
-    Graves,
     Hello,
     IHave,
     Mutes,
@@ -46,6 +44,8 @@ from flockmq_broker.mesh.wire.control import (
     Proofs,
     Ranges,
     TallyRequest,
+    TombstoneRequest,
+    Tombstones,
     Totals,
     decode_control,
 )
@@ -80,8 +80,8 @@ _CONTROLS: Final = (
     frame.TOTALS,
     frame.MUTES,
     frame.ATTACHMENT,
-    frame.GRAVE_REQUEST,
-    frame.GRAVES,
+    frame.TOMBSTONE_REQUEST,
+    frame.TOMBSTONES,
     frame.FORKS,
 )
 
@@ -159,10 +159,10 @@ class ControlHandler:
                 self._muting.on_mutes(peer, control, now_ns)
             case Ranges() | Entries() | Proofs() | EntryRequest():
                 self._reconciler.on_record(peer, control, now_ns)
-            case GraveRequest():
-                self._reconciler.on_grave_request(peer, control, now_ns)
-            case Graves():
-                self._reconciler.on_graves(peer, control, now_ns)
+            case TombstoneRequest():
+                self._reconciler.on_tombstone_request(peer, control, now_ns)
+            case Tombstones():
+                self._reconciler.on_tombstones(peer, control, now_ns)
             case CertificateRequest():
                 self._state.certificate_requests.on_request(peer, control, now_ns)
 
@@ -178,8 +178,11 @@ class ControlHandler:
             positions = log.positions(stream, (numbers[0], numbers[1]), (numbers[2], numbers[3]))
             peer.work_budget.charge(1 + WORK_RESEND * len(positions), "bundle requests", now_ns)
             if not peer.frame_builder.skips:
-                passed, floor = peer.progress.position(stream), log.last_skipped.get(stream, START)
-                positions = [each for each in positions if not passed < each <= floor]
+                passed, low_water = (
+                    peer.progress.position(stream),
+                    log.last_skipped.get(stream, START),
+                )
+                positions = [each for each in positions if not passed < each <= low_water]
             peer.queue_resends([(stream, position) for position in positions], now_ns)
 
     def send_hello(self, peer: Peer, now_ns: int) -> None:
@@ -315,10 +318,10 @@ class ControlHandler:
         """Start to repair the streams in which a neighbour's digests show it ahead."""
         state, known, held = self._state, [], []
         for stream in streams:
-            position, floor = peer.progress.entries[stream]
+            position, low_water = peer.progress.entries[stream]
             if not state.may_have_forgotten(stream):
                 known.append(stream)
-            elif floor < position:
+            elif low_water < position:
                 held.append((stream, position))
         state.repair.on_digest_rows(peer, known, now_ns, at_once=at_once)
         state.repair.probe(peer, held)

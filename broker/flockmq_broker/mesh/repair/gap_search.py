@@ -96,8 +96,8 @@ class GapSearch:
         gap = self.gap
         candidates = [
             name
-            for name, (_, floor) in self.ahead.items()
-            if floor <= self.position
+            for name, (_, low_water) in self.ahead.items()
+            if low_water <= self.position
             and (gap.failed_requests[name] < REQUESTS_UNANSWERED_MAX or self._is_author(name))
         ]
         source = gap.source
@@ -133,7 +133,7 @@ class GapSearch:
         """
         if self.mine is not None:
             return [name for name, peer in self._peers.items() if peer.established]
-        return [name for name, (_, floor) in self.ahead.items() if floor > self.position]
+        return [name for name, (_, low_water) in self.ahead.items() if low_water > self.position]
 
     def choose_peer(self) -> str | None:
         """Return the neighbour to ask: another one than last time, if possible."""

@@ -74,8 +74,8 @@ class HistoryFetcher:
         rows: list[BundleRange] = []
         for stream in self._wanted:
             position, after = peer.progress.entries.get(stream, (START, START))
-            floor = self._log.floors.get(stream, START)
-            upto = min(position, floor, self._streams[stream].rebuild_upto)
+            low_water = self._log.low_water_marks.get(stream, START)
+            upto = min(position, low_water, self._streams[stream].rebuild_upto)
             if after < upto:
                 gaps = self._gaps(stream, peer, after, upto, now_ns)
                 rows += [(*stream, *gap_after, *gap_upto) for gap_after, gap_upto in gaps]

@@ -293,11 +293,11 @@ def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:
         return None  # wait for the links to return
     if gap.position != position or not gap.failed_requests.keys() >= set(fallbacks):
         return None  # not all neighbours have been asked, or their answers take long
-    floors = [floor for _, floor in ahead.values()]
+    low_water_marks = [low_water for _, low_water in ahead.values()]
     first = search.mine.first_waiting() if search.mine else None
     if first is not None:
-        floors.append(first.header.previous)
-    behind = min((floor for floor in floors if floor > position), default=None)
+        low_water_marks.append(first.header.previous)
+    behind = min((low_water for low_water in low_water_marks if low_water > position), default=None)
     if behind is None:
         # All neighbours that are ahead claim to hold the bundles. Either the claims are false or frames were lost, so
         # all are asked again.

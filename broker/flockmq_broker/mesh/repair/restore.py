@@ -86,7 +86,7 @@ def restore(
     streams |= {_restore_own(state, guard, own, step_ms, now_ns) for own in complete}
     streams |= {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
     for stream in sorted(stream for stream in streams if stream is not None):
-        state.log.lower_floor(stream)
+        state.log.lower_low_water_mark(stream)
         state.vector.changed[stream] = None
     if step_ms:
         follow_step(state, step_ms, now_ns)

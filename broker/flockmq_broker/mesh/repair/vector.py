@@ -46,7 +46,7 @@ class VersionVector:
 
     def entry(self, stream: Stream) -> tuple[Position, Position]:
         """Return the position and the floor of a stream."""
-        return self._streams[stream].position, self._log.floors.get(stream, START)
+        return self._streams[stream].position, self._log.low_water_marks.get(stream, START)
 
     def since(self, stamp: int) -> list[DigestEntry]:
         """Return the entries that changed after `stamp`."""
@@ -54,8 +54,8 @@ class VersionVector:
         for stream in reversed(self._stamps):
             if self._stamps[stream] <= stamp:
                 break
-            position, floor = self.entry(stream)
-            rows.append((*stream, *position, *floor))
+            position, low_water = self.entry(stream)
+            rows.append((*stream, *position, *low_water))
         return rows
 
     def update(self) -> int:
@@ -72,15 +72,17 @@ class VersionVector:
 
     def _without_skips(self, rows: list[DigestEntry]) -> tuple[int, list[DigestEntry]]:
         """Return the hash of all entries, and some of them, with floors that are above all skips."""
-        vector_hash, floors = self.hash, {}
+        vector_hash, low_water_marks = self.hash, {}
         for stream, last in self._log.last_skipped.items():
-            position, floor = self.entry(stream)
-            floors[stream] = max(floor, min(last, position))
-            vector_hash += entry_hash(stream, position, floors[stream]) - self._hashes[stream]
+            position, low_water = self.entry(stream)
+            low_water_marks[stream] = max(low_water, min(last, position))
+            vector_hash += (
+                entry_hash(stream, position, low_water_marks[stream]) - self._hashes[stream]
+            )
         raised: list[DigestEntry] = []
         for origin, lane, incarnation, sequence, *held in rows:
-            floor = floors.get((origin, lane), (held[0], held[1]))
-            raised.append((origin, lane, incarnation, sequence, floor[0], floor[1]))
+            low_water = low_water_marks.get((origin, lane), (held[0], held[1]))
+            raised.append((origin, lane, incarnation, sequence, low_water[0], low_water[1]))
         return vector_hash & HASH_MASK, raised
 
     def forget(self, stream: Stream) -> None:
@@ -109,7 +111,7 @@ class VersionVector:
                 retained.hash,
                 0,
                 page,
-                retained.graves.fingerprint,
+                retained.compacted.fingerprint,
             )
             for number, page in enumerate(pages)
         ]

@@ -1,4 +1,4 @@
-"""Decides when a tombstone leaves the retained map and becomes a grave (`graves.py`).
+"""Decides when a tombstone leaves the retained map and becomes a grave (`compacted_tombstones.py`).
 
 That happens after TOMBSTONE_MS, on the full hour, so that the maps of all devices and releases change at about the same
 time. The *floor* of a map is the stamp below which it holds no tombstones.

@@ -28,8 +28,8 @@ from flockmq_broker.mesh.limits import (
     RECONCILE_WORK_MS,
 )
 from flockmq_broker.mesh.retained.differences import Differences
-from flockmq_broker.mesh.retained.grave_exchange import GraveExchange
 from flockmq_broker.mesh.retained.ranges import WIDTH
+from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.trust.work_budget import WorkBudget
 from flockmq_broker.mesh.wire.control import (
     Entries,
@@ -72,11 +72,11 @@ class MapExchange:
         "_start_after_ns",
         "_started_difference",
         "_steady_since_ns",
+        "compacted",
         "difference",
         "differences",
         "entries_due",
-        "floor",
-        "graves",
+        "horizon",
         "is_direct",
         "newer",
         "queues",
@@ -88,7 +88,7 @@ class MapExchange:
     )
 
     def __init__(self, now_ns: int) -> None:
-        self.floor: int | None = None
+        self.horizon: int | None = None
         """The floor in the neighbour's digest; None before the first one. It is 0 after release 0.7.0."""
         self._offered: dict[tuple[str, int], int] = {}
         """By topic and stamp: how often the neighbour has got a value below that floor."""
@@ -96,7 +96,7 @@ class MapExchange:
         """By topic and stamp: when the neighbour was first found to lack such a value."""
         self.is_direct = True
         """False for a link through a hub, on which the neighbour has shown no certificate."""
-        self.graves = GraveExchange(now_ns)
+        self.compacted = TombstoneExchange(now_ns)
         self.differences = Differences()
         self.difference = 0
         """The hash of the neighbour's map minus the hash of this device's map, at the last comparison."""
@@ -117,7 +117,7 @@ class MapExchange:
         self.newer: dict[int, None] = {}
         """Topic hashes to request because this device has an older version."""
         self.queues: list[Sized] = [self.ranges_due, self.entries_due, self.unknown, self.newer]
-        self.queues += [self.tombstones_due, *self.graves.queues]
+        self.queues += [self.tombstones_due, *self.compacted.queues]
         self.work = WorkBudget(RECONCILE_WORK_MAX, RECONCILE_WORK_MS, now_ns)
 
     # Timers.
@@ -171,7 +171,7 @@ class MapExchange:
 
     def may_drop(self, clock: int) -> bool:
         """Return whether the neighbour runs an earlier release that drops so old a value if another lacks it."""
-        return clock < (self.floor or 0)
+        return clock < (self.horizon or 0)
 
     def lacks_since_ns(self, topic: str, clock: int, now_ns: int) -> int:
         """Note that the neighbour lacks a value below its floor, and return when that was first noted."""
@@ -199,8 +199,8 @@ class MapExchange:
         if self.unknown or self.newer:
             return encode_control(EntryRequest(0, take(self.unknown), take(self.newer)))
         due = self.entries_due or self.tombstones_due
-        if not due and any(self.graves.queues):
-            return encode_control(self.graves.next_record(retained.graves, retained.floor))
+        if not due and any(self.compacted.queues):
+            return encode_control(self.compacted.next_record(retained.compacted, retained.horizon))
         rows: list[EntryRow] = []
         properties: list[tuple[str, bytes]] = []
         left_ms: list[tuple[str, int]] = []

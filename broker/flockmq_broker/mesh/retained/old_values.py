@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
-from flockmq_broker.mesh.limits import GRAVES_PAUSE_MS, MS, PIECES_FRESH_MS, RANGES_MAX, TICK_MS
-from flockmq_broker.mesh.retained.graves import is_valid_grave
+from flockmq_broker.mesh.limits import MS, PIECES_FRESH_MS, RANGES_MAX, TICK_MS, TOMBSTONES_PAUSE_MS
+from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
 from flockmq_broker.mesh.retained.map_exchange import enqueue, take
 from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
@@ -37,7 +37,7 @@ from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_large
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.retained.graves import Grave
+    from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
     from flockmq_broker.mesh.retained.map_exchange import MapExchange
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.spread.intake import BundleIntake
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 __all__ = ["OldValues"]
 
-_WAIT_NS: Final = GRAVES_PAUSE_MS * MS
+_WAIT_NS: Final = TOMBSTONES_PAUSE_MS * MS
 """How long a value waits for its grave, after its question has left and after the last waiting value has got one."""
 
 
@@ -87,7 +87,7 @@ class OldValues:
         self._questions: dict[str, None] = {}
         self._wanted: set[str] = set()
         """The queued topics for which the next inquiry also asks the origin to republish its value."""
-        self._answers: dict[Grave, None] = {}
+        self._answers: dict[CompactedTombstone, None] = {}
         self._send_after_ns = self._answered_ns = 0
         self._due: dict[str, tuple[int, int]] = {}
         """By topic, the earliest first: the stamp of a value, and when to publish it again."""
@@ -117,24 +117,24 @@ class OldValues:
         """Begin to wait for a grave, if this device is the value's origin or has to tell the origin."""
         state = self._state
         entry = state.retained.get(topic)
-        if entry is None or entry.clock >= state.retained.floor:
+        if entry is None or entry.clock >= state.retained.horizon:
             return
         if entry.origin == state.device or self._earlier_origin(topic, entry) is not None:
             self._due.setdefault(topic, (entry.clock, now_ns + _WAIT_NS))
 
-    def on_inquiry(self, payload: bytes, now_ns: int) -> list[Grave]:
+    def on_inquiry(self, payload: bytes, now_ns: int) -> list[CompactedTombstone]:
         """Queue the graves that another device asks for, and return those that it has sent."""
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
-            inquiry, find = _decode(payload), self._state.retained.graves.get
+            inquiry, find = _decode(payload), self._state.retained.compacted.get
             found = (find(key & HASH_MASK) for key in inquiry.topics)
-            enqueue(self._answers, [grave for grave in found if grave is not None])
+            enqueue(self._answers, [tombstone for tombstone in found if tombstone is not None])
             for key in inquiry.wanted:
                 self._on_wanted(self._state.retained.find(key & HASH_MASK) or "", now_ns)
-            for grave in inquiry.graves:
-                self._answers.pop(grave, None)  # one answer is enough
-                if self._state.retained.find(grave[1] & HASH_MASK) in self._due:
+            for tombstone in inquiry.graves:
+                self._answers.pop(tombstone, None)  # one answer is enough
+                if self._state.retained.find(tombstone[1] & HASH_MASK) in self._due:
                     self._answered_ns = now_ns
-            return [grave for grave in inquiry.graves if is_valid_grave(grave)]
+            return [tombstone for tombstone in inquiry.graves if is_valid_tombstone(tombstone)]
         return []
 
     def on_timer(self, now_ns: int) -> None:
@@ -151,7 +151,7 @@ class OldValues:
             if self._may_republish(topic, entry):
                 self._republish(topic, entry, now_ns)
             elif (origin := self._earlier_origin(topic, entry)) is not None:
-                origin.send(EntryRequest(self._state.retained.floor, [text_hash(topic)], []))
+                origin.send(EntryRequest(self._state.retained.horizon, [text_hash(topic)], []))
 
     def _send_inquiry(self, now_ns: int) -> None:
         self._send_after_ns = now_ns + TICK_MS * MS
@@ -175,7 +175,7 @@ class OldValues:
         state, authenticator = self._state, self._state.authenticator
         return (
             bool(entry.payload)
-            and state.known_since <= state.retained.floor
+            and state.known_since <= state.retained.horizon
             and (entry.origin == state.device or is_large(entry.payload))
             and not self._guard.has_revoked_proof(topic)
             and (

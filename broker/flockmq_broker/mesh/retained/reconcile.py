@@ -13,12 +13,13 @@ No answer depends on an earlier one. Entries may change meanwhile, both sides ma
 the next digest shows any remaining difference. New values are forwarded to the other neighbours at once.
 
 A value that a neighbour lacks is sent, however old it is, and before the tombstones that it lacks. If it was
-deleted, the neighbour answers with its grave (`grave_exchange.py`). Earlier releases cannot do that (`old_values.py`).
+deleted, the neighbour answers with the compacted tombstone (`tombstone_exchange.py`). Releases up to 0.7.0 have none;
+`old_values.py` handles such neighbours.
 
 A dishonest neighbour can cause at most RECONCILE_WORK_MAX steps of work in each time window. Where values need a proof
 (`Authenticator.needs_proof`), it can only send values that their origins have published. It can forge other values, in
-the name of devices that may publish them. Graves have no proofs; `BundleGuard.is_deleted` limits what a forged one can
-delete.
+the name of devices that may publish them. Compacted tombstones have no proofs; `BundleGuard.is_deleted` limits what a
+forged one can delete.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
-    GRAVES_PAUSE_MS,
     MESSAGE_BYTES_MAX,
     MS,
+    TOMBSTONES_PAUSE_MS,
     TOPIC_CHARACTERS_MAX,
-    WORK_GRAVE_BUCKET,
-    WORK_GRAVES_PER_STEP,
     WORK_PROOF,
+    WORK_TOMBSTONE_BUCKET,
+    WORK_TOMBSTONES_PER_STEP,
 )
-from flockmq_broker.mesh.retained.graves import is_valid_grave
+from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
@@ -61,10 +62,10 @@ from flockmq_broker.mesh.wire.bundle import (
 from flockmq_broker.mesh.wire.control import (
     Entries,
     EntryRequest,
-    GraveRequest,
-    Graves,
     Proofs,
     Ranges,
+    TombstoneRequest,
+    Tombstones,
     encode_control_body,
     unpack_sums,
 )
@@ -73,7 +74,7 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, text_hash
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.retained.graves import Grave
+    from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.retained.retained_map import Row, Version
     from flockmq_broker.mesh.spread.intake import BundleIntake
@@ -92,13 +93,13 @@ class Reconciler:
     """Reconciles this device's retained map with those of its neighbours."""
 
     __slots__ = (
-        "_graves_quiet_ns",
+        "_fetch_paused_until_ns",
         "_guard",
         "_intake",
         "_old_values",
         "_policy",
         "_state",
-        "fetches_graves",
+        "fetches_compacted",
         "recall",
     )
 
@@ -108,9 +109,9 @@ class Reconciler:
         self._intake = intake
         self._policy = state.authenticator.policy if state.authenticator is not None else None
         self._old_values = OldValues(state, intake, guard)
-        self.fetches_graves = True
+        self.fetches_compacted = True
         self.recall = Recall()
-        self._graves_quiet_ns = 0
+        self._fetch_paused_until_ns = 0
         """Until when no graves are requested, because a neighbour is sending some."""
 
     def differing(self) -> dict[str, tuple[str, ...]]:
@@ -127,12 +128,12 @@ class Reconciler:
     def on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         """Compare maps when a digest arrives, and start a reconciliation if it is due."""
         state, exchange = self._state, peer.exchange
-        _check_floor(digest.floor)
+        _check_horizon(digest.floor)
         state.purge_tombstones(now_ns)
-        exchange.floor = digest.floor
+        exchange.horizon = digest.floor
         before = exchange.difference
         exchange.update_difference((digest.retained_hash - state.retained.hash) & HASH_MASK, now_ns)
-        self._compare_graves(peer, digest.graves, now_ns)
+        self._compare_compacted(peer, digest.graves, now_ns)
         if exchange.difference == 0:
             if before:
                 peer.digest_due = True
@@ -154,7 +155,7 @@ class Reconciler:
                 return True
         for stream, kept in state.kept.items():
             theirs = peer.progress.entries.get(stream, (START, START))[0]
-            if kept.position > theirs >= state.log.floors.get(stream, START):
+            if kept.position > theirs >= state.log.low_water_marks.get(stream, START):
                 return True
         return False
 
@@ -196,15 +197,15 @@ class Reconciler:
         exchange = peer.exchange
         exchange.postpone(now_ns)
         match control:
-            case Ranges(floor=floor, sums=sums, lists=lists):
-                _check_floor(floor)
+            case Ranges(floor=horizon, sums=sums, lists=lists):
+                _check_horizon(horizon)
                 exchange.work.charge(len(sums) + len(lists), _WORK, now_ns)
                 for digits, prefix, packed in sums:
                     self._compare_sums(peer, (digits, prefix), packed, now_ns)
                 for digits, prefix, rows in lists:
                     self._compare_list(peer, (digits, prefix), rows, now_ns)
-            case EntryRequest(floor=floor, unknown=unknown, newer=newer):
-                _check_floor(floor)
+            case EntryRequest(floor=horizon, unknown=unknown, newer=newer):
+                _check_horizon(horizon)
                 exchange.work.charge(len(unknown) + len(newer), _WORK, now_ns)
                 find = self._state.retained.find
                 lacking = [t for t in map(find, unknown) if t is not None]
@@ -346,7 +347,7 @@ class Reconciler:
                 state.deliver(origin, 0, [message], made_ns=made_ns)
             self._forward(peer, topic, clock)
         elif self._guard.is_deleted(topic, entry_of(origin, message)):
-            peer.exchange.graves.answer(text_hash(topic))
+            peer.exchange.compacted.answer(text_hash(topic))
         elif before is not None and before.clock > clock:
             self.recall.on_older(peer.name, topic, entry_of(origin, message))
         self._dequeue(peer, topic, (message.rank, clock, origin))
@@ -361,7 +362,7 @@ class Reconciler:
     def _forward(self, peer: Peer, topic: str, clock: int) -> None:
         """Forward a new value to the other neighbours. Those that may have deleted it compare their maps first."""
         for other in self._state.peers.values():
-            if other is peer or other.exchange.floor is None:
+            if other is peer or other.exchange.horizon is None:
                 continue
             if other.exchange.may_drop(clock):
                 other.digest_due = True
@@ -377,7 +378,7 @@ class Reconciler:
                 exchange.differences.note(topic, entry.clock, now_ns)
         for topic in lacking:
             if (entry := retained.get(topic)) is not None:
-                if entry.clock < retained.floor and not exchange.graves.is_supported:
+                if entry.clock < retained.horizon and not exchange.compacted.is_supported:
                     self._old_values.on_lacking(exchange, topic, entry, now_ns)
                 elif entry.payload or topic in retained.missing or exchange.may_drop(entry.clock):
                     exchange.offer(topic, entry.clock)
@@ -388,46 +389,46 @@ class Reconciler:
 
     # Graves.
 
-    def _compare_graves(self, peer: Peer, fingerprint: int | None, now_ns: int) -> None:
-        graves, exchange = self._state.retained.graves, peer.exchange.graves
+    def _compare_compacted(self, peer: Peer, fingerprint: int | None, now_ns: int) -> None:
+        compacted, exchange = self._state.retained.compacted, peer.exchange.compacted
         exchange.on_digest(fingerprint)
-        may_fetch = self.fetches_graves and now_ns >= self._graves_quiet_ns
-        if may_fetch and exchange.start_fetch_if_due(graves, now_ns):
-            self._graves_quiet_ns = now_ns + GRAVES_PAUSE_MS * MS
-            peer.send(GraveRequest(sorted(graves.sums.items())))
+        may_fetch = self.fetches_compacted and now_ns >= self._fetch_paused_until_ns
+        if may_fetch and exchange.start_fetch_if_due(compacted, now_ns):
+            self._fetch_paused_until_ns = now_ns + TOMBSTONES_PAUSE_MS * MS
+            peer.send(TombstoneRequest(sorted(compacted.sums.items())))
 
-    def on_grave_request(self, peer: Peer, request: GraveRequest, now_ns: int) -> None:
+    def on_tombstone_request(self, peer: Peer, request: TombstoneRequest, now_ns: int) -> None:
         """Queue the graves that a neighbour may lack.
 
         Raises:
             InvalidFrameError: The neighbour asks too often.
         """
-        graves = self._state.retained.graves
-        steps = 1 + len(request.sums) + WORK_GRAVE_BUCKET * len(graves.numbers())
+        compacted = self._state.retained.compacted
+        steps = 1 + len(request.sums) + WORK_TOMBSTONE_BUCKET * len(compacted.numbers())
         peer.exchange.work.charge(steps, _WORK, now_ns)
-        peer.exchange.graves.on_request(graves, dict(request.sums))
+        peer.exchange.compacted.on_request(compacted, dict(request.sums))
 
-    def on_graves(self, peer: Peer, record: Graves, now_ns: int) -> None:
+    def on_tombstones(self, peer: Peer, record: Tombstones, now_ns: int) -> None:
         """Keep a neighbour's graves, and drop the values that they cover.
 
         Raises:
             InvalidFrameError: A grave is invalid, or the neighbour sends too many.
         """
-        if not all(map(is_valid_grave, record.graves)):
+        if not all(map(is_valid_tombstone, record.graves)):
             raise InvalidFrameError("grave outside its limits")
-        peer.exchange.work.charge(1 + len(record.graves) // WORK_GRAVES_PER_STEP, _WORK, now_ns)
-        self._graves_quiet_ns = now_ns + GRAVES_PAUSE_MS * MS
-        self._bury(record.graves)
+        peer.exchange.work.charge(1 + len(record.graves) // WORK_TOMBSTONES_PER_STEP, _WORK, now_ns)
+        self._fetch_paused_until_ns = now_ns + TOMBSTONES_PAUSE_MS * MS
+        self._add_compacted(record.graves)
 
     def on_inquiry(self, payload: bytes, now_ns: int) -> None:
         """Process a hidden request of any device, if it is about graves."""
-        self._bury(self._old_values.on_inquiry(payload, now_ns))
+        self._add_compacted(self._old_values.on_inquiry(payload, now_ns))
 
-    def _bury(self, graves: list[Grave]) -> None:
+    def _add_compacted(self, compacted: list[CompactedTombstone]) -> None:
         state = self._state
-        for grave in graves:
-            state.retained.graves.add(grave)
-            topic = state.retained.find(grave[1]) or ""
+        for tombstone in compacted:
+            state.retained.compacted.add(tombstone)
+            topic = state.retained.find(tombstone[1]) or ""
             entry = state.retained.get(topic)
             if entry is not None and self._guard.is_deleted(topic, entry):
                 self._drop(topic, entry)
@@ -451,6 +452,6 @@ def _has_same_content(before: RetainedEntry, after: RetainedEntry | None) -> boo
     return after is not None and after._replace(clock=before.clock) == before
 
 
-def _check_floor(floor: int) -> None:
-    if not 0 <= floor < CLOCK_MAX:
+def _check_horizon(horizon: int) -> None:
+    if not 0 <= horizon < CLOCK_MAX:
         raise InvalidFrameError("tombstone floor out of range")

@@ -3,7 +3,7 @@
 The greatest (rank, clock, origin) wins. An empty payload is a deletion, and stays as a tombstone, so that an older
 value which arrives late does not return. Rank comes first because some topics have an order of their own, such as a
 model manifest's counter, and the map must agree with that order. Tombstones older than the floor become graves
-(`horizon.py`, `graves.py`), and so do those that are evicted.
+(`horizon.py`, `compacted_tombstones.py`), and so do those that are evicted.
 
 The map has three shares, each with its own quota: user programs, flockmq's own topics, and control. So no program can
 crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges two
@@ -31,7 +31,7 @@ from flockmq_broker.mesh.limits import (
     RETAINED_MERGED_TOPICS_MAX,
     TOMBSTONES_MIN,
 )
-from flockmq_broker.mesh.retained.graves import Graveyard
+from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.quotas import (
     CONTROL,
     OWN,
@@ -182,23 +182,23 @@ class RetainedMap:
         "_entries",
         "_evicted",
         "_expiring",
-        "_keeps_graves",
+        "_keeps_compacted",
         "_oldest",
         "_proofs",
         "_quotas",
         "_ranges",
         "_sorted",
         "_sorted_by_end",
+        "compacted",
         "discarded",
-        "floor",
-        "graves",
+        "horizon",
         "live",
         "missing",
     )
 
-    def __init__(self, graves: dict[int, bytes] | None = None) -> None:
-        self.graves = Graveyard({} if graves is None else graves)
-        self._keeps_graves = graves is not None
+    def __init__(self, compacted: dict[int, bytes] | None = None) -> None:
+        self.compacted = CompactedTombstones({} if compacted is None else compacted)
+        self._keeps_compacted = compacted is not None
         self._entries: dict[str, RetainedEntry] = {}
         self._ranges = RangeTree()
         self._quotas = RetainedQuotas()
@@ -220,7 +220,7 @@ class RetainedMap:
         """All topics in the order of their reversed texts; None until they are first needed."""
         self.discarded = 0
         """Values evicted since the start, not counting tombstones."""
-        self.floor = 0
+        self.horizon = 0
         """Tombstones with a clock below it have become graves."""
         self.live = 0
         """The number of entries that are not tombstones."""
@@ -319,8 +319,8 @@ class RetainedMap:
             fills = entry[:3] == present[:3] and topic in self.missing and bool(entry.payload)
             if not fills:
                 return False
-        if present is None and entry.clock < self.floor and _is_deletion(entry):
-            self._add_grave(topic, entry)
+        if present is None and entry.clock < self.horizon and _is_deletion(entry):
+            self._compact(topic, entry)
             return False
         key = text_hash(topic)
         if present is None and not self._resolve_hash_collision(key, topic, entry):
@@ -403,46 +403,46 @@ class RetainedMap:
             self._count(topic, entry, 1)
             if self.missing.pop(topic, None) is not None:
                 # Nothing else tells this tombstone from a placeholder.
-                self._add_grave(topic, entry)
+                self._compact(topic, entry)
             if self._oldest is not None:
                 heapq.heappush(self._oldest, _eviction_row(topic, entry))
         return expired
 
-    def purge(self, floor: int) -> list[str]:
+    def purge(self, horizon: int) -> list[str]:
         """Move the floor, and turn the tombstones below it into graves. Returns their topics."""
-        has_risen, self.floor = floor > self.floor, floor
+        has_risen, self.horizon = horizon > self.horizon, horizon
         if not has_risen:
             return []
         old = [
             topic
             for topic, entry in self._entries.items()
             if not entry.payload
-            and entry.clock < floor
-            and (_is_deletion(entry) or self.is_buried(topic, entry))
+            and entry.clock < horizon
+            and (_is_deletion(entry) or self.is_covered(topic, entry))
         ]
         for topic in old:
-            self._add_grave(topic, self._entries[topic])
+            self._compact(topic, self._entries[topic])
             self.drop(topic)
         return old
 
     # Graves.
 
-    def is_buried(self, topic: str, entry: RetainedEntry) -> bool:
+    def is_covered(self, topic: str, entry: RetainedEntry) -> bool:
         """Return whether a grave covers an entry. A tombstone stays in the map until it is below the floor."""
         return (
-            self.graves.reaches(entry.clock)
-            and (bool(entry.payload) or entry.clock < self.floor)
-            and self.graves.covers(text_hash(topic), entry.rank, entry.clock)
+            self.compacted.reaches(entry.clock)
+            and (bool(entry.payload) or entry.clock < self.horizon)
+            and self.compacted.covers(text_hash(topic), entry.rank, entry.clock)
         )
 
-    def after_grave(self, topic: str, clock: int) -> int:
+    def after_deletion(self, topic: str, clock: int) -> int:
         """Return a stamp that a new value must exceed: `clock`, or that of the topic's grave if that is later."""
-        grave = self.graves.get(text_hash(topic)) if self.graves.reaches(clock) else None
-        return clock if grave is None else max(clock, grave[0] | LARGE_MARK)
+        tombstone = self.compacted.get(text_hash(topic)) if self.compacted.reaches(clock) else None
+        return clock if tombstone is None else max(clock, tombstone[0] | LARGE_MARK)
 
-    def _add_grave(self, topic: str, entry: RetainedEntry) -> None:
-        if self._keeps_graves:
-            self.graves.add((entry.clock, text_hash(topic), entry.rank))
+    def _compact(self, topic: str, entry: RetainedEntry) -> None:
+        if self._keeps_compacted:
+            self.compacted.add((entry.clock, text_hash(topic), entry.rank))
 
     # Proofs.
 
@@ -555,7 +555,7 @@ class RetainedMap:
             entry = self._entries.get(topic)
             if entry is not None and _eviction_row(topic, entry) == row:
                 if _is_deletion(entry):
-                    self._add_grave(topic, entry)
+                    self._compact(topic, entry)
                 self.drop(topic)
                 self._evicted.append(topic)
                 self.discarded += bool(entry.payload)

@@ -25,11 +25,11 @@ RETURNED_MAX: Final = 1_000
 class ReturnedValues:
     """The values of programs that have arrived although this device should have had them long before."""
 
-    __slots__ = ("_graves_since", "_retained", "_stamps", "is_unstored")
+    __slots__ = ("_retained", "_stamps", "_tombstones_since", "is_unstored")
 
     def __init__(self, retained: RetainedMap, restored: RestoredState) -> None:
         self._retained = retained
-        self._graves_since = restored.graves_since
+        self._tombstones_since = restored.tombstones_since
         self._stamps = dict(restored.returned)
         """By topic: the value's stamp, and this device's clock when it arrived."""
         self.is_unstored = False
@@ -37,9 +37,9 @@ class ReturnedValues:
     def on_unknown_topic(self, topic: str, clock: int, present: int) -> None:
         """Check a value that a neighbour's map has supplied for a topic without an entry."""
         retained = self._retained
-        if clock >= retained.floor or share_of(topic) != PROGRAMS:
+        if clock >= retained.horizon or share_of(topic) != PROGRAMS:
             return
-        if clock < max(self._graves_since, retained.graves.complete_since(text_hash(topic))):
+        if clock < max(self._tombstones_since, retained.compacted.complete_since(text_hash(topic))):
             if len(self._stamps) >= RETURNED_MAX:
                 del self._stamps[next(iter(self._stamps))]
             self._stamps[topic], self.is_unstored = (clock, present), True
@@ -50,7 +50,7 @@ class ReturnedValues:
         return tuple(
             topic
             for topic, (clock, arrived) in self._stamps.items()
-            if arrived >= retained.floor
+            if arrived >= retained.horizon
             and (entry := retained.get(topic)) is not None
             and entry.payload
             and entry.clock == clock

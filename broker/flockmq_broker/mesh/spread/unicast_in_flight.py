@@ -164,8 +164,8 @@ class Flights:
     __slots__ = (
         "_count",
         "_destinations",
-        "_floor",
         "_heap",
+        "_highest_evicted",
         "_open",
         "_serial",
         "opened",
@@ -174,7 +174,7 @@ class Flights:
 
     def __init__(self) -> None:
         self._destinations: dict[str, _Destination] = {}
-        self._floor = 0
+        self._highest_evicted = 0
         """The highest number used for any evicted destination, so that no number is used twice."""
         self._open: dict[tuple[str, int, int], Flight] = {}
         """By destination, priority and lifetime: the flight to which this turn's next message is added."""
@@ -305,10 +305,12 @@ class Flights:
         if destination is None:
             if len(self._destinations) >= UNICAST_DESTINATIONS_MAX:
                 self._evict_idle_destination()
-            destination = self._destinations[to] = _Destination(self._floor + 1)
+            destination = self._destinations[to] = _Destination(self._highest_evicted + 1)
         return destination
 
     def _evict_idle_destination(self) -> None:
         """Remove the oldest destination without flights."""
         name = next(name for name, known in self._destinations.items() if not known.flights)
-        self._floor = max(self._floor, self._destinations.pop(name).next_number - 1)
+        self._highest_evicted = max(
+            self._highest_evicted, self._destinations.pop(name).next_number - 1
+        )

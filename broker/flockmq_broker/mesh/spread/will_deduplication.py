@@ -68,7 +68,7 @@ class PublishedWills:
         if held is not None and held.rank == will.rank:
             # The expiry of a value may be counted from its stamp.
             clock = max(held.clock, clock) if expiry_ms(will.properties) else held.clock
-        clock = self._state.retained.after_grave(will.topic, clock)
+        clock = self._state.retained.after_deletion(will.topic, clock)
         return msgspec.structs.replace(will, clock=will_stamp(clock, number))
 
     def is_new(self, will: Message) -> bool:

@@ -211,11 +211,11 @@ class BundleGuard:
         is so recent that its signed tombstone would still be in the map.
         """
         retained, authenticator = self._state.retained, self._authenticator
-        if not retained.is_buried(topic, entry):
+        if not retained.is_covered(topic, entry):
             return False
         if authenticator is None:
             return True
-        is_protected = entry.clock >= retained.floor and authenticator.needs_proof(topic)
+        is_protected = entry.clock >= retained.horizon and authenticator.needs_proof(topic)
         return not is_protected and authenticator.may_publish(entry.origin, topic, b"", entry.rank)
 
     def count_refused(self, origin: str, topic: str, count: int = 1) -> None:

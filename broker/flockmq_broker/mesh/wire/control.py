@@ -18,8 +18,6 @@ from flockmq_broker.mesh.limits import (
     DIGEST_ENTRIES_MAX,
     FORK_ENTRIES_MAX,
     GRAFT_PRUNE_ORIGINS_MAX,
-    GRAVE_DAYS,
-    GRAVES_PER_BUCKET,
     IHAVE_ENTRIES_MAX,
     MUTES_MAX,
     ORIGIN_BYTES_MAX,
@@ -28,6 +26,8 @@ from flockmq_broker.mesh.limits import (
     RANGES_MAX,
     REQUEST_RANGES_MAX,
     TALLY_ENTRIES_MAX,
+    TOMBSTONE_DAYS,
+    TOMBSTONES_PER_BUCKET,
 )
 from flockmq_broker.mesh.wire.bundle import PRIORITIES
 from flockmq_broker.mesh.wire.frame import (
@@ -42,8 +42,6 @@ from flockmq_broker.mesh.wire.frame import (
     ENTRY_REQUEST,
     FORKS,
     GRAFT_PRUNE,
-    GRAVE_REQUEST,
-    GRAVES,
     HELLO,
     IHAVE,
     MUTES,
@@ -52,6 +50,8 @@ from flockmq_broker.mesh.wire.frame import (
     PROOFS,
     RANGES,
     TALLY_REQUEST,
+    TOMBSTONE_REQUEST,
+    TOMBSTONES,
     TOTALS,
     InvalidFrameError,
     encode_record,
@@ -74,8 +74,6 @@ __all__ = [
     "EntryRow",
     "Forks",
     "GraftPrune",
-    "GraveRequest",
-    "Graves",
     "Hello",
     "IHave",
     "Mutes",
@@ -84,6 +82,8 @@ __all__ = [
     "Proofs",
     "Ranges",
     "TallyRequest",
+    "TombstoneRequest",
+    "Tombstones",
     "Totals",
     "decode_control",
     "encode_control",
@@ -229,24 +229,24 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests retained values by topic hash."""
 
     floor: int
-    """As in `Digest`, except where it tells an earlier release of deletions (`retained/grave_exchange.py`)."""
+    """As in `Digest`, except where it tells an earlier release of deletions (`retained/tombstone_exchange.py`)."""
     unknown: list[int]
     """Topics that the sender does not have."""
     newer: list[int]
     """Topics of which the sender has an older version."""
 
 
-class GraveRequest(msgspec.Struct, array_like=True, frozen=True):
+class TombstoneRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests the graves of all days whose sums differ from these (day, sum) pairs."""
 
-    sums: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=GRAVE_DAYS)]
+    sums: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=TOMBSTONE_DAYS)]
 
 
-class Graves(msgspec.Struct, array_like=True, frozen=True):
+class Tombstones(msgspec.Struct, array_like=True, frozen=True):
     """Deletions whose tombstones are gone, by (clock, topic hash, rank)."""
 
     graves: Annotated[
-        list[tuple[int, int, Count]], msgspec.Meta(max_length=RANGES_MAX + GRAVES_PER_BUCKET)
+        list[tuple[int, int, Count]], msgspec.Meta(max_length=RANGES_MAX + TOMBSTONES_PER_BUCKET)
     ]
 
 
@@ -347,8 +347,8 @@ Control = (
     | Ranges
     | Entries
     | EntryRequest
-    | GraveRequest
-    | Graves
+    | TombstoneRequest
+    | Tombstones
     | Forks
     | IHave
     | GraftPrune
@@ -371,8 +371,8 @@ _KINDS: Final[dict[type, int]] = {
     Ranges: RANGES,
     Entries: ENTRIES,
     EntryRequest: ENTRY_REQUEST,
-    GraveRequest: GRAVE_REQUEST,
-    Graves: GRAVES,
+    TombstoneRequest: TOMBSTONE_REQUEST,
+    Tombstones: TOMBSTONES,
     Forks: FORKS,
     IHave: IHAVE,
     GraftPrune: GRAFT_PRUNE,

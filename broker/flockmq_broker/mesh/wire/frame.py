@@ -70,8 +70,8 @@ TIMED: Final = 29
 MUTES: Final = 30
 SKIP: Final = 31
 ATTACHMENT: Final = 32
-GRAVE_REQUEST: Final = 33
-GRAVES: Final = 34
+TOMBSTONE_REQUEST: Final = 33
+TOMBSTONES: Final = 34
 FORKS: Final = 35
 
 RESENT: Final = 255

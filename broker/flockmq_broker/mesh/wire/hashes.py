@@ -32,6 +32,6 @@ def shortened(topic: str) -> str:
 
 
 @lru_cache(ENTRY_HASHES_MAX)
-def entry_hash(stream: Stream, position: Position, floor: Position) -> int:
+def entry_hash(stream: Stream, position: Position, low_water: Position) -> int:
     """Return the 64-bit hash of a digest entry."""
-    return text_hash(f"{stream[0]}\0{stream[1]}\0{position}\0{floor}")
+    return text_hash(f"{stream[0]}\0{stream[1]}\0{position}\0{low_water}")

@@ -32,7 +32,7 @@ Shift = tuple[int, int, int]
 
 SHIFTS_MAX: Final = 64
 """Number of most recent corrections that are kept; there is usually one per boot. The value is an estimate."""
-DOUBT_MS: Final = 3_600_000
+SUSPECT_MS: Final = 3_600_000
 """After the clock jumps forward by more than this, nothing is dropped for its age for this long, so that a wrong time
 can be corrected. The value is an estimate."""
 _SINCE_BOOT: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -113,7 +113,7 @@ class LogClock:
         self.offset_ms = resumed.offset_ms if resumed else _system_offset_ms()
         """The wall time minus the time since boot."""
         self._boot = wall_clock.machine_boot()
-        self._doubted_until_ms = 0
+        self._suspect_until_ms = 0
 
     @property
     def stored(self) -> StoredClock:
@@ -127,7 +127,7 @@ class LogClock:
     @property
     def may_be_wrong(self) -> bool:
         """Whether the wall clock has recently jumped far forward, and so may be wrong."""
-        return _running_ms() < self._doubted_until_ms
+        return _running_ms() < self._suspect_until_ms
 
     def follow(self, end: int) -> int:
         """Apply any step of the system clock, also to the entries from `first` to `end`. Return the step in ms."""
@@ -135,8 +135,8 @@ class LogClock:
         if abs(step_ms) <= CLOCK_STEP_MS:
             return 0
         self.offset_ms += step_ms
-        if step_ms > DOUBT_MS:
-            self._doubted_until_ms = _running_ms() + DOUBT_MS
+        if step_ms > SUSPECT_MS:
+            self._suspect_until_ms = _running_ms() + SUSPECT_MS
         if end > self.first:
             self.shifts = [*self.shifts, (self.first, end, step_ms)][-SHIFTS_MAX:]
         return step_ms

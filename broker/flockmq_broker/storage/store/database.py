@@ -10,14 +10,14 @@ import sqlite3
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.skip import SkippedBundles
-from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_values, write_values
-from flockmq_broker.storage.store.tables.graves import (
-    GRAVES_SCHEMA,
-    load_graves,
+from flockmq_broker.storage.store.tables.compacted_tombstones import (
+    COMPACTED_SCHEMA,
+    load_compacted,
     load_returned,
-    write_graves,
+    write_compacted,
     write_returned,
 )
+from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_values, write_values
 from flockmq_broker.storage.store.tables.mesh import MeshTable
 from flockmq_broker.storage.store.tables.relay import RelayTable
 from flockmq_broker.storage.store.tables.sessions import SessionTable
@@ -78,7 +78,7 @@ class Database:
             + MeshTable.SCHEMA
             + RelayTable.SCHEMA
             + SKIPS_SCHEMA
-            + GRAVES_SCHEMA
+            + COMPACTED_SCHEMA
             + SessionTable.SCHEMA
             + LOG_SCHEMA
             + f"PRAGMA user_version = {VERSION}; COMMIT;"
@@ -126,7 +126,7 @@ class Database:
                 if changes.relayed:
                     self._relay_table.add(connection, changes.relayed)
                 if changes.graves:
-                    write_graves(connection, changes.graves)
+                    write_compacted(connection, changes.graves)
                 if changes.returned:
                     write_returned(connection, changes.returned)
                 if changes.skips is not None:
@@ -146,7 +146,7 @@ class Database:
         connection = self.connection
         restored = self._mesh_table.load(connection)
         restored.skips = load_skips(connection)
-        restored.graves = load_graves(connection)
+        restored.compacted = load_compacted(connection)
         restored.returned = load_returned(connection)
         if self._relay_log_on_disk:
             restored.relayed = self._relay_table.load(connection)
@@ -154,7 +154,7 @@ class Database:
         sessions = self._session_table.load(connection)
         with connection:
             self._mesh_table.set_provisional(connection, restored)
-            self._mesh_table.set_number(connection, "graves_since", restored.graves_since)
+            self._mesh_table.set_number(connection, "graves_since", restored.tombstones_since)
             if not self._relay_log_on_disk:
                 self._relay_table.clear(connection)
         # Otherwise `insert_rows` would write a temporary file. Set only now, since loading sorts all messages.

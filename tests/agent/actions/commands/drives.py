@@ -43,7 +43,7 @@ class Drive:
         floor = msgspec.convert({"frame": "hall", "pose": "pose"} | (floor or {}), FloorConfig)
         self.world, self.pose, self.scans, self.sent = World(SITE, "robot"), (0, 0, 0), {}, []
         self.has_model = self.has_floor_inputs = True
-        self.doubts_jumps = False
+        self.suspects_jumps = False
         self.model = lambda distance, present, *_: distance - 1 if present else FULL
         self.world.floor_state.set_hall("hall", hall_in_force(floor, HallPlan("hall")))
         if config.safe:
@@ -80,7 +80,7 @@ class Drive:
         for _ in range(round(seconds * 10)):
             await asyncio.sleep(0.1)
             if self.pose:
-                before, now_ns = self.doubts_jumps and self.world.own_pose, time.monotonic_ns()
+                before, now_ns = self.suspects_jumps and self.world.own_pose, time.monotonic_ns()
                 jump = before.jump_to(now_ns, self.pose) if before else None
                 self.world.own_pose = OwnPose("hall", now_ns, self.pose, jump=jump)
                 self.hear(pose(*self.pose))

@@ -80,7 +80,7 @@ async def test_oncoming_walker_is_predicted_from_both_places():
 
 
 @pytest.mark.parametrize("key", ["age_ms", "ageMs"])
-async def test_overlooked_person_is_doubted_at_both_places(key):
+async def test_both_places_of_an_overlooked_person_stay_possibly_occupied(key):
     robot = Vehicle("r1", 12, heading=-4)
 
     def scan():
@@ -116,7 +116,7 @@ async def test_map_and_zones_without_commands_have_the_first_place_alone():
 
 
 @pytest.mark.parametrize("key", ["age_ms", "ageMs"])
-async def test_person_who_stands_by_one_reading_is_remembered_as_standing(key):
+async def test_person_who_stands_in_one_interpretation_is_remembered_as_standing(key):
     turning, waiting = Vehicle("r1", 12), Vehicle("r2", 18, 0.9, -math.pi / 2)
     turning.tables["floor"]["observers"]["lidar"]["view_deg"] = 120
     waiting.scan, headings = lambda: None, [0.0] * 26

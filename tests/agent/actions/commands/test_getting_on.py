@@ -122,11 +122,11 @@ async def test_value_rises_gradually_without_further_results_and_falls_at_once(s
 
 @pytest.mark.parametrize(("returns", "seconds"), [(False, 5), (True, 1)])
 @pytest.mark.parametrize("pose", [(2, 0, 0), (0, 0, 2), (40, 0, 0)])
-async def test_jump_of_the_pose_is_doubted_for_five_seconds_unless_it_is_undone(
+async def test_jump_of_the_pose_is_suspect_for_five_seconds_unless_it_is_undone(
     pose, returns, seconds
 ):
     drive = Drive(**CURVE)
-    drive.doubts_jumps = True
+    drive.suspects_jumps = True
     drive.sees("camera")
     assert await drive.speed(0.7) == FULL
     drive.pose = pose
@@ -142,7 +142,7 @@ async def test_jump_of_the_pose_is_doubted_for_five_seconds_unless_it_is_undone(
 @pytest.mark.parametrize("x_m", [0.5, 20.5])
 async def test_robot_stops_for_somebody_at_either_pose_after_a_jump(x_m):
     drive = Drive(**CURVE)
-    drive.doubts_jumps = True
+    drive.suspects_jumps = True
     drive.sees("camera")
     await drive.speed(0.7)
     drive.pose = 20, 0, 0
@@ -248,7 +248,7 @@ async def test_curve_whose_nearest_point_is_not_its_safest_is_named_at_the_start
 @pytest.mark.parametrize(
     ("is_doubted", "has_scans", "speed"), [(True, True, CRAWL), (True, False, 0), (False, True, 0)]
 )
-async def test_robot_that_restarts_at_a_doubted_place_crawls_on_as_before(
+async def test_robot_that_restarts_at_a_possibly_occupied_place_crawls_on_as_before(
     watched, is_doubted, has_scans, speed
 ):
     drive = Drive(**CURVE, watched=watched)

@@ -130,7 +130,7 @@ def command_of(scene, further_input=None):
     drive = Drive(
         floor=floor, safe=scene.safe, fallback=sign * CRAWL, min=low, max=high, **form, **guard
     )
-    drive.model, drive.doubts_jumps = lambda *x: sign * model(*x), True
+    drive.model, drive.suspects_jumps = lambda *x: sign * model(*x), True
     return drive
 
 

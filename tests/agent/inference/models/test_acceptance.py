@@ -9,7 +9,7 @@ import pytest
 
 from flockmq_agent.core.signed_documents.history import (
     OPERATORS_MAX,
-    CounterFloor,
+    HighestCounter,
     ManifestHistory,
     OperatorKey,
     PastVersion,
@@ -116,9 +116,9 @@ def test_same_manifest_wins_a_counter_conflict_in_any_order(device, key, rivals)
     for _ in range(2):
         with pytest.raises(
             CounterConflictError, match="has the same counter, 5, and wins; publish"
-        ) as outdone:
+        ) as conflict:
             device.take(other)
-        assert outdone.value.other.payload == counts
+        assert conflict.value.other.payload == counts
         device.boot()
     assert device.take(counts).payload == counts
     assert device.take(signed(key, counter=6)).manifest.counter == 6
@@ -132,9 +132,9 @@ def test_last_good_manifest_from_an_older_release_wins_a_counter_conflict(device
     del remembered["taken"]
     device.path.write_text(json.dumps(remembered))
     device.boot()
-    with pytest.raises(CounterConflictError) as outdone:
+    with pytest.raises(CounterConflictError) as conflict:
         device.take(other)
-    assert outdone.value.other.payload == counts
+    assert conflict.value.other.payload == counts
 
 
 def test_failed_or_revoked_manifest_does_not_win_a_counter_conflict(device, rivals):
@@ -335,7 +335,7 @@ def test_number_of_remembered_operators_is_limited(device, key):
     for number in range(OPERATORS_MAX + 9):
         keys[f"o-{number}"] = OperatorKey(1, bytes(32), number)
         version = PastVersion("1", 1, f"o-{number}", 0, "a")
-        memory.store_accepted("forecast", CounterFloor(1, "a", number), keys, b"", version)
+        memory.store_accepted("forecast", HighestCounter(1, "a", number), keys, b"", version)
     assert len(memory._history.keys) == len(memory._history.floors["forecast"])
     assert len(memory._history.keys) == OPERATORS_MAX
 

@@ -54,4 +54,4 @@ async def test_stop_while_a_trial_is_recorded_is_no_crash(tmp_path, models, monk
         begun = slow_down_writes(monkeypatch)
         it.follower.on_manifest(first)
         await until(lambda: any(b'"boots":1' in each for each in begun), "the trial's record")
-    assert it.memory.start_trial("occupancy", it.memory.floor("occupancy").sha256) == 0
+    assert it.memory.start_trial("occupancy", it.memory.highest_counter("occupancy").sha256) == 0

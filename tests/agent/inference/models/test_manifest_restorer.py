@@ -63,8 +63,8 @@ class Device:
         self.stands, self.puts_back = stands, None
         try:
             self.protect = self._acceptance.accept(stands[1]).payload
-        except CounterConflictError as outdone:
-            self.puts_back = outdone.other.payload if outdone.other else None
+        except CounterConflictError as conflict:
+            self.puts_back = conflict.other.payload if conflict.other else None
 
 
 @pytest.mark.parametrize("seed", range(8))

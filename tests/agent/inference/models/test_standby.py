@@ -80,7 +80,7 @@ async def test_full_disk_delays_only_the_record_of_a_rollback(
             it.follower.on_manifest(back)
             await it.wait_for_status("1", "active", "1")
             await decides_with(it, "1")
-            assert it.memory.floor("occupancy").counter == 3
+            assert it.memory.highest_counter("occupancy").counter == 3
         await until(lambda: it.memory.good("occupancy") == back, "the record")
 
 

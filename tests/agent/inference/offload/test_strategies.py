@@ -21,7 +21,7 @@ from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
 from flockmq_agent.inference.offload.strategies.student_first import (
     StudentFirstPlan,
     UncertaintySampler,
-    margin_doubt,
+    margin_uncertainty,
 )
 from flockmq_agent.inference.offload.strategies.voting import VotingPlan, majority
 
@@ -52,24 +52,27 @@ def test_nan_agrees_with_nothing():
 
 
 @pytest.mark.parametrize("share", [0.05, 0.2, 0.5])
-def test_teacher_is_asked_for_the_share_with_the_most_doubt(share):
+def test_teacher_is_asked_for_the_share_with_the_most_uncertainty(share):
     random, unsure = Random(1), UncertaintySampler(share)
-    doubts = [random.random() for _ in range(5_000)]
-    picked = [doubt for doubt in doubts if unsure.picks(doubt)]
-    assert share * 0.85 < len(picked) / len(doubts) <= share + 0.001
+    uncertainties = [random.random() for _ in range(5_000)]
+    picked = [uncertainty for uncertainty in uncertainties if unsure.picks(uncertainty)]
+    assert share * 0.85 < len(picked) / len(uncertainties) <= share + 0.001
     assert sum(picked) / len(picked) > 1 - share / 2 - 0.1
 
 
 def test_share_holds_if_all_answers_are_equally_unsure_or_ever_less_sure():
-    for doubts in ([0.5] * 2_000, range(2_000)):
+    for uncertainties in ([0.5] * 2_000, range(2_000)):
         unsure = UncertaintySampler(0.2)
-        assert sum(unsure.picks(float(doubt)) for doubt in doubts) <= 0.2 * 2_000 + 13
+        assert (
+            sum(unsure.picks(float(uncertainty)) for uncertainty in uncertainties)
+            <= 0.2 * 2_000 + 13
+        )
 
 
-def test_doubt_about_classes_is_how_close_the_best_two_are():
-    assert margin_doubt(np.float32([[0.1, 0.8, 0.1]])) == pytest.approx(0.3)
-    assert margin_doubt(np.float32([[0.45, 0.1, 0.45]])) == pytest.approx(1.0)
-    assert margin_doubt(np.float32([3.0])) == 0.0
+def test_uncertainty_about_classes_is_how_close_the_best_two_are():
+    assert margin_uncertainty(np.float32([[0.1, 0.8, 0.1]])) == pytest.approx(0.3)
+    assert margin_uncertainty(np.float32([[0.45, 0.1, 0.45]])) == pytest.approx(1.0)
+    assert margin_uncertainty(np.float32([3.0])) == 0.0
 
 
 async def answer_soon(result, after=3):
@@ -219,8 +222,8 @@ async def test_model_with_another_shape_meanwhile_costs_one_decision():
         await client._run(np.zeros((1, 2), np.float32))
 
 
-@pytest.mark.parametrize("doubt", [lambda _: 1 / 0, lambda _: float("nan"), lambda _: None])
-async def test_features_that_cannot_tell_their_doubt_cost_no_decision(doubt):
+@pytest.mark.parametrize("uncertainty", [lambda _: 1 / 0, lambda _: float("nan"), lambda _: None])
+async def test_features_that_cannot_tell_their_uncertainty_cost_no_decision(uncertainty):
     class Student:
         output = np.float32([1])
 
@@ -229,5 +232,5 @@ async def test_features_that_cannot_tell_their_doubt_cost_no_decision(doubt):
 
     own = asyncio.ensure_future(answer_soon(Student(), 0))
     question = SimpleNamespace(manifest=SimpleNamespace(version="1"), own=lambda: own)
-    plan = StudentFirstPlan("a", None, "teacher", 1.0, doubt)
+    plan = StudentFirstPlan("a", None, "teacher", 1.0, uncertainty)
     assert await plan.answer(question) == "student"

@@ -70,7 +70,7 @@ def test_points_behind_a_fisheye_are_not_mirrored():
     camera = Camera(options_of(lens=lens).lens, np.array([0, 0, 4.0]), axes_of(0, 0.5, 0))
     points = np.random.default_rng(0).random((90, 2))
     places = camera.on_floor(points)
-    assert not view_of(np.c_[points, places][np.hypot(*places.T) < 20][:6], lens=lens).doubt
+    assert not view_of(np.c_[points, places][np.hypot(*places.T) < 20][:6], lens=lens).warning
 
 
 def test_fisheye_may_be_flagged_as_python_writes_it(tmp_path):
@@ -110,7 +110,7 @@ def test_coverage_ends_where_people_are_too_small_for_the_detector():
         [contains(each.scan((), (), ()).covers, x, 0) for x in (4, 9)] for each in (large, small)
     ]
     assert covered == [[True, True], [True, False]]
-    assert (tiny.scan((), (), ()).covers, "too small" in tiny.doubt) == (None, True)
+    assert (tiny.scan((), (), ()).covers, "too small" in tiny.warning) == (None, True)
     assert contains(view_of(pixels=sizes[1], pixels_min=10).scan((), (), ()).covers, 9, 0)
 
 
@@ -124,21 +124,21 @@ def test_typo_and_mirrored_floor_are_refused_in_a_setting():
 
 
 @pytest.mark.parametrize(
-    ("pairs", "doubt", "has_coverage"),
+    ("pairs", "warning", "has_coverage"),
     [
         (PAIRS * (1, 1, 1, -1), "is mirrored", True),
         (PAIRS + np.outer(np.arange(len(PAIRS)) == 4, (0, 0, 0, 1)), "put point 5", False),
     ],
 )
-def test_flawed_file_of_release_0_5_loads_and_keeps_its_detections(pairs, doubt, has_coverage):
+def test_flawed_file_of_release_0_5_loads_and_keeps_its_detections(pairs, warning, has_coverage):
     options = overridden(options_of(floor=pairs.tolist()), {"delay_ms": 5})
     view = FloorView(options, 16 / 9)
     scan = view.scan([Detection("person", 1, (0.3, 0.45, 0.6, 0.5))], (), ())
-    assert (doubt in view.doubt, scan.is_whole, len(scan.detections)) == (True, has_coverage, 1)
+    assert (warning in view.warning, scan.is_whole, len(scan.detections)) == (True, has_coverage, 1)
 
 
 @pytest.mark.parametrize(
-    ("pairs", "doubt"),
+    ("pairs", "warning"),
     [
         (
             [
@@ -153,9 +153,9 @@ def test_flawed_file_of_release_0_5_loads_and_keeps_its_detections(pairs, doubt,
         ([[0.1, 0.9, 0, 0], [0.6, 0.8, 4, 0], [0.9, 0.3, 4, 2], [0.5, 0.4, 0, 3]], ""),
     ],
 )
-def test_estimated_points_of_earlier_releases_keep_their_floor(pairs, doubt):
+def test_estimated_points_of_earlier_releases_keep_their_floor(pairs, warning):
     view = view_of(pairs)
-    assert view.doubt.partition(",")[0] == doubt
+    assert view.warning.partition(",")[0] == warning
     for u, v, x, y in pairs:
         assert view.camera.on_floor(np.array([u, v])) == pytest.approx((x, y), abs=0.1)
         assert view.place("person", (v - 0.25, u - 0.02, v, u + 0.02)) == pytest.approx(

@@ -40,9 +40,13 @@ def placed(scan, pose_keys, observer, sightings=(), **choices):
         pose = {"x_m": 0.4 * step, "y_m": 0, "heading_rad": 0}
         poses.add(pose | pose_keys, NOW_NS + step * 200_000_000)
     placer = ScanPlacer(config, config.observers["eye"], poses, lambda _, why: pytest.fail(why))
-    reading = placer.safer_reading(scan)
-    found = placer.place(placer.safer_sightings(reading, sightings, scan, NOW_NS), scan, NOW_NS)
-    report = reading.report(TrackReport("map", 2500, 200, covers=found.covers), found.safer_covers)
+    interpretation = placer.safer_interpretation(scan)
+    found = placer.place(
+        placer.safer_sightings(interpretation, sightings, scan, NOW_NS), scan, NOW_NS
+    )
+    report = interpretation.report(
+        TrackReport("map", 2500, 200, covers=found.covers), found.safer_covers
+    )
     return found, msgspec.json.decode(msgspec.json.encode(report), type=TrackReport)
 
 

@@ -33,14 +33,14 @@ async def test_observers_that_see_things_at_the_same_instant_give_each_one_id(is
     assert {each.observers for each in simulation.reader.floor.objects.values()} == {(*"abc",)}
 
 
-@pytest.mark.parametrize("doubted", ["calibration", "hall"])
-async def test_unconfirmed_work_ends_the_coverage_and_keeps_the_detections(doubted):
+@pytest.mark.parametrize("unconfirmed", ["calibration", "hall"])
+async def test_unconfirmed_work_ends_the_coverage_and_keeps_the_detections(unconfirmed):
     simulation = Simulation()
     simulation.things["anna"] = "person", 2, 2
     world = simulation.add("a", is_camera=True).world
     await asyncio.sleep(1)
     assert simulation.reader.floor.is_watched(5, 5)
-    if doubted == "hall":
+    if unconfirmed == "hall":
         world.floor_state.set_hall(FRAME, Hall(is_confirmed=False))
     else:
         world.unconfirmed.add("flockmq-camera-sensor")

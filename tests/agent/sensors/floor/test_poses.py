@@ -200,17 +200,17 @@ def test_robot_may_have_turned_during_a_pause_unless_it_was_refused(before, is_r
 @pytest.mark.parametrize(
     ("safe", "is_refused_between"), [("low", False), ("low", True), (None, False)]
 )
-def test_jump_is_doubted_for_a_safe_command_and_the_body_stays_at_both_places(
+def test_jump_is_suspect_for_a_safe_command_and_the_body_stays_at_both_places(
     safe, is_refused_between
 ):
     poses = PoseHistory(FloorConfig(pose="pose"), [SimpleNamespace(age_max_ms=500, safe=safe)])
     poses.add({"valid": False}, 0)
     poses.add(pose(20, 10, 0), S // 10)
-    assert not poses.own.is_doubted(S // 10)
+    assert not poses.own.is_suspect(S // 10)
     if is_refused_between:
         poses.add({"valid": False}, S // 8)
     poses.add(pose(0, 0, 0), S // 5)
-    assert poses.own.is_doubted(S) == bool(safe)
+    assert poses.own.is_suspect(S) == bool(safe)
     (body,) = PoseReporter("r1", BodyConfig("robot")).report(poses.own, S // 5).tracks
     assert (body.position, body.expected_at) == ((0, 0), safe and (20, 10))
 

@@ -123,7 +123,7 @@ def test_entry_without_a_usable_position_is_unplaced_and_the_others_count(entry,
         ({"age_ms": 12_500}, "milliseconds since the scan"),
     ],
 )
-def test_doubt_about_an_entry_ends_the_coverage_and_keeps_the_detection(keys, cause):
+def test_fault_in_an_entry_ends_the_coverage_and_keeps_the_detection(keys, cause):
     observation, (reason,) = read([PERSON | keys, PERSON])
     assert cause in reason
     assert [(each.x_m, each.y_m) for each in observation.sightings] == [(1.5, 2)] * 2
@@ -176,7 +176,7 @@ def test_unreadable_scan_is_refused_with_its_cause(scan, cause):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_doubt_about_a_scan_ends_its_coverage_and_keeps_its_detections(scan, cause):
+def test_fault_in_a_scan_ends_its_coverage_and_keeps_its_detections(scan, cause):
     observation, (reason,) = read(scan | {"objects": [PERSON]})
     assert re.search(cause, reason)
     assert (len(observation.sightings), observation.floor.is_whole) == (1, False)

@@ -13,7 +13,7 @@ import pytest
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.sensors.floor.doubts import UNREADABLE
+from flockmq_agent.sensors.floor.scan_faults import UNREADABLE
 from flockmq_agent.sensors.mqtt.positions import expression
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, thing

@@ -12,7 +12,7 @@ from tests.agent.world.floor_messages import HALL, thing
 X, Y = 7.1, -4.1
 PERSON, WALKER = thing(1, X, Y), thing(1, X, Y, vx=1)
 NOMINAL = replace(HALL, is_nominal=True)
-HELD, DOUBTED, GONE = "held", "doubted", "gone"
+HELD, POSSIBLY_OCCUPIED, GONE = "held", "doubted", "gone"
 
 
 def east_of(gap_m):
@@ -39,8 +39,8 @@ class Memory(LostObjects):
 
     @property
     def state(self):
-        held, doubts = self.by_frame().get("hall", Remembered())
-        return HELD if held else DOUBTED if doubts else GONE
+        held, possibly_occupied = self.by_frame().get("hall", Remembered())
+        return HELD if held else POSSIBLY_OCCUPIED if possibly_occupied else GONE
 
     def hear(self, name, *tracks, times=1, step_ms=100, **fields):
         fields = {"frame": "hall", "ttl_ms": 9_000, "period_ms": 200, "covers": HALL} | fields

@@ -19,10 +19,10 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.agent.actions.commands.drives import FULL, Drive
 from tests.agent.sensors.floor.simulation import HALL, Simulation
 from tests.agent.world.decision.memories import (
-    DOUBTED,
     GONE,
     HELD,
     PERSON,
+    POSSIBLY_OCCUPIED,
     WALKER,
     Memory,
     X,
@@ -109,11 +109,11 @@ def test_somebody_who_stood_is_remembered_when_a_neighbour_gets_their_id(memory,
     memory.hear("camera", PERSON, times=4)
     for age_ms in range(100, missed_ms, 100):
         memory.hear("camera", replace(PERSON, state="hidden", age_ms=age_ms))
-    assert (memory.hear("camera", thief, times=60), memory.failed()) == (DOUBTED, [])
+    assert (memory.hear("camera", thief, times=60), memory.failed()) == (POSSIBLY_OCCUPIED, [])
     assert memory.hear("camera", thief, times=22) == GONE
 
 
-@pytest.mark.parametrize(("times", "state"), [(10, GONE), (12, DOUBTED)])
+@pytest.mark.parametrize(("times", "state"), [(10, GONE), (12, POSSIBLY_OCCUPIED)])
 def test_whoever_keeps_their_place_for_a_second_stands_whatever_their_velocity(
     memory, times, state
 ):
@@ -123,34 +123,39 @@ def test_whoever_keeps_their_place_for_a_second_stands_whatever_their_velocity(
 
 
 @pytest.mark.parametrize("observer", ["camera", "robot"])
-def test_bystander_whom_a_merge_gives_the_id_of_a_missed_person_ends_no_doubt(memory, observer):
+def test_bystander_whom_a_merge_gives_the_id_of_a_missed_person_frees_no_place(memory, observer):
     bystander = thing(2, X, Y + 3)
     memory.hear(observer, PERSON, bystander, times=4)
     for age_ms in range(100, 1_900, 100):
         memory.hear(observer, replace(PERSON, state="hidden", age_ms=age_ms), bystander)
-    assert memory.state == DOUBTED
-    assert memory.hear(observer, replace(bystander, object=PERSON.object), times=9) == DOUBTED
+    assert memory.state == POSSIBLY_OCCUPIED
+    assert (
+        memory.hear(observer, replace(bystander, object=PERSON.object), times=9)
+        == POSSIBLY_OCCUPIED
+    )
 
 
 @pytest.mark.parametrize("missed_ms", [900, 1_900])
-def test_missed_walker_who_is_merged_with_a_bystander_leaves_a_doubt(memory, missed_ms):
+def test_missed_walker_who_is_merged_with_a_bystander_leaves_a_possibly_occupied_place(
+    memory, missed_ms
+):
     walker, bystander = thing(1, X, Y, vy=0.5), thing(2, X, Y + 3)
     memory.hear("camera", walker, bystander, times=4)
     for age_ms in range(100, missed_ms, 100):
         predicted = thing(1, X, Y + age_ms / 2_000, vy=0.5)
         memory.hear("camera", replace(predicted, state="hidden", age_ms=age_ms), bystander)
     merged = replace(bystander, object=walker.object)
-    assert memory.hear("camera", merged, times=20) == DOUBTED
+    assert memory.hear("camera", merged, times=20) == POSSIBLY_OCCUPIED
     assert memory.hear("camera", merged, times=90) == GONE
 
 
-def test_doubt_ends_when_the_track_is_back(memory):
+def test_possible_occupancy_ends_when_the_track_is_back(memory):
     memory.hear("camera", PERSON, times=4)
-    assert memory.hear("camera", thing(1, X, Y + 0.45, vy=1)) == DOUBTED
+    assert memory.hear("camera", thing(1, X, Y + 0.45, vy=1)) == POSSIBLY_OCCUPIED
     assert memory.hear("camera", thing(1, X, Y + 0.25)) == GONE
 
 
-@pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, DOUBTED)])
+@pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, POSSIBLY_OCCUPIED)])
 def test_second_observer_accounts_for_somebody_whom_it_has_seen_leave(memory, step_m, state):
     memory.hear("other", PERSON, times=4)
     memory.hear("camera", PERSON, times=4)
@@ -159,7 +164,7 @@ def test_second_observer_accounts_for_somebody_whom_it_has_seen_leave(memory, st
     assert memory.hear("camera", FAR) == state
 
 
-@pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, DOUBTED)])
+@pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, POSSIBLY_OCCUPIED)])
 def test_new_track_accounts_for_somebody_if_it_leads_away_from_their_place(memory, step_m, state):
     memory.hear("camera", PERSON, times=4)
     memory.hear("camera", FAR)
@@ -169,7 +174,8 @@ def test_new_track_accounts_for_somebody_if_it_leads_away_from_their_place(memor
 
 
 @pytest.mark.parametrize(
-    ("track", "state"), [(PERSON, DOUBTED), (WALKER, GONE), (replace(PERSON, is_held=True), GONE)]
+    ("track", "state"),
+    [(PERSON, POSSIBLY_OCCUPIED), (WALKER, GONE), (replace(PERSON, is_held=True), GONE)],
 )
 def test_id_that_returns_elsewhere_after_a_silence_ends_the_hold(memory, track, state):
     assert memory.lose(track=track).hear("camera", FAR, times=4) == state
@@ -177,7 +183,10 @@ def test_id_that_returns_elsewhere_after_a_silence_ends_the_hold(memory, track, 
 
 def test_somebody_who_walks_off_from_beside_the_view_holds_no_robot(memory):
     assert memory.drive_past(PERSON, "robot").state == HELD
-    assert memory.hear("robot", thing(1, X + 1, Y, vx=1), covers=east_of(0.5), times=4) == DOUBTED
+    assert (
+        memory.hear("robot", thing(1, X + 1, Y, vx=1), covers=east_of(0.5), times=4)
+        == POSSIBLY_OCCUPIED
+    )
 
 
 def test_robot_is_believed_when_its_pose_returns_elsewhere(memory):
@@ -186,20 +195,20 @@ def test_robot_is_believed_when_its_pose_returns_elsewhere(memory):
     assert memory.hear(f"r2/{POSE_REPORT}", FAR, times=4, covers=None) == GONE
 
 
-def test_doubt_outlasts_a_restart_and_is_not_stored_again_and_again(memory):
+def test_possible_occupancy_outlasts_a_restart_and_is_not_stored_again_and_again(memory):
     memory.hear("camera", PERSON, times=4)
     memory.hear("camera", FAR, times=4)
     assert _are_alike(memory.nearby(), memory.nearby())
     restarted = Memory(MISS_NS, AGE_NS)
     restarted.restore(memory.nearby(), restarted.now_ns)
-    assert restarted.hear("camera", FAR, times=4) == DOUBTED
+    assert restarted.hear("camera", FAR, times=4) == POSSIBLY_OCCUPIED
 
 
 @pytest.mark.parametrize(
     ("name", "track"),
     [("camera", WALKER), ("camera", replace(PERSON, kind="dust")), (f"r2/{POSE_REPORT}", PERSON)],
 )
-def test_jump_leaves_no_doubt_for_a_walker_an_unread_kind_or_a_pose(memory, name, track):
+def test_jump_leaves_no_place_occupied_for_a_walker_an_unread_kind_or_a_pose(memory, name, track):
     memory.hear(name, track, times=4)
     assert memory.hear(name, replace(track, position=FAR.position)) == GONE
 
@@ -210,9 +219,9 @@ def test_pose_is_no_guess_and_leaves_no_further_place(memory):
     assert further_places(memory) == []
 
 
-def test_jump_under_a_new_id_leaves_a_doubt_and_no_second_object(memory):
+def test_jump_under_a_new_id_leaves_a_possibly_occupied_place_and_no_second_object(memory):
     memory.hear("camera", PERSON, times=4)
-    assert memory.hear("camera", thing(2, X, Y + 0.4)) == DOUBTED
+    assert memory.hear("camera", thing(2, X, Y + 0.4)) == POSSIBLY_OCCUPIED
 
 
 def test_trackers_are_believed_without_reach():

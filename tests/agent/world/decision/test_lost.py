@@ -7,11 +7,11 @@ from flockmq_agent.contract.payloads.floor import Coverage, Unplaced
 from flockmq_agent.world.decision.lost import LOST_MAX, MISS_NS, Remembered
 from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.decision.memories import (
-    DOUBTED,
     GONE,
     HELD,
     NOMINAL,
     PERSON,
+    POSSIBLY_OCCUPIED,
     WALKER,
     Memory,
     X,
@@ -63,7 +63,7 @@ def test_place_must_look_empty_for_a_second_and_three_reports_in_a_row(step_ms, 
         ("b", False, 4, {"covers": None}, HELD), ("b", False, 4, {"covers": replace(HALL, kinds=("pallet",))}, HELD),
         ("b", False, 4, {"covers": east_of(0.1)}, HELD), ("b", False, 4, {"delay_ms": 9_000}, HELD),
         ("r2", False, 4, {"covers": NOMINAL}, HELD), ("r2", True, 1, {"covers": NOMINAL}, GONE),
-        ("r2", False, 4, {}, DOUBTED), ("robot", False, 4, {"covers": NOMINAL}, DOUBTED),
+        ("r2", False, 4, {}, POSSIBLY_OCCUPIED), ("robot", False, 4, {"covers": NOMINAL}, POSSIBLY_OCCUPIED),
         ("robot", True, 4, {"covers": NOMINAL}, HELD),
     ],
 )  # fmt: skip
@@ -88,18 +88,18 @@ def test_whoever_stood_is_remembered_at_any_distance_after_the_view_has_moved_on
     memory.hear("robot", covers=NOMINAL)
     assert memory.drive_past(PERSON).wait(3_600) == HELD
     assert (len(memory.failed()), len(memory.nearby())) == (0, is_near)
-    assert memory.hear("robot", times=12, covers=NOMINAL) == DOUBTED
-    assert (memory.wait(290), memory.wait(20)) == (DOUBTED, GONE)
+    assert memory.hear("robot", times=12, covers=NOMINAL) == POSSIBLY_OCCUPIED
+    assert (memory.wait(290), memory.wait(20)) == (POSSIBLY_OCCUPIED, GONE)
 
 
 def test_fixed_camera_that_has_overlooked_somebody_only_ends_the_hold():
     memory = Memory()
     memory.hear("b")
-    assert memory.drive_past(PERSON).hear("b", times=20) == DOUBTED
+    assert memory.drive_past(PERSON).hear("b", times=20) == POSSIBLY_OCCUPIED
     assert memory.hear("r2", times=12) == GONE
 
 
-@pytest.mark.parametrize(("miss_ns", "later"), [(0, GONE), (MISS_NS, DOUBTED)])
+@pytest.mark.parametrize(("miss_ns", "later"), [(0, GONE), (MISS_NS, POSSIBLY_OCCUPIED)])
 def test_walker_who_has_left_the_view_holds_no_robot_for_ever(miss_ns, later):
     memory = Memory(miss_ns).drive_past(WALKER)
     assert memory.by_frame()["hall"].held[0][1].places(memory.now_ns) == [(X, Y)]
@@ -131,17 +131,20 @@ def test_robot_that_returns_and_looks_elsewhere_has_not_failed(name, fields, sta
 
 
 @pytest.mark.parametrize("track", [PERSON, WALKER])
-def test_place_of_somebody_who_vanishes_in_plain_view_is_doubted_for_a_run_of_misses(track):
+def test_place_of_somebody_who_vanishes_in_plain_view_stays_occupied_for_a_run_of_misses(track):
     memory = Memory(MISS_NS)
     memory.hear("camera", track, times=4)
     for age_ms in range(100, 1_200, 100):
         memory.hear("camera", replace(track, state="hidden", age_ms=age_ms, detected_at=(X, Y)))
-    assert memory.state == DOUBTED
-    assert (memory.hear("camera", times=65), memory.hear("camera", times=5)) == (DOUBTED, GONE)
+    assert memory.state == POSSIBLY_OCCUPIED
+    assert (memory.hear("camera", times=65), memory.hear("camera", times=5)) == (
+        POSSIBLY_OCCUPIED,
+        GONE,
+    )
 
 
 @pytest.mark.parametrize(("detections", "age_ms"), [(2, 100), (4, 0)], ids=["glimpse", "merged"])
-def test_track_that_was_no_missed_person_leaves_no_doubt(detections, age_ms):
+def test_track_that_was_no_missed_person_leaves_no_place_occupied(detections, age_ms):
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=detections)
     memory.hear("camera", replace(PERSON, age_ms=age_ms))
@@ -331,7 +334,7 @@ def test_detection_without_a_place_keeps_an_object_only_while_it_is_reported():
 
 def test_fixed_scanner_that_never_had_the_object_only_ends_the_hold():
     memory = Memory().drive_past(PERSON)
-    assert memory.hear("radar", times=20, covers=NOMINAL) == DOUBTED
+    assert memory.hear("radar", times=20, covers=NOMINAL) == POSSIBLY_OCCUPIED
 
 
 @pytest.mark.parametrize("name", ["camera", "camera/door"])
@@ -346,7 +349,7 @@ def test_observer_has_not_failed_because_somebody_has_vanished_in_its_view():
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=4)
     memory.hear("camera", replace(PERSON, age_ms=100))
-    assert (memory.hear("camera", times=12), memory.failed()) == (DOUBTED, [])
+    assert (memory.hear("camera", times=12), memory.failed()) == (POSSIBLY_OCCUPIED, [])
 
 
 def test_object_that_is_lost_after_another_is_released_like_it():
@@ -371,7 +374,7 @@ def test_missed_person_is_held_for_as_long_as_a_scan_is_evidence():
     memory.hear("camera", PERSON, times=4)
     for age_ms in range(100, 1_200, 100):
         memory.hear("camera", replace(PERSON, state="hidden", age_ms=age_ms))
-    assert (memory.hear("camera", times=3), memory.hear("camera")) == (HELD, DOUBTED)
+    assert (memory.hear("camera", times=3), memory.hear("camera")) == (HELD, POSSIBLY_OCCUPIED)
 
 
 def lost_before_two_witnesses():

@@ -56,4 +56,4 @@ def test_superseded_counts_displace_no_stored_order(tmp_path, monkeypatch, name)
         state = boot(name, store)._state
     bodies = b"".join(stored.body for stored in state.log.all())
     assert [order for order in ORDERS if order in bodies] == ORDERS
-    assert state.log.floors["origin", 5] == START
+    assert state.log.low_water_marks["origin", 5] == START

@@ -13,7 +13,7 @@ from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.cli.commands.doctor.own_sensors import check_own_sensors
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
-from flockmq_agent.core.config.tables.commands import curve_doubt
+from flockmq_agent.core.config.tables.commands import curve_warning
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.hall_checks import outside_problems
 from flockmq_agent.inference.local import field_inputs
@@ -78,8 +78,8 @@ def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Ite
             "and can hit a robot whose pose is missing",
             "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
         )
-    if doubt := curve_doubt(command):
-        why, _, do = doubt.partition("; ")
+    if warning := curve_warning(command):
+        why, _, do = warning.partition("; ")
         yield Finding("warn", f"{name}: {why}", do)
     is_low = command.min is not None and fallback < command.min
     is_high = command.max is not None and fallback > command.max

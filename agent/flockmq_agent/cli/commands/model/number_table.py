@@ -145,7 +145,7 @@ def _is_index_column(cells: Sequence[str]) -> bool:
 
 
 def _is_like_a_number(cell: str, notation: TableNotation) -> bool:
-    return notation.number(cell) is not None or bool(notation.doubt(cell))
+    return notation.number(cell) is not None or bool(notation.ambiguity(cell))
 
 
 def _first_non_number(cells: Sequence[str], notation: TableNotation) -> str | None:
@@ -154,7 +154,7 @@ def _first_non_number(cells: Sequence[str], notation: TableNotation) -> str | No
 
 
 def _problem(cell: str, notation: TableNotation) -> str:
-    doubt = notation.doubt(cell)
-    if doubt:
-        return f" has {cell}, which {doubt}; save the table without marks between thousands"
+    ambiguity = notation.ambiguity(cell)
+    if ambiguity:
+        return f" has {cell}, which {ambiguity}; save the table without marks between thousands"
     return f" has {cell[:CELL_CHARACTERS]!r}, which is no number"

@@ -32,7 +32,7 @@ __all__ = [
     "PauseStateConfig",
     "WatchedConfig",
     "commands_problem",
-    "curve_doubt",
+    "curve_warning",
     "fill_payload",
 ]
 
@@ -203,7 +203,7 @@ def fill_payload(template: str, counter: int, timestamp: str) -> str:
     return template.replace("{counter}", str(counter)).replace("{timestamp}", timestamp)
 
 
-def curve_doubt(command: ModelCommandConfig) -> str:
+def curve_warning(command: ModelCommandConfig) -> str:
     """Return why a curve over a distance does not begin with its safest value, and the remedy; empty if it does."""
     curves = {
         "the curve": command.takes_distance and command.curve,

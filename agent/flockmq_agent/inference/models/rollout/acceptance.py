@@ -303,8 +303,8 @@ class ManifestValidator:
         try:
             was_accepted = self._documents.was_accepted(self._model, document, self._gives_way)
         except SupersededError as error:
-            floor = self._history.floor(self._model)
-            other = None if floor is None else self._find_stored(floor.sha256)
+            highest = self._history.highest_counter(self._model)
+            other = None if highest is None else self._find_stored(highest.sha256)
             if error.winner:
                 raise CounterConflictError(published, other) from None
             raise ManifestRefusedError(error.reason, error.detail, published, other) from None

@@ -42,7 +42,7 @@ class OtherAnswer(NamedTuple):
     """The position of the best class among the own model's; None if that lacks the class, or may lack it."""
 
 
-class _Doubt(NamedTuple):
+class _Caveat(NamedTuple):
     """Why a model's answer may not mean what the own model's would; empty if it does."""
 
     why: str = ""
@@ -71,7 +71,7 @@ class Consultant:
         self._runner = runner
         self._selector = selector
         self._interfaces = interfaces
-        self._doubts: dict[str, _Doubt] = {}
+        self._caveats: dict[str, _Caveat] = {}
         """By model, about its last answer."""
 
     async def ask_teacher(self, query: OffloadQuery, name: str) -> OtherAnswer:
@@ -99,7 +99,7 @@ class Consultant:
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield the models whose last answer may have been misread."""
-        for name, (why, remedy, level) in self._doubts.items():
+        for name, (why, remedy, level) in self._caveats.items():
             if why:
                 what = f"the answers of {name} may be misread"
                 yield ProblemFinding("model", what, why, remedy, level, about=f"{name}/package")
@@ -117,9 +117,9 @@ class Consultant:
     ) -> OtherAnswer:
         own, other, output = ModelInterface.of(query.manifest), question.asked, answered.values()
         assert other is not None, "it has answered"
-        self._doubts[name] = _doubt_about(name, other, output, query)
+        self._caveats[name] = _caveat_about(name, other, output, query)
         if question.role == "teacher" and is_renamed_teacher(own, other):
-            self._doubts[name] = _Doubt(
+            self._caveats[name] = _Caveat(
                 "it has no class name in common with this device's model, so its classes are taken to be the same in "
                 "that order, and no answer is kept for a refit",
                 f"if they are the same, pack {name} with the --labels of {query.manifest.name}, and publish it",
@@ -138,20 +138,20 @@ class Consultant:
         return OtherAnswer(result, scores.best)
 
 
-def _doubt_about(
+def _caveat_about(
     name: str, other: ModelInterface, output: FloatArray, query: OffloadQuery
-) -> _Doubt:
+) -> _Caveat:
     """Return what the two packages leave in doubt about an answer."""
     own = ModelInterface.of(query.manifest)
     if assumption := describe_assumption(own, other, is_picture=query.picture is not None):
-        return _Doubt(assumption, f"pack {name} with that, and publish it")
+        return _Caveat(assumption, f"pack {name} with that, and publish it")
     if own.classes is not None:
         # A rule's limit, such as `above = 0.5`, and the mean of several experts need one kind of scores.
         ours = kind_of_scores(np.array(query.manifest.sample.expected, np.float32), own.output)
         theirs = kind_of_scores(output, other.output)
         if ours and theirs and ours != theirs:
-            return _Doubt(
+            return _Caveat(
                 f"it gives {theirs}, and this device's model {ours}",
                 f"pack {name if theirs == 'logits' else query.manifest.name} with --softmax, and publish it",
             )
-    return _Doubt()
+    return _Caveat()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.other_models.consultant import Consultant
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["StudentFirstPlan", "UncertaintySampler", "margin_doubt"]
+__all__ = ["StudentFirstPlan", "UncertaintySampler", "margin_uncertainty"]
 
 logger = get_logger(__name__)
 
@@ -31,7 +31,7 @@ HISTORY_MAX: Final = 256
 """Number of recent answers against which a new answer's uncertainty is ranked: a few minutes at one per second."""
 
 
-def margin_doubt(output: FloatArray) -> float:
+def margin_uncertainty(output: FloatArray) -> float:
     """Return a classifier's uncertainty from 0 to 1: one minus the margin between its two best classes."""
     values = np.sort(output.ravel())
     return 1.0 - float(values[-1] - values[-2]) if len(values) > 1 else 0.0
@@ -51,14 +51,14 @@ class UncertaintySampler:
         self._tokens = 1.0
         """Limits the selections by answers, not by time: each answer adds `share`, and each selection costs 1."""
 
-    def picks(self, doubt: float) -> bool:
+    def picks(self, uncertainty: float) -> bool:
         """Record an answer's uncertainty, and return whether the answer is selected."""
-        self._recent.append(doubt)
-        bisect.insort(self._sorted, doubt)
+        self._recent.append(uncertainty)
+        bisect.insort(self._sorted, uncertainty)
         if len(self._recent) > HISTORY_MAX:
             del self._sorted[bisect.bisect_left(self._sorted, self._recent.popleft())]
         self._tokens = min(self._tokens + self._share, max(1.0, HISTORY_MAX * self._share / 4))
-        rank = bisect.bisect_left(self._sorted, doubt) + 1
+        rank = bisect.bisect_left(self._sorted, uncertainty) + 1
         if self._tokens < 1 or rank <= (1 - self._share) * len(self._sorted):
             return False
         self._tokens -= 1
@@ -83,14 +83,14 @@ class StudentFirstPlan(OffloadPlan):
         consultant: Consultant,
         teacher: str,
         share: float,
-        doubt: Callable[[FloatArray], float],
+        uncertainty: Callable[[FloatArray], float],
         on_answer: Callable[[TeacherAnswer], None] = lambda _: None,
     ) -> None:
         self._device = device
         self._consultant = consultant
         self._teacher = teacher
         self._sampler = UncertaintySampler(share)
-        self._doubt = doubt
+        self._uncertainty = uncertainty
         self._on_answer = on_answer
 
     async def answer(self, query: OffloadQuery) -> InferenceResult:
@@ -115,9 +115,9 @@ class StudentFirstPlan(OffloadPlan):
     def _is_unsure(self, output: FloatArray) -> bool:
         """Return whether the teacher should be asked."""
         try:
-            doubt = float(self._doubt(output))
+            uncertainty = float(self._uncertainty(output))
         except Exception:
             # The user's features may raise anything; the student's answer is still valid.
             logger.exception("%s: the doubt method of the features has failed", self._device)
             return False
-        return math.isfinite(doubt) and self._sampler.picks(doubt)
+        return math.isfinite(uncertainty) and self._sampler.picks(uncertainty)

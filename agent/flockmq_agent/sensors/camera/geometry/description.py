@@ -8,7 +8,7 @@ import numpy as np
 
 from flockmq_agent.sensors.camera.geometry.fitting import fit_camera
 from flockmq_agent.sensors.camera.geometry.ground import floor_grid
-from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt, misfits_m
+from flockmq_agent.sensors.camera.geometry.point_checks import calibration_warning, misfits_m
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import Intrinsics
@@ -30,6 +30,6 @@ def described(pairs: Pairs, lens: Intrinsics | None, aspect: float | None) -> di
         sentences.append(f"The camera is at x = {x:z.1f}, y = {y:z.1f}, and {height:.1f} m high.")
     if len(pairs) < 6 and lens is None:
         sentences.append("So few points can hide a mistake; give six or more.")
-    if doubt := calibration_doubt(pairs, lens, camera):
-        sentences.append(f"The floor {doubt}.")
+    if warning := calibration_warning(pairs, lens, camera):
+        sentences.append(f"The floor {warning}.")
     return {"grid": floor_grid(camera, points[:, 2:]), "fit": " ".join(sentences)}

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
     from flockmq_agent.sensors.camera.geometry.fitting import Pairs
 
-__all__ = ["calibration_doubt", "calibration_flaw", "contradiction", "fatal_flaw", "misfits_m"]
+__all__ = ["calibration_flaw", "calibration_warning", "contradiction", "fatal_flaw", "misfits_m"]
 
 PAIRS_MAX: Final = 32
 """Maximum point pairs. More than a dozen add little."""
@@ -115,7 +115,7 @@ def contradiction(pairs: Pairs, lens: Intrinsics | None) -> str:
     return ""
 
 
-def calibration_doubt(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -> str:
+def calibration_warning(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -> str:
     """Return what is questionable about pairs that do not contradict each other."""
     points = np.array(pairs, np.float64)
     if is_mirrored(points, lens):

@@ -50,7 +50,7 @@ WEAK_OVERLAP_MIN: Final = 0.5
 """Minimum overlap of a weak detection with the predicted box, as in ByteTrack."""
 UNMATCHED_COST: Final = 30.0
 """The cost of a detection that continues no track: that of a box which is five to six deviations off."""
-DOUBT_COST: Final = 4.0
+MISMATCH_COST: Final = 4.0
 """Added for a track that is unconfirmed, and for one of another kind: as much as two deviations. An estimate."""
 VOTE_DECAY: Final = 0.9
 """The factor by which the votes for a kind decay at each further detection, so that about the last ten decide."""
@@ -198,8 +198,8 @@ def _match(
     options: list[list[tuple[float, int]]] = [[] for _ in detections]
     for row, column in np.argwhere(gate(detections, tracks)).tolist():
         detection, track = detections[row], tracks[column]
-        doubts = (not track.confirmed) + (track.kind != detection.kind)
-        options[row].append((track.motion.cost(detection.box) + DOUBT_COST * doubts, column))
+        mismatches = (not track.confirmed) + (track.kind != detection.kind)
+        options[row].append((track.motion.cost(detection.box) + MISMATCH_COST * mismatches, column))
     return {row: tracks[column] for row, column in assign(options, UNMATCHED_COST).items()}
 
 

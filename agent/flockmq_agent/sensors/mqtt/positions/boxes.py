@@ -52,8 +52,8 @@ class BoxPlacer:
         check_geometry(options)
         self._floor = FloorView(options, self._pixels[0] / self._pixels[1])
         self.view = self._floor.scan((), (), ())._replace(moves_with_device=False)
-        if self._floor.doubt:
-            logger.warning("floor of camera in [sensor.scan] %s", self._floor.doubt)
+        if self._floor.warning:
+            logger.warning("floor of camera in [sensor.scan] %s", self._floor.warning)
 
     def placed(self, entry: dict[str, Any]) -> dict[str, Any] | None:
         """Return a sighting with the places of its box; None if that is not on the floor. Raises PlacementError."""

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
-from flockmq_agent.sensors.floor.doubts import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.former_keys import former_stamps
 from flockmq_agent.sensors.floor.position_keys import (
     SIGHTING_AGE_KEYS,
@@ -27,6 +26,7 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_text,
 )
 from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
 from flockmq_agent.sensors.floor.sightings import kind_of
 from flockmq_agent.sensors.mqtt.positions.expression import decoded

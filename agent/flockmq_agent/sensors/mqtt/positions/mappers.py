@@ -6,9 +6,9 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.sensors.floor.doubts import UNREADABLE
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.sensors.floor.scan_faults import UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
 from flockmq_agent.sensors.mqtt.positions.expression import DeclaredError, decoded
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS

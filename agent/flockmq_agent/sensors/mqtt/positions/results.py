@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
-from flockmq_agent.sensors.floor.doubts import Doubts
 from flockmq_agent.sensors.floor.former_keys import (
     ambiguous_in_pose,
     former_frame,
@@ -16,6 +15,7 @@ from flockmq_agent.sensors.floor.former_keys import (
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError, read_frame
+from flockmq_agent.sensors.floor.scan_faults import ScanFaults
 from flockmq_agent.sensors.floor.scan_placer import EXTENT_M_MAX
 from flockmq_agent.sensors.floor.scans import scan_of
 from flockmq_agent.sensors.floor.sightings import kind_of
@@ -99,16 +99,16 @@ class ResultReader:
         if not isinstance(scan.get("objects"), list):
             raise PlacementError(f"jq gives {result!r:.40}; give a list of sightings")
         problems: list[str] = []
-        entries, sightings, doubts = [], [], Doubts(lambda _, why: problems.append(why))
+        entries, sightings, faults = [], [], ScanFaults(lambda _, why: problems.append(why))
         for entry in scan["objects"]:
             try:
-                entries += self._prepared(entry, doubts)
+                entries += self._prepared(entry, faults)
             except PlacementError as error:
-                doubts.unplace(kind_of(entry), error)
+                faults.unplace(kind_of(entry), error)
         # With `frames`, a result that names no frame must not pass as one in the floor's.
         config = FloorConfig(frame="" if self._frames else self.frame, extent_m=EXTENT_M_MAX)
         observation = scan_of(
-            scan | {"objects": entries}, at_ns, config, doubts, self._poses, repetitions
+            scan | {"objects": entries}, at_ns, config, faults, self._poses, repetitions
         )
         others = {
             (each["x"], each["y"]): each["other_m"]
@@ -120,18 +120,18 @@ class ResultReader:
             try:
                 sightings.append(self._moved(sighting._replace(other_m=other_m)))
             except PlacementError as error:
-                doubts.unplace(sighting.kind, error)
+                faults.unplace(sighting.kind, error)
         stated = observation.floor or FloorScan()
-        view = doubts.optional(self._view_of, stated) or FloorScan()
-        floor = doubts.added_to(view._replace(unplaced=(), ambiguous=stated.ambiguous))
+        view = faults.optional(self._view_of, stated) or FloorScan()
+        floor = faults.added_to(view._replace(unplaced=(), ambiguous=stated.ambiguous))
         return observation._replace(sightings=tuple(sightings), floor=floor), "".join(problems[:1])
 
-    def _prepared(self, entry: object, doubts: Doubts) -> list[object]:
+    def _prepared(self, entry: object, faults: ScanFaults) -> list[object]:
         """Return an entry with the position of its box, or nothing if the box is beyond the floor."""
         if not isinstance(entry, dict):
             return [entry]
         if isinstance(entry.get("id"), int | float) and abs(entry["id"]) >= EXACT_MAX:
-            doubts.doubt("jq has rounded a long id; convert it with tostring")
+            faults.end_coverage("jq has rounded a long id; convert it with tostring")
             entry = entry | {"id": None}
         if (named := former_frame(entry, self._frames)) and not read_frame(entry, "sighting"):
             entry = entry | {"frame": named}

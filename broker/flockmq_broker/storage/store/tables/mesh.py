@@ -97,7 +97,7 @@ def unstored_incarnation(restored: RestoredState) -> int:
     return restored.previous + 1 + secrets.randbelow(INCARNATION_STEP // 2)
 
 
-def _graves_since(numbers: Mapping[str, int], retained: Mapping[str, RetainedEntry]) -> int:
+def _tombstones_since(numbers: Mapping[str, int], retained: Mapping[str, RetainedEntry]) -> int:
     """Return the stamp before which this disk may have forgotten deletions.
 
     Unless that is stored, an earlier release has used the disk, and may have dropped tombstones until its last run. A
@@ -215,7 +215,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             linked=numbers.get("linked", previous) if is_provisional else previous,
             clock_bound=numbers.get("clock_bound", 0),
             known_since=numbers.get("known_since"),
-            graves_since=_graves_since(numbers, retained),
+            tombstones_since=_tombstones_since(numbers, retained),
             clock_run=(
                 ClockOffset(numbers["clock_offset_ms"], numbers["clock_since"])
                 if {"clock_since", "clock_offset_ms"} <= numbers.keys()

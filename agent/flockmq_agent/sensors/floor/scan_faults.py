@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import FloorScan
 
-__all__ = ["ANY_KIND", "UNREADABLE", "Doubts", "RecentUnplaced"]
+__all__ = ["ANY_KIND", "UNREADABLE", "RecentUnplaced", "ScanFaults"]
 
 ANY_KIND: Final = ""
 """The kind of a detection of which even that is unknown."""
@@ -30,7 +30,7 @@ _Arguments = TypeVarTuple("_Arguments")
 _Value = TypeVar("_Value")
 
 
-class Doubts:
+class ScanFaults:
     """Collects what is wrong with one scan.
 
     Args:
@@ -42,7 +42,7 @@ class Doubts:
         self._is_whole = True
         self._unplaced: list[str] = []
 
-    def doubt(self, reason: object, what: str = "coverage") -> None:
+    def end_coverage(self, reason: object, what: str = "coverage") -> None:
         """End the scan's coverage."""
         self._is_whole = False
         self._reject(what, str(reason))
@@ -52,7 +52,7 @@ class Doubts:
         try:
             return read(*given)
         except PlacementError as error:
-            self.doubt(error)
+            self.end_coverage(error)
             return None
 
     def unplace(self, kind: object, reason: object = None) -> None:

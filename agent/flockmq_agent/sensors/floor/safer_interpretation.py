@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Pose, TrackReport
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, Sighting
 
-__all__ = ["SaferReading", "remedy_for"]
+__all__ = ["SaferInterpretation", "remedy_for"]
 
 
-class SaferReading(NamedTuple):
+class SaferInterpretation(NamedTuple):
     """The ambiguous keys of one scan that count."""
 
     read: tuple[AmbiguousKey, ...] = ()
@@ -35,7 +35,7 @@ class SaferReading(NamedTuple):
     @classmethod
     def of(
         cls, keys: Iterable[AmbiguousKey], choices: Mapping[str, str], frames: Container[str]
-    ) -> SaferReading:
+    ) -> SaferInterpretation:
         """Sort keys by the `ambiguous_keys` of a device. A frame other than the usable `frames` is a flaw."""
         checked = [
             each._replace(frame="", is_flaw=True)

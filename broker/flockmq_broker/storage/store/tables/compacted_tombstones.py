@@ -1,44 +1,57 @@
-"""Stores the graves of retained values (`mesh/retained/graves.py`). Releases up to 0.7.0 ignore this table.
+"""Stores compacted tombstones (`mesh/retained/compacted_tombstones.py`), and the values that may have lost theirs.
 
-The table `returned` has the values whose graves may be missing (`mesh/retained/returned_values.py`). Releases up to
-0.8.0 ignore it.
+The table `graves` keeps its released name. It has one row for each bucket of compacted tombstones. Releases up to 0.7.0
+ignore it.
+
+The table `returned` has the old values whose deletion may have been forgotten (`mesh/retained/returned_values.py`).
+Releases up to 0.8.0 ignore it.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.retained.graves import GRAVE_BYTES, bucket_of, with_grave
+from flockmq_broker.mesh.retained.compacted_tombstones import (
+    TOMBSTONE_BYTES,
+    bucket_of,
+    with_tombstone,
+)
 from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Iterable
 
-    from flockmq_broker.mesh.retained.graves import Grave
+    from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
 
-__all__ = ["GRAVES_SCHEMA", "load_graves", "load_returned", "write_graves", "write_returned"]
+__all__ = [
+    "COMPACTED_SCHEMA",
+    "load_compacted",
+    "load_returned",
+    "write_compacted",
+    "write_returned",
+]
 
-GRAVES_SCHEMA: Final = """
+COMPACTED_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS graves (number INTEGER PRIMARY KEY, bucket BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS returned (
     topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, arrived INTEGER NOT NULL) WITHOUT ROWID;
 """
 
 
-def load_graves(database: sqlite3.Connection) -> dict[int, bytes]:
+def load_compacted(database: sqlite3.Connection) -> dict[int, bytes]:
     """Return all buckets by number."""
     return _intact(database.execute("SELECT number, bucket FROM graves"))
 
 
-def write_graves(database: sqlite3.Connection, graves: list[Grave]) -> None:
-    """Merge graves into their buckets."""
-    numbers = str(sorted({bucket_of(key) for _, key, _ in graves}))
+def write_compacted(database: sqlite3.Connection, tombstones: list[CompactedTombstone]) -> None:
+    """Merge compacted tombstones into their buckets."""
+    numbers = str(sorted({bucket_of(key) for _, key, _ in tombstones}))
     query = "SELECT number, bucket FROM graves WHERE number IN (SELECT value FROM json_each(?))"
     buckets = _intact(database.execute(query, (numbers,)))
-    for grave in graves:
-        number = bucket_of(grave[1])
-        buckets[number] = with_grave(buckets.get(number, b""), grave)
+    for tombstone in tombstones:
+        number = bucket_of(tombstone[1])
+        buckets[number] = with_tombstone(buckets.get(number, b""), tombstone)
     insert_rows(database, "INSERT OR REPLACE INTO graves VALUES (?, ?)", list(buckets.items()))
 
 
@@ -56,9 +69,9 @@ def write_returned(database: sqlite3.Connection, returned: dict[str, tuple[int, 
 
 
 def _intact(rows: Iterable[tuple[int, object]]) -> dict[int, bytes]:
-    """Leave out damaged buckets. Neighbours send their graves again."""
+    """Leave out damaged buckets. Neighbours send those tombstones again."""
     return {
         number: bucket
         for number, bucket in rows
-        if isinstance(bucket, bytes) and not len(bucket) % GRAVE_BYTES
+        if isinstance(bucket, bytes) and not len(bucket) % TOMBSTONE_BYTES
     }

@@ -14,26 +14,29 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import (
-    GRAVES_PAUSE_MAX_MS,
-    GRAVES_PAUSE_MS,
     MS,
     RANGES_MAX,
     RECONCILE_DUE_MAX,
+    TOMBSTONES_PAUSE_MAX_MS,
+    TOMBSTONES_PAUSE_MS,
 )
-from flockmq_broker.mesh.wire.control import EntryRequest, Graves
+from flockmq_broker.mesh.wire.control import EntryRequest, Tombstones
 
 if TYPE_CHECKING:
     from collections.abc import Sized
 
-    from flockmq_broker.mesh.retained.graves import Grave, Graveyard
+    from flockmq_broker.mesh.retained.compacted_tombstones import (
+        CompactedTombstone,
+        CompactedTombstones,
+    )
 
-__all__ = ["GraveExchange"]
+__all__ = ["TombstoneExchange"]
 
 _BUCKETS_AT_ONCE: Final = 32
 """Buckets that are searched for one record: about 3 ms if they are full."""
 
 
-class GraveExchange:
+class TombstoneExchange:
     """Queues graves for one neighbour, and decides when to fetch the neighbour's."""
 
     __slots__ = (
@@ -53,7 +56,7 @@ class GraveExchange:
         """The fingerprint of the neighbour's graves; None before its first digest, and if it keeps no graves."""
         self._is_steady = False
         self._fetch_after_ns = now_ns
-        self._pause_ms = GRAVES_PAUSE_MS
+        self._pause_ms = TOMBSTONES_PAUSE_MS
         self._answers: dict[int, None] = {}
         """The topic hashes of deleted values that the neighbour has offered."""
         self._answered: set[int] = set()
@@ -75,22 +78,22 @@ class GraveExchange:
         self._fingerprint = fingerprint
         self._answered.clear()
 
-    def start_fetch_if_due(self, graves: Graveyard, now_ns: int) -> bool:
+    def start_fetch_if_due(self, compacted: CompactedTombstones, now_ns: int) -> bool:
         """Return whether to request the neighbour's graves. Pauses double while the graves keep differing."""
-        if self._fingerprint in (None, 0, graves.fingerprint):
-            self._pause_ms, self._fetch_after_ns = GRAVES_PAUSE_MS, now_ns
+        if self._fingerprint in (None, 0, compacted.fingerprint):
+            self._pause_ms, self._fetch_after_ns = TOMBSTONES_PAUSE_MS, now_ns
             return False
         if not self._is_steady or now_ns < self._fetch_after_ns:
             return False
         self._fetch_after_ns = now_ns + self._pause_ms * MS
-        self._pause_ms = min(2 * self._pause_ms, GRAVES_PAUSE_MAX_MS)
+        self._pause_ms = min(2 * self._pause_ms, TOMBSTONES_PAUSE_MAX_MS)
         return True
 
-    def on_request(self, graves: Graveyard, sums: dict[int, int]) -> None:
+    def on_request(self, compacted: CompactedTombstones, sums: dict[int, int]) -> None:
         """Queue the graves of the days whose sums differ from the neighbour's, unless an answer is under way."""
         if not self._buckets:
-            self._days = {day for day, total in graves.sums.items() if total != sums.get(day, 0)}
-            self._buckets.extend(graves.numbers() if self._days else ())
+            self._days = {day for day, total in compacted.sums.items() if total != sums.get(day, 0)}
+            self._buckets.extend(compacted.numbers() if self._days else ())
 
     def answer(self, key: int) -> None:
         """Queue the grave of a value that the neighbour has offered."""
@@ -99,15 +102,19 @@ class GraveExchange:
             self._answered.add(key)
             self._answers[key] = None
 
-    def next_record(self, graves: Graveyard, floor: int) -> Graves | EntryRequest:
+    def next_record(
+        self, compacted: CompactedTombstones, horizon: int
+    ) -> Tombstones | EntryRequest:
         """Take a record from the queues. `floor` is the stamp below which tombstones have become graves."""
         keys = list(islice(self._answers, RANGES_MAX))
         for key in keys:
             del self._answers[key]
         if keys and not self.is_supported:
-            return EntryRequest(floor, keys, [])
-        rows: list[Grave] = [grave for key in keys if (grave := graves.get(key)) is not None]
+            return EntryRequest(horizon, keys, [])
+        rows: list[CompactedTombstone] = [
+            tombstone for key in keys if (tombstone := compacted.get(key)) is not None
+        ]
         for _ in range(_BUCKETS_AT_ONCE):
             if self._buckets and len(rows) < RANGES_MAX:
-                rows += graves.of_days(self._buckets.pop(), self._days)
-        return Graves(rows)
+                rows += compacted.of_days(self._buckets.pop(), self._days)
+        return Tombstones(rows)

@@ -9,7 +9,7 @@ it is full. Objects in a dictionary would take five times the memory. The store 
 with the same function.
 
 Two graves of a topic merge into the greater stamp and the greater rank, so devices that exchange their graves converge
-(`grave_exchange.py`). They compare them by the day of their stamps, because an absent device misses whole days.
+(`tombstone_exchange.py`). They compare them by the day of their stamps, because an absent device misses whole days.
 """
 
 from __future__ import annotations
@@ -19,59 +19,73 @@ from bisect import bisect_left
 from typing import Final
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.limits import CLOCK_MAX, GRAVE_BUCKETS, GRAVE_DAYS, GRAVES_PER_BUCKET
+from flockmq_broker.mesh.limits import (
+    CLOCK_MAX,
+    TOMBSTONE_BUCKETS,
+    TOMBSTONE_DAYS,
+    TOMBSTONES_PER_BUCKET,
+)
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX
 from flockmq_broker.mesh.wire.hashes import HASH_MASK
 
-__all__ = ["GRAVE_BYTES", "Grave", "Graveyard", "bucket_of", "is_valid_grave", "with_grave"]
+__all__ = [
+    "TOMBSTONE_BYTES",
+    "CompactedTombstone",
+    "CompactedTombstones",
+    "bucket_of",
+    "is_valid_tombstone",
+    "with_tombstone",
+]
 
-Grave = tuple[int, int, int]
+CompactedTombstone = tuple[int, int, int]
 """(clock, topic hash, rank)."""
 
 _ROW: Final = struct.Struct(">QQQ")
-GRAVE_BYTES: Final = 24
+TOMBSTONE_BYTES: Final = 24
 _KEY_AT: Final = 8
 _DAY: Final = (24 * 3600 * 1000) << LOGICAL_BITS
 _SUM_MASK: Final = (1 << 32) - 1
 
 
-def is_valid_grave(grave: Grave) -> bool:
+def is_valid_tombstone(tombstone: CompactedTombstone) -> bool:
     """Return whether the fields of another device's grave are within their limits."""
-    clock, key, rank = grave
+    clock, key, rank = tombstone
     return 0 < clock < CLOCK_MAX and 0 <= key <= HASH_MASK and 0 <= rank <= INTEGER_MAX
 
 
 def bucket_of(key: int) -> int:
     """Return the number of the bucket for a topic hash."""
-    return key % GRAVE_BUCKETS
+    return key % TOMBSTONE_BUCKETS
 
 
-def with_grave(bucket: bytes, grave: Grave) -> bytes:
+def with_tombstone(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
     """Return a bucket with a grave merged into it, and without the oldest grave if there is no room."""
-    clock, key, rank = grave
+    clock, key, rank = tombstone
     if (at := _offset_of(bucket, key)) >= 0:
         known_clock, _, known_rank = _ROW.unpack_from(bucket, at)
         clock, rank = max(clock, known_clock), max(rank, known_rank)
-        bucket = bucket[:at] + bucket[at + GRAVE_BYTES :]
-    row, offsets = _ROW.pack(clock, key, rank), range(0, len(bucket), GRAVE_BYTES)
-    at = GRAVE_BYTES * bisect_left(offsets, row, key=lambda each: bucket[each : each + GRAVE_BYTES])
-    return b"".join((bucket[:at], row, bucket[at:]))[-GRAVES_PER_BUCKET * GRAVE_BYTES :]
+        bucket = bucket[:at] + bucket[at + TOMBSTONE_BYTES :]
+    row, offsets = _ROW.pack(clock, key, rank), range(0, len(bucket), TOMBSTONE_BYTES)
+    at = TOMBSTONE_BYTES * bisect_left(
+        offsets, row, key=lambda each: bucket[each : each + TOMBSTONE_BYTES]
+    )
+    return b"".join((bucket[:at], row, bucket[at:]))[-TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES :]
 
 
 def _offset_of(bucket: bytes, key: int) -> int:
     """Return where a topic's grave begins in a bucket; negative if it has none."""
     wanted = key.to_bytes(8, "big")
     at = bucket.find(wanted)
-    while at >= 0 and at % GRAVE_BYTES != _KEY_AT:
+    while at >= 0 and at % TOMBSTONE_BYTES != _KEY_AT:
         at = bucket.find(wanted, at + 1)
     return at - _KEY_AT
 
 
 def _day_of(clock: int) -> int:
-    return clock // _DAY % GRAVE_DAYS
+    return clock // _DAY % TOMBSTONE_DAYS
 
 
-class Graveyard:
+class CompactedTombstones:
     """Holds the graves of one device.
 
     Args:
@@ -87,14 +101,14 @@ class Graveyard:
         self.fingerprint = 0
         """The sum of all graves' fields."""
         self.sums: dict[int, int] = {}
-        """The fingerprint of each day's graves, by the day modulo GRAVE_DAYS."""
-        self.unstored: list[Grave] = []
+        """The fingerprint of each day's graves, by the day modulo TOMBSTONE_DAYS."""
+        self.unstored: list[CompactedTombstone] = []
         """The graves that were added since the last commit."""
         for bucket in buckets.values():
-            for grave in _ROW.iter_unpack(bucket):
-                self._count(grave, 1)
+            for tombstone in _ROW.iter_unpack(bucket):
+                self._count(tombstone, 1)
 
-    def get(self, key: int) -> Grave | None:
+    def get(self, key: int) -> CompactedTombstone | None:
         """Return the grave of a topic hash, or None."""
         bucket = self._buckets.get(bucket_of(key), b"")
         at = _offset_of(bucket, key)
@@ -106,20 +120,20 @@ class Graveyard:
 
     def covers(self, key: int, rank: int, clock: int) -> bool:
         """Return whether a version of a topic was deleted."""
-        grave = self.get(key)
-        return grave is not None and clock <= grave[0] and rank <= grave[2]
+        tombstone = self.get(key)
+        return tombstone is not None and clock <= tombstone[0] and rank <= tombstone[2]
 
     def complete_since(self, key: int) -> int:
         """Return the stamp before which a topic's grave may have been dropped for lack of room; 0 if none was."""
         bucket = self._buckets.get(bucket_of(key), b"")
-        is_full = len(bucket) >= GRAVES_PER_BUCKET * GRAVE_BYTES
+        is_full = len(bucket) >= TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES
         return int(_ROW.unpack_from(bucket)[0]) if is_full else 0
 
-    def add(self, grave: Grave) -> None:
+    def add(self, tombstone: CompactedTombstone) -> None:
         """Remember a deletion."""
-        key = grave[1]
+        key = tombstone[1]
         before = self._buckets.get(bucket_of(key), b"")
-        after = with_grave(before, grave)
+        after = with_tombstone(before, tombstone)
         if after == before:
             return
         if len(after) == len(before):
@@ -127,20 +141,20 @@ class Graveyard:
             self._count(self.get(key) or _ROW.unpack_from(before), -1)
         self._buckets[bucket_of(key)] = after
         self._count(_ROW.unpack_from(after, _offset_of(after, key)), 1)
-        self.unstored.append(grave)
+        self.unstored.append(tombstone)
 
     def numbers(self) -> list[int]:
         """Return the numbers of the buckets that have graves."""
         return list(self._buckets)
 
-    def of_days(self, number: int, days: set[int]) -> list[Grave]:
+    def of_days(self, number: int, days: set[int]) -> list[CompactedTombstone]:
         """Return the graves in a bucket that belong to some of the days in `sums`."""
         return [
             each for each in _ROW.iter_unpack(self._buckets[number]) if _day_of(each[0]) in days
         ]
 
-    def _count(self, grave: Grave, sign: int) -> None:
-        clock, key, rank = grave
+    def _count(self, tombstone: CompactedTombstone, sign: int) -> None:
+        clock, key, rank = tombstone
         day, mark = _day_of(clock), sign * (clock + (clock >> 32) + key + rank)
         self.sums[day] = (self.sums.get(day, 0) + mark) & _SUM_MASK
         self.fingerprint = (self.fingerprint + mark) & _SUM_MASK
