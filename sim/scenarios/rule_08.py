@@ -14,7 +14,9 @@ from sim.faults.plants import PlantedBug
 if TYPE_CHECKING:
     from sim.scene import Scene
 
-RULE = "digests have the passed position and the floor; a gap is given up only after a while"
+RULE = (
+    "digests have the passed position and the low-water mark; a gap is given up only after a while"
+)
 BUG = PlantedBug(
     "a gap that no neighbour can fill is given up at once",
     "",

@@ -17,19 +17,19 @@ from sim.faults.plants import PlantedBug, planted
 if TYPE_CHECKING:
     from sim.scene import Scene
 
-RULE = "an old tombstone becomes a grave, which still deletes; a value without one stays"
+RULE = "an old tombstone is compacted, and still deletes; a value without one stays"
 
 FORGET_MS = 20_000
 """Tombstone lifetime in this scenario, instead of ten days."""
 STEP = 1_000 << LOGICAL_BITS
-"""Step of the tombstone floor in this scenario, instead of an hour."""
+"""Step of the tombstone horizon in this scenario, instead of an hour."""
 
 
 def _forgetful(_: Any) -> Any:
     return lambda _self, _tombstone: None
 
 
-BUG = PlantedBug("no graves are kept", "", CompactedTombstones, "add", _forgetful)
+BUG = PlantedBug("no compacted tombstones are kept", "", CompactedTombstones, "add", _forgetful)
 
 
 def run(scene: Scene) -> None:

@@ -52,7 +52,7 @@ class Departures:
         """Origins whose streams were passed without their stamps: on joining, or by an earlier release. Their bound is
         taken from this device's clock, at the next `choose`, when that clock has been set."""
         self._horizon = 0
-        """The floor of deletions at the last `choose`. It changes on the full hour."""
+        """The tombstone horizon at the last `choose`. It changes on the full hour."""
         self._forgotten = restored.forgotten or Forgotten(0, b"")
 
     def on_stream_started(self, origin: str) -> None:

@@ -270,7 +270,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
     0.6.0 ignore this field."""
     graves: list[CompactedTombstone] = []
-    """New graves; see `retained/compacted_tombstones.py`. Releases up to 0.7.0 ignore this and the next fields."""
+    """New compacted tombstones, under the name that journals store. Releases up to 0.7.0 ignore this and the next
+    fields."""
     is_linked: bool = False
     """Whether this start has got its first link; see `incarnations.py`. The store syncs such a commit at once."""
     forks: dict[Stream, StreamForks] = {}
@@ -409,7 +410,7 @@ class RestoredState:
     """How long the machine was suspended since the clock's offset was stored."""
     skips: list[Skip] = field(default_factory=list)
     compacted: dict[int, bytes] = field(default_factory=dict)
-    """The buckets of graves, by number. The mesh takes the dictionary over."""
+    """The buckets of compacted tombstones, by number. The mesh takes the dictionary over."""
     previous: int = 0
     """The last stored incarnation before this boot."""
     linked: int | None = None

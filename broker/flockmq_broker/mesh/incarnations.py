@@ -1,15 +1,19 @@
-"""Keeps a device whose disk was restored or replaced from reusing the positions of its lost starts.
+"""Keeps a device whose disk was restored or replaced from reusing stream positions that it has already used.
+
+Each start of a device has an incarnation number, which is part of every position. A *lost start* is one that the
+present disk has no record of. Devices that knew it would drop new bundles with lower positions as duplicates.
 
 A start cannot know whether its disk is the latest one, so it is *provisional* until its first link. The store remembers
-the last incarnation that has had a link. Nothing that was published since has left the device, however often it has
-restarted. So if the first neighbour knows a later incarnation, that was a lost start. The provisional bundles then move
-to an incarnation above it. Each stream continues where the lost start has left it, so that devices which were away
-still fetch that start's messages from the others.
+the last incarnation that has had a link. Nothing published since then has left the device, however often it restarted.
+So if the first neighbour knows a later incarnation, that was a lost start. The provisional bundles are then renumbered
+("moved") into an incarnation above it. Each stream continues from the lost start's last position, so that devices which
+were away still fetch that start's messages from the others.
 
-The first neighbour may have missed the lost starts. If another one knows a higher incarnation while history is still
-fetched, the same bundles move, and devices that have them recognise them (`spread/repeats.py`). Later, there may be
-more of them than other logs hold, so only those move that no neighbour has yet. The others are reported as
-*stranded*: devices that knew the lost start have taken them for old ones.
+The first neighbour may have missed the lost starts. If another neighbour knows a higher incarnation while this device
+is still fetching history, the same bundles are renumbered, and devices that already have them drop the duplicates
+(`spread/repeats.py`). After that time, there may be more bundles than other logs hold for that comparison, so only
+those that no neighbour has yet are renumbered. The others are counted as *stranded*: devices that knew the lost start
+have dropped them as old.
 """
 
 from __future__ import annotations

@@ -151,15 +151,15 @@ the bundle of a forgotten value is not delivered. An estimate, not measured."""
 WILLS_KNOWN_MAX: Final = 4_096
 """Non-retained wills remembered for deduplication: eight times the clients of a device. An estimate, not measured."""
 TOMBSTONE_MS: Final = 10 * 24 * 3600 * 1000
-"""How long a deletion stays in the retained map before it becomes a grave. All releases must agree on it."""
+"""How long a deletion stays in the retained map before it is compacted. All releases must agree on it."""
 TOMBSTONE_BUCKETS: Final = 1_024
-"""Buckets of graves. A search reads one, and a change writes one: 10 kB at most. Part of the stored format."""
+"""Buckets of compacted tombstones, part of the stored format. A search or change touches one: 10 kB at most."""
 TOMBSTONES_PER_BUCKET: Final = 432
-"""Graves in a bucket. A year of 1,000 deletions a day leaves 347 in each, with a standard deviation of 19."""
+"""Tombstones in a bucket. A year of 1,000 deletions a day leaves 347 in each, with a standard deviation of 19."""
 COMPACTED_TOMBSTONES_MAX: Final = TOMBSTONE_BUCKETS * TOMBSTONES_PER_BUCKET
 """Deleted topics that are remembered: fourteen months at 1,000 a day, in 10.6 MB."""
 TOMBSTONE_DAYS: Final = 512
-"""Days whose graves are compared separately. Earlier days share their sums."""
+"""Days whose compacted tombstones are compared separately. Earlier days share their sums."""
 
 # Retained values. The first six limits are checked where a message is published, and hold for the whole fleet.
 RETAINED_TOPICS_MAX: Final = 20_000
@@ -317,9 +317,9 @@ WORK_CERTIFICATE: Final = 1_000
 """Steps charged for a certificate, which takes two signature checks, 0.3 ms in all (measured). Allows 4,000 in a
 window."""
 WORK_TOMBSTONE_BUCKET: Final = 16
-"""Steps for searching a bucket of graves. A neighbour can request all graves three times as often as it should."""
+"""Steps for searching a bucket of compacted tombstones. That allows three times the expected rate of full requests."""
 WORK_TOMBSTONES_PER_STEP: Final = 8
-"""Received graves that count as one step, so that all graves and the largest map fit into one time window."""
+"""Received compacted tombstones per step, so that all of them and the largest map fit into one time window."""
 WORK_PROOF: Final = 3
 """Charged to RECONCILE_WORK_MAX for a retained value with its proof: allows the largest map in one window. Checking a
 signature takes 70 us; a neighbour can cause as many checks with bundles."""
@@ -432,9 +432,9 @@ RECONCILE_PAUSE_MS: Final = 500
 RECONCILE_PAUSE_MAX_MS: Final = 16_000
 """Longest time between two reconciliations. Two maps that cannot agree cost about 1 KB in this time."""
 TOMBSTONES_PAUSE_MS: Final = 2_000
-"""Time without arriving graves before more are requested, so that a new board fetches them from one neighbour only."""
+"""Wait after compacted tombstones arrive before requesting more, so a new board fetches from one neighbour only."""
 TOMBSTONES_PAUSE_MAX_MS: Final = 3_600_000
-"""Longest time between two requests for a neighbour's graves. Tombstones become graves once an hour."""
+"""Longest time between two requests for a neighbour's compacted tombstones. Compaction runs once an hour."""
 DIFFERENCE_LASTING_MS: Final = 30_000
 """How long a neighbour must lack a retained value before that is reported: about six reconciliations."""
 DIFFERENCES_MAX: Final = 1_024

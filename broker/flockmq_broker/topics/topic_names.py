@@ -229,7 +229,7 @@ def superseded_topic(*, site: str, kind: str, name: str) -> str:
 
 
 def superseded_count_topic(*, site: str, device: str, name: str, share: str) -> str:
-    """Topic of a share of a count that its device's newest message lacks."""
+    """Topic of a superseded share of a counter, which has counts that its device's newest message lacks."""
     return _join(f"flock/v1/{_id(site)}/outdone-count", device, name, share)
 
 

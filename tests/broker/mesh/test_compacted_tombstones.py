@@ -1,4 +1,4 @@
-"""Graves remember deletions in bounded memory, converge, and survive a restart."""
+"""Compacted tombstones remember deletions in bounded memory, converge, and survive a restart."""
 
 import sys
 from contextlib import closing

@@ -320,7 +320,7 @@ def test_forged_compacted_tombstone_does_not_delete_a_recent_status(tmp_path):
     secured.send_control(Tombstones([(clock + 1, text_hash(CONTROL), 0)]))
     assert secured.network.retained("b") == {CONTROL: b"up"}
     secured.send_control(Tombstones([(-1, 1, 0)]))
-    assert secured.violations() == ["grave outside its limits"]
+    assert secured.violations() == ["compacted tombstone outside its limits"]
 
 
 @pytest.mark.parametrize("old", [5, 1])

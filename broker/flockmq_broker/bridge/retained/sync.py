@@ -109,7 +109,7 @@ class RetainedSync:
         self._invalidations = 1
         """How often the broker has lost this device's session, or another gateway may have written to it."""
         self._compared_invalidations = 0
-        """`_doubts` at the start of the last complete comparison."""
+        """`_invalidations` at the start of the last complete comparison."""
         self._has_other_gateways = False
         self._was_answered = True
         """Whether the broker has answered the last query."""

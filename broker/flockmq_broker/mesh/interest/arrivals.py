@@ -38,7 +38,7 @@ class Arrivals:
         return is_first
 
     def distrust(self, key: int, now_ns: int) -> None:
-        """Let a topic take both ways for DISTRUST_MS."""
+        """Stop relying on a topic's datagrams: for DISTRUST_MS its values also come over the links."""
         self._distrusted_until_ns[key] = now_ns + DISTRUST_MS * MS
 
     def needs_no_link(self, key: int) -> bool:
@@ -62,6 +62,6 @@ class Arrivals:
         return bool(by_datagram or by_link)
 
     def end_distrust(self, now_ns: int) -> None:
-        """Trust the datagrams again that have given no cause for doubt for DISTRUST_MS."""
+        """Rely on datagrams again for the topics of which none was lost or overdue for DISTRUST_MS."""
         ends = self._distrusted_until_ns
         self._distrusted_until_ns = {key: end_ns for key, end_ns in ends.items() if now_ns < end_ns}

@@ -1,4 +1,6 @@
-"""The rule of leaves: a link rests only while the way over an uplink is about as quick, and has a second way.
+"""Chooses a wireless device's uplinks, and which of its other links *rest*: stay idle as spares, to save airtime.
+
+A link rests only while the path over an uplink is about as fast, and a second path exists in case the uplink fails.
 
 Wired devices that reach each other over short links form a *backbone*. It is named after its *root*, the smallest id,
 which they find by distance vector (RIP, RFC 2453). Each device tells its neighbours its *distance*, the round trip to
@@ -25,11 +27,11 @@ DETOUR_MS: Final = 20
 HYSTERESIS_MS: Final = 5
 """A link begins to rest only if its detour is this much below the limit. An estimate of the jitter of a radio."""
 SHORT_MS: Final = DETOUR_MS // 2
-"""The longest round trip of a link within one hall. The way between two leaves has at least two such links."""
+"""The longest round trip of a link within one hall. The path between two leaves has at least two such links."""
 
 
 class Plan:
-    """A device's place in a backbone, and the uses that it wants for its links. By default it has neither."""
+    """A device's distance from a backbone's root, and the roles that it wants for its links. By default it has none."""
 
     def __init__(self) -> None:
         self.hops = HOPS_MAX
@@ -66,7 +68,7 @@ def plan_wireless(peers: list[Peer]) -> Plan:
         plan.uplinks.append(uplink)
         plan.uses.update({each.name: SPARE for each in spares})
         plan.uses[uplink.name] = UPLINK
-        # The uplink answers if any member does, so a spare that answers is a second way.
+        # The uplink answers if any member does, so a spare that answers is a second path.
         if plan.distance_ms is None and any(not each.role.is_overdue for each in spares):
             plan.distance_ms = distance_ms
             _rest_links_to_leaves(plan, measured, uplink)
@@ -74,7 +76,7 @@ def plan_wireless(peers: list[Peer]) -> Plan:
 
 
 def _rest_links_to_leaves(plan: Plan, peers: list[Peer], uplink: Peer) -> None:
-    """Offer the way over the uplinks to the leaves for which it is quick. A link rests once both ends offer it."""
+    """Offer to rest each link to another leaf that the uplinks reach about as fast. Both ends must offer it."""
     root, distance_ms = uplink.role.received.root, _distance_over_ms(uplink)
     for peer in peers:
         if peer.role.received.hops >= HOPS_MAX and _may_rest(peer, distance_ms):
@@ -95,7 +97,7 @@ def _backbones(peers: list[Peer]) -> list[list[Peer]]:
 
 
 def _best_uplink(members: list[Peer]) -> Peer:
-    """Return the link into a backbone that answers; among several the present uplink, or else the shortest way."""
+    """Return the best link into a backbone: one that answers, then the present uplink, then the shortest path."""
     ranks = [
         (peer.role.is_overdue, peer.role.sent.use != UPLINK, _distance_over_ms(peer))
         for peer in members

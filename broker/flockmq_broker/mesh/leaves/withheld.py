@@ -1,4 +1,4 @@
-"""Keeps the newest best-effort bundles that a link has not carried, so that a change of path loses none of them."""
+"""Buffers the recent best-effort bundles that an idle link did not carry, to resend them if that link takes over."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Withheld:
 
 
 def _as_resent(stored: EncodedBundle) -> EncodedBundle:
-    """Return a copy that changes no tree: a duplicate would otherwise prune the link that has just taken over."""
+    """Return a copy marked as resent. An unmarked duplicate would prune the link that has just taken over."""
     copy = EncodedBundle(stored.header, stored.head, stored.body, stored.expires_ns, RESENT)
     copy.is_hidden, copy.is_untimed = stored.is_hidden, stored.is_untimed
     return copy

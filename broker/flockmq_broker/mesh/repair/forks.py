@@ -1,14 +1,15 @@
-"""Finds the bundles that an origin has sent, but no longer knows of.
+"""Repairs forked streams: fetches the bundles that an origin has sent, but has lost from its own disk.
 
-The first bundle of an incarnation names the position that it continues. After the origin has lost its disk or its last
-writes, other devices may be beyond that position: the stream has *forked*. A device that was away sees no gap, and
-would pass over the abandoned branch. So the devices on that branch announce where it ends, and any device that has
-entered the new incarnation from an earlier position opens a hole (`holes.py`) for the rest.
+The first bundle of an incarnation names the position that it continues. If the origin has lost its disk or its last
+writes, other devices may already be beyond that position: the stream has *forked*. A device that was away sees no gap,
+and would skip the abandoned branch. So the devices that have the branch announce its last position. Any device that has
+entered the new incarnation from an earlier position then records the rest as a hole (`holes.py`), and requests it.
 
-A restored disk may also have published below the incarnation of a lost start. The devices that knew that start have
-passed over those bundles, and open a hole when a later incarnation continues from there.
+A device with a restored disk may also have published under a lower incarnation than one that it has lost
+(`mesh/incarnations.py`). Devices that knew the higher one have dropped those bundles as old. They record a hole when a
+later incarnation names such a bundle as its predecessor.
 
-All of this is stored in the same commit as positions and holes, so a restart hides no branch.
+Forks are stored in the same commit as positions and holes, so a device that restarts still repairs them.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ class GapSearch:
         self.position = mine.position if mine else START
         self._peers = peers
         self.ahead: dict[str, tuple[Position, Position]] = {}
-        """By neighbour that is ahead: its position and floor in the stream. It holds everything between them."""
+        """By neighbour that is ahead: its position and low-water mark in the stream. It holds all between them."""
         for name, peer in peers.items():
             reached = peer.progress.position(stream)
             if reached > self.position:

@@ -1,4 +1,4 @@
-"""The forks of streams that a device knows of. `forks.py` spreads them, and repairs what they have hidden."""
+"""A device's table of forked streams. `forks.py` announces the forks, and fetches the abandoned branches."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class KnownForks:
         self.unstored.pop(stream, None)
 
     def enter(self, stream: Stream, incarnation: int, before: Position) -> None:
-        """Record that a stream has passed over all between a position and an incarnation."""
+        """Record that a stream has jumped from a position to the beginning of an incarnation."""
         self._raise(self._entered_from, stream, incarnation, before)
 
     def learn(self, stream: Stream, incarnation: int, end: Position) -> bool:

@@ -1,9 +1,9 @@
 """Requests the history that this device lacks after a boot, or when it joins a fleet.
 
 History is everything before a stream's position: this device has passed it, but may no longer hold it. A neighbour's
-digest shows the range that the neighbour can send, from its floor to its position. The gaps in that range are requested
-at most once in REBUILD_RETRY_MS for each stream. A neighbour that holds more at either end of the range is asked for
-the additional bundles at once.
+digest shows the range that the neighbour can send, from its low-water mark to its position. The gaps in that range are
+requested at most once in REBUILD_RETRY_MS for each stream. A neighbour that holds more at either end of the range is
+asked for the additional bundles at once.
 
 If an answer is lost, the gap shows again at the next digest. Bundles that the log evicts meanwhile look like gaps too,
 so each stream is requested at most REBUILD_REQUESTS_MAX times.

@@ -2,7 +2,8 @@
 
 Restored messages are history: they feed the world, but are not delivered as new messages. Stream positions and the
 retained map are restored at once. The device's own bundles return to the log, for neighbours that lack them. If the
-relay log is on disk, so do the bundles of other devices, and the floors show how much of each stream is complete.
+relay log is on disk, so do the bundles of other devices, and the low-water marks show how much of each stream is
+complete.
 
 - A stored bundle that does not decode is counted and skipped.
 - A step of the clock since the state was stored does not count as time that has passed (`clock_steps.py`).

@@ -1,11 +1,11 @@
 """This device's version vector: its position in every reliable stream, as digests report it.
 
-For each stream the vector has a position (everything up to it has passed) and a floor (everything after it is in the
-log). A digest contains the entries that changed since the last digest to the same neighbour, and all entries on a new
-link. It also contains a hash of the whole vector, so a neighbour notices that it missed a digest and requests it again.
-The hash is a sum of entry hashes, and is updated incrementally.
+For each stream the vector has a position (everything up to it has passed) and a low-water mark (everything after it is
+in the log). A digest contains the entries that changed since the last digest to the same neighbour, and all entries on
+a new link. It also contains a hash of the whole vector, so a neighbour notices that it missed a digest and requests it
+again. The hash is a sum of entry hashes, and is updated incrementally.
 
-A neighbour that takes no skips is told floors above them, with the hash for those floors.
+A neighbour whose release does not understand skips gets low-water marks above all skips, and the hash for those marks.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ __all__ = ["VersionVector"]
 
 
 class VersionVector:
-    """The position and floor of each stream, ordered by their last change."""
+    """The position and low-water mark of each stream, ordered by their last change."""
 
     __slots__ = ("_hashes", "_log", "_stamps", "_streams", "changed", "hash", "stamp")
 
@@ -37,7 +37,7 @@ class VersionVector:
         self._streams = streams
         self._log = log
         self.changed = log.changed
-        """The streams whose position or floor has changed since the last digest."""
+        """The streams whose position or low-water mark has changed since the last digest."""
         self._stamps: dict[Stream, int] = {}
         """By stream: the stamp of its last change, the most recent last."""
         self._hashes: dict[Stream, int] = {}
@@ -45,7 +45,7 @@ class VersionVector:
         self.stamp = 1
 
     def entry(self, stream: Stream) -> tuple[Position, Position]:
-        """Return the position and the floor of a stream."""
+        """Return the position and the low-water mark of a stream."""
         return self._streams[stream].position, self._log.low_water_marks.get(stream, START)
 
     def since(self, stamp: int) -> list[DigestEntry]:
@@ -71,7 +71,7 @@ class VersionVector:
         return self.hash
 
     def _without_skips(self, rows: list[DigestEntry]) -> tuple[int, list[DigestEntry]]:
-        """Return the hash of all entries, and some of them, with floors that are above all skips."""
+        """Return the hash of all entries, and some of them, with low-water marks that are above all skips."""
         vector_hash, low_water_marks = self.hash, {}
         for stream, last in self._log.last_skipped.items():
             position, low_water = self.entry(stream)

@@ -1,15 +1,16 @@
-"""Graves: the compact, long-lived form of tombstones.
+"""Compacted tombstones: how a device remembers deletions of retained values for over a year, in little memory.
 
-A tombstone that leaves the retained map, by age (`horizon.py`) or for lack of room, becomes a grave: its stamp, the
-hash of its topic, and its rank, in 24 bytes. A grave *covers* the entries of its topic that are neither later nor of a
-higher rank. Only a tombstone or a grave deletes a value. That a device lacks a value proves nothing.
+A device that was off for weeks may return with a value that the fleet has deleted. That the others lack the value does
+not prove a deletion, since it may also have been written in isolation. Only a tombstone proves it. So a tombstone that
+leaves the retained map, by age (`horizon.py`) or by eviction, is compacted to 24 bytes: its stamp, the hash of its
+topic, and its rank. It *covers*, and so deletes, each entry of that topic with neither a later stamp nor a higher rank.
 
-Graves are kept in buckets by topic hash. A bucket is one byte string, ordered by stamp, and drops its oldest grave when
-it is full. Objects in a dictionary would take five times the memory. The store keeps the same strings, and changes them
-with the same function.
+Compacted tombstones are kept in buckets by topic hash. A bucket is one byte string, ordered by stamp, and evicts its
+oldest tombstone when it is full. Objects in a dictionary would take five times the memory. The store keeps the same
+byte strings, and changes them with the same function.
 
-Two graves of a topic merge into the greater stamp and the greater rank, so devices that exchange their graves converge
-(`tombstone_exchange.py`). They compare them by the day of their stamps, because an absent device misses whole days.
+Two tombstones of a topic merge into the greater stamp and the greater rank, so devices that exchange them converge
+(`tombstone_exchange.py`). Devices compare one checksum for each day, because an absent device misses whole days.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _SUM_MASK: Final = (1 << 32) - 1
 
 
 def is_valid_tombstone(tombstone: CompactedTombstone) -> bool:
-    """Return whether the fields of another device's grave are within their limits."""
+    """Return whether the fields of a tombstone from another device are within their limits."""
     clock, key, rank = tombstone
     return 0 < clock < CLOCK_MAX and 0 <= key <= HASH_MASK and 0 <= rank <= INTEGER_MAX
 
@@ -59,7 +60,7 @@ def bucket_of(key: int) -> int:
 
 
 def with_tombstone(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
-    """Return a bucket with a grave merged into it, and without the oldest grave if there is no room."""
+    """Return a bucket with a tombstone merged into it. If the bucket was full, its oldest tombstone is evicted."""
     clock, key, rank = tombstone
     if (at := _offset_of(bucket, key)) >= 0:
         known_clock, _, known_rank = _ROW.unpack_from(bucket, at)
@@ -73,7 +74,7 @@ def with_tombstone(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
 
 
 def _offset_of(bucket: bytes, key: int) -> int:
-    """Return where a topic's grave begins in a bucket; negative if it has none."""
+    """Return the offset of a topic's tombstone in a bucket; negative if it has none."""
     wanted = key.to_bytes(8, "big")
     at = bucket.find(wanted)
     while at >= 0 and at % TOMBSTONE_BYTES != _KEY_AT:
@@ -86,7 +87,7 @@ def _day_of(clock: int) -> int:
 
 
 class CompactedTombstones:
-    """Holds the graves of one device.
+    """The compacted tombstones of one device, with the checksums by which neighbours compare them.
 
     Args:
         buckets: The stored buckets, by number.
@@ -97,25 +98,25 @@ class CompactedTombstones:
     def __init__(self, buckets: dict[int, bytes]) -> None:
         self._buckets = buckets
         self._newest = 0
-        """The greatest stamp of any grave. Nearly all values are later, and need no search."""
+        """The greatest stamp of any tombstone. Nearly all values are later, and need no search."""
         self.fingerprint = 0
-        """The sum of all graves' fields."""
+        """The checksum of all tombstones. It is a sum, and so does not depend on their order."""
         self.sums: dict[int, int] = {}
-        """The fingerprint of each day's graves, by the day modulo TOMBSTONE_DAYS."""
+        """The checksum of each day's tombstones, by the day modulo TOMBSTONE_DAYS."""
         self.unstored: list[CompactedTombstone] = []
-        """The graves that were added since the last commit."""
+        """The tombstones that were added since the last commit."""
         for bucket in buckets.values():
             for tombstone in _ROW.iter_unpack(bucket):
                 self._count(tombstone, 1)
 
     def get(self, key: int) -> CompactedTombstone | None:
-        """Return the grave of a topic hash, or None."""
+        """Return the tombstone of a topic hash, or None."""
         bucket = self._buckets.get(bucket_of(key), b"")
         at = _offset_of(bucket, key)
         return _ROW.unpack_from(bucket, at) if at >= 0 else None
 
     def reaches(self, clock: int) -> bool:
-        """Return whether any grave is as late as a stamp."""
+        """Return whether any tombstone has this stamp or a later one. If not, none can cover an entry with it."""
         return clock <= self._newest
 
     def covers(self, key: int, rank: int, clock: int) -> bool:
@@ -124,7 +125,7 @@ class CompactedTombstones:
         return tombstone is not None and clock <= tombstone[0] and rank <= tombstone[2]
 
     def complete_since(self, key: int) -> int:
-        """Return the stamp before which a topic's grave may have been dropped for lack of room; 0 if none was."""
+        """Return the stamp before which a topic's tombstone may have been evicted; 0 if its bucket is not full."""
         bucket = self._buckets.get(bucket_of(key), b"")
         is_full = len(bucket) >= TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES
         return int(_ROW.unpack_from(bucket)[0]) if is_full else 0
@@ -137,18 +138,18 @@ class CompactedTombstones:
         if after == before:
             return
         if len(after) == len(before):
-            # It has replaced the topic's earlier grave, or the oldest one.
+            # It has replaced the topic's earlier tombstone, or the oldest one.
             self._count(self.get(key) or _ROW.unpack_from(before), -1)
         self._buckets[bucket_of(key)] = after
         self._count(_ROW.unpack_from(after, _offset_of(after, key)), 1)
         self.unstored.append(tombstone)
 
     def numbers(self) -> list[int]:
-        """Return the numbers of the buckets that have graves."""
+        """Return the numbers of the buckets that have tombstones."""
         return list(self._buckets)
 
     def of_days(self, number: int, days: set[int]) -> list[CompactedTombstone]:
-        """Return the graves in a bucket that belong to some of the days in `sums`."""
+        """Return the tombstones in a bucket that are of the given days, which are numbered as in `sums`."""
         return [
             each for each in _ROW.iter_unpack(self._buckets[number]) if _day_of(each[0]) in days
         ]

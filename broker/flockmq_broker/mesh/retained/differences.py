@@ -31,7 +31,7 @@ class _Finding(NamedTuple):
 
 
 class Differences:
-    """Tracks since when one neighbour has lacked each value."""
+    """Tracks for how long one neighbour has lacked each retained value."""
 
     __slots__ = ("_findings",)
 

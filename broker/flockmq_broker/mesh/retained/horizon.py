@@ -1,7 +1,7 @@
-"""Decides when a tombstone leaves the retained map and becomes a grave (`compacted_tombstones.py`).
+"""Computes the *tombstone horizon*: the stamp below which the retained map holds no tombstones.
 
-That happens after TOMBSTONE_MS, on the full hour, so that the maps of all devices and releases change at about the same
-time. The *floor* of a map is the stamp below which it holds no tombstones.
+Older tombstones are compacted (`compacted_tombstones.py`). The horizon is TOMBSTONE_MS in the past, and moves on the
+full hour, so that the maps of all devices and releases change at about the same time.
 """
 
 from __future__ import annotations
@@ -17,5 +17,5 @@ _HOUR: Final = (3600 * 1000) << LOGICAL_BITS
 
 
 def horizon_of(clock: int) -> int:
-    """Return the clock below which tombstones are removed at `clock`."""
+    """Return the tombstone horizon at the time `clock`."""
     return max(clock - clock % _HOUR - (TOMBSTONE_MS << LOGICAL_BITS), 0)

@@ -89,9 +89,9 @@ class MapExchange:
 
     def __init__(self, now_ns: int) -> None:
         self.horizon: int | None = None
-        """The floor in the neighbour's digest; None before the first one. It is 0 after release 0.7.0."""
+        """The tombstone horizon in the neighbour's digest; None before the first one. Releases after 0.7.0 send 0."""
         self._offered: dict[tuple[str, int], int] = {}
-        """By topic and stamp: how often the neighbour has got a value below that floor."""
+        """By topic and stamp: how often the neighbour has got a value below that horizon."""
         self._lacking: dict[tuple[str, int], int] = {}
         """By topic and stamp: when the neighbour was first found to lack such a value."""
         self.is_direct = True
@@ -174,7 +174,7 @@ class MapExchange:
         return clock < (self.horizon or 0)
 
     def lacks_since_ns(self, topic: str, clock: int, now_ns: int) -> int:
-        """Note that the neighbour lacks a value below its floor, and return when that was first noted."""
+        """Note that the neighbour lacks a value below its horizon, and return when that was first noted."""
         if len(self._lacking) < RECONCILE_DUE_MAX:
             self._lacking.setdefault((topic, clock), now_ns)
         return self._lacking.get((topic, clock), 0)
@@ -182,7 +182,7 @@ class MapExchange:
     def offer(self, topic: str, clock: int) -> None:
         """Queue an entry that the neighbour lacks.
 
-        An earlier release drops a value below its floor again if another such device lacks it. So it gets that value
+        An earlier release drops a value below its horizon again if another such device lacks it. So it gets that value
         only a few times, or its subscribers would see the value come and go for ever.
         """
         if self.may_drop(clock) and topic not in self.entries_due:

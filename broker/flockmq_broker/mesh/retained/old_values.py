@@ -1,15 +1,19 @@
-"""Handles the values below the floor that a neighbour of release 0.7.0 or earlier lacks.
+"""Restores retained values older than the tombstone horizon on neighbours that run release 0.7.0 or earlier.
 
-Such a neighbour keeps no graves, so it cannot say whether a value was deleted. This device therefore asks the whole
-fleet, in a hidden message that all releases relay. If nobody answers with a grave, the neighbour gets the value.
+If such a neighbour lacks an old value, it has either never had the value, or has seen it deleted and has since dropped
+the tombstone. It keeps no compacted tombstones, so it cannot say which. This device therefore floods an *inquiry*, a
+hidden message that all releases relay. Any device that has a compacted tombstone for the topic answers with it, and
+this device deletes the value. If no answer comes, the neighbour gets the value.
 
-The neighbour drops the value again if another device of an earlier release lacks it. Its world ignores a stamp that it
-has dropped once, and its map refuses the old placeholder of a large value. Only a new stamp gets past all that. But a
-new stamp also beats the deletions and values that this device has missed. So, as in those releases, only the origin
-gives one, or any holder of a large value. After a long absence it first runs for ten days, to learn what it has missed.
+Sending the value with its old stamp is often not enough. The neighbour drops it again if another device of such a
+release lacks it. Its world ignores a stamp that it has dropped once, and its map refuses the old placeholder of a large
+value. So the value must be republished with a new stamp. But a new stamp also wins against deletions and newer values
+that the publisher has missed. Therefore, as in those releases, only the value's origin republishes it, or any device
+that holds a large value. A device that returns from a long absence first runs for ten days, to learn what it missed.
 
-Among earlier releases, one device after the other drops the value until the origin notices. This device drops nothing,
-so its question also tells the origin. An origin of an earlier release is told by its upgraded neighbours.
+In a fleet of those releases, the origin republishes when a neighbour that has dropped the value requests it. Later
+releases drop nothing, so the inquiry also asks the origin to republish. An origin of release 0.7.0 or earlier does not
+understand inquiries, so its upgraded neighbours send it the request that it expects.
 """
 
 from __future__ import annotations
@@ -47,16 +51,17 @@ if TYPE_CHECKING:
 __all__ = ["OldValues"]
 
 _WAIT_NS: Final = TOMBSTONES_PAUSE_MS * MS
-"""How long a value waits for its grave, after its question has left and after the last waiting value has got one."""
+"""How long to wait for a value's tombstone, both after the inquiry and after the last answer for any waiting value."""
 
 
 class _Inquiry(msgspec.Struct, array_like=True, frozen=True):
-    """Questions and answers about graves. To earlier releases it is a request for large values that names no device."""
+    """Asks for compacted tombstones, and answers. Earlier releases see a request for large values to no device."""
 
     device: Literal[""]
     topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
-    """The hashes of the topics whose graves the sender asks for."""
+    """The hashes of the topics whose compacted tombstones the sender asks for."""
     graves: Annotated[list[tuple[int, int, int]], msgspec.Meta(max_length=RANGES_MAX)]
+    """The compacted tombstones that other devices have asked for. The field keeps its released name."""
     wanted: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
     """The hashes of the topics whose origins should republish their retained values, unless these were deleted."""
 
@@ -66,7 +71,7 @@ _decode: Final = msgspec.msgpack.Decoder(_Inquiry).decode
 
 
 class OldValues:
-    """Asks the fleet for the graves of old values, and gives the other values to earlier releases."""
+    """Asks the fleet whether old values were deleted, and restores the others on neighbours of earlier releases."""
 
     __slots__ = (
         "_answered_ns",
@@ -95,7 +100,7 @@ class OldValues:
     def on_lacking(
         self, exchange: MapExchange, topic: str, entry: RetainedEntry, now_ns: int
     ) -> None:
-        """Process an entry below the floor that an earlier release lacks."""
+        """Handle an entry below the horizon that a neighbour lacks: inquire about it, and offer or republish it."""
         if topic not in self._due:
             enqueue(self._questions, [topic])
         if not exchange.may_drop(entry.clock):
@@ -114,7 +119,7 @@ class OldValues:
                         peer.exchange.offer(topic, entry.clock)
 
     def _on_wanted(self, topic: str, now_ns: int) -> None:
-        """Begin to wait for a grave, if this device is the value's origin or has to tell the origin."""
+        """Schedule a value's republication, if this device is its origin or a neighbour that must ask the origin."""
         state = self._state
         entry = state.retained.get(topic)
         if entry is None or entry.clock >= state.retained.horizon:
@@ -123,7 +128,7 @@ class OldValues:
             self._due.setdefault(topic, (entry.clock, now_ns + _WAIT_NS))
 
     def on_inquiry(self, payload: bytes, now_ns: int) -> list[CompactedTombstone]:
-        """Queue the graves that another device asks for, and return those that it has sent."""
+        """Queue the compacted tombstones that another device asks for, and return those that it has sent."""
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
             inquiry, find = _decode(payload), self._state.retained.compacted.get
             found = (find(key & HASH_MASK) for key in inquiry.topics)
@@ -138,7 +143,7 @@ class OldValues:
         return []
 
     def on_timer(self, now_ns: int) -> None:
-        """Send the queued questions and answers, in at most one message for each tick, and then the values."""
+        """Send at most one inquiry for each tick, and republish the values for which no tombstone has come in time."""
         if (self._questions or self._answers) and now_ns >= self._send_after_ns:
             self._send_inquiry(now_ns)
         for topic, (clock, due_ns) in list(islice(self._due.items(), RANGES_MAX)):
@@ -165,7 +170,7 @@ class OldValues:
         self._state.origin.add_hidden(lane, REQUESTS_TOPIC, payload, PIECES_FRESH_MS, clock)
 
     def _earlier_origin(self, topic: str, entry: RetainedEntry) -> Peer | None:
-        """Return the origin, if it is a neighbour that publishes the value again when this device claims to lack it."""
+        """Return the origin, if it is a neighbour of an earlier release, which republishes the value on request."""
         peer = self._state.peers.get(entry.origin)
         if peer is None or not entry.payload or self._guard.has_revoked_proof(topic):
             return None

@@ -1,8 +1,9 @@
-"""Recalls the neighbours' versions of own retained values, before this device's newer ones replace them there.
+"""Reads back this device's own retained values from each new neighbour, before its newer ones overwrite them there.
 
-A value that was written on an empty or restored disk may lack what an earlier one had, as a share of a count does. So
-the first thing sent on each link is a request for these values, which neighbours of every release answer. The map
-ignores an older answer, but it is kept for the program that can merge it.
+After a disk was replaced or restored, a device may publish a value that lacks what an earlier one had, such as part of
+its share of a counter. Last-writer-wins would then destroy the only complete copy. So the first record on each link
+requests the neighbour's version of these topics, which neighbours of every release answer. An older answer loses in the
+retained map as usual, but is kept here until the agent takes it and merges it. This read-back is called *recall*.
 """
 
 from __future__ import annotations
@@ -20,22 +21,22 @@ __all__ = ["Recall"]
 
 
 class Recall:
-    """The recalled values of one device."""
+    """The topics that one device reads back, and the older values that its neighbours have answered with."""
 
     __slots__ = ("_older", "prefixes")
 
     def __init__(self) -> None:
         self.prefixes: tuple[str, ...] = ()
-        """How the topics to recall begin."""
+        """The prefixes of the topics to read back. Parts of the agent add theirs."""
         self._older: dict[tuple[str, str], RetainedEntry] = {}
-        """By neighbour and a topic of the map: the answer that has not been taken yet."""
+        """By neighbour and topic: the older value that the agent has not taken yet."""
 
     def covers(self, topic: str) -> bool:
-        """Return whether a topic is recalled."""
+        """Return whether a topic is read back."""
         return topic.startswith(self.prefixes)
 
     def requests(self, retained: RetainedMap) -> list[EntryRequest]:
-        """Return the requests for a new neighbour."""
+        """Return the requests for a new neighbour's versions of all such topics in the map."""
         keys = [
             text_hash(topic) for each in self.prefixes for topic, _ in retained.beginning_with(each)
         ]
@@ -45,7 +46,7 @@ class Recall:
         ]
 
     def on_older(self, neighbour: str, topic: str, entry: RetainedEntry) -> None:
-        """Keep a neighbour's value that has lost against the map's, if its topic is recalled."""
+        """Keep a neighbour's value that is older than the one in the map, if its topic is read back."""
         if self.covers(topic):
             self._older[neighbour, topic] = entry
 

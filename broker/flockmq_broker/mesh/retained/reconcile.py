@@ -112,7 +112,7 @@ class Reconciler:
         self.fetches_compacted = True
         self.recall = Recall()
         self._fetch_paused_until_ns = 0
-        """Until when no graves are requested, because a neighbour is sending some."""
+        """Until when no compacted tombstones are requested, because a neighbour is sending some."""
 
     def differing(self) -> dict[str, tuple[str, ...]]:
         """Return the topics whose values each neighbour keeps lacking."""
@@ -387,7 +387,7 @@ class Reconciler:
                 if entry.payload:  # no subscriber can tell a tombstone from nothing
                     exchange.differences.note(topic, entry.clock, now_ns)
 
-    # Graves.
+    # Compacted tombstones.
 
     def _compare_compacted(self, peer: Peer, fingerprint: int | None, now_ns: int) -> None:
         compacted, exchange = self._state.retained.compacted, peer.exchange.compacted
@@ -398,7 +398,7 @@ class Reconciler:
             peer.send(TombstoneRequest(sorted(compacted.sums.items())))
 
     def on_tombstone_request(self, peer: Peer, request: TombstoneRequest, now_ns: int) -> None:
-        """Queue the graves that a neighbour may lack.
+        """Queue the compacted tombstones that a neighbour may lack.
 
         Raises:
             InvalidFrameError: The neighbour asks too often.
@@ -409,19 +409,19 @@ class Reconciler:
         peer.exchange.compacted.on_request(compacted, dict(request.sums))
 
     def on_tombstones(self, peer: Peer, record: Tombstones, now_ns: int) -> None:
-        """Keep a neighbour's graves, and drop the values that they cover.
+        """Keep a neighbour's compacted tombstones, and drop the values that they cover.
 
         Raises:
-            InvalidFrameError: A grave is invalid, or the neighbour sends too many.
+            InvalidFrameError: A tombstone is invalid, or the neighbour sends too many.
         """
         if not all(map(is_valid_tombstone, record.graves)):
-            raise InvalidFrameError("grave outside its limits")
+            raise InvalidFrameError("compacted tombstone outside its limits")
         peer.exchange.work.charge(1 + len(record.graves) // WORK_TOMBSTONES_PER_STEP, _WORK, now_ns)
         self._fetch_paused_until_ns = now_ns + TOMBSTONES_PAUSE_MS * MS
         self._add_compacted(record.graves)
 
     def on_inquiry(self, payload: bytes, now_ns: int) -> None:
-        """Process a hidden request of any device, if it is about graves."""
+        """Process a hidden request of any device, if it is an inquiry about deletions (`old_values.py`)."""
         self._add_compacted(self._old_values.on_inquiry(payload, now_ns))
 
     def _add_compacted(self, compacted: list[CompactedTombstone]) -> None:
@@ -454,4 +454,4 @@ def _has_same_content(before: RetainedEntry, after: RetainedEntry | None) -> boo
 
 def _check_horizon(horizon: int) -> None:
     if not 0 <= horizon < CLOCK_MAX:
-        raise InvalidFrameError("tombstone floor out of range")
+        raise InvalidFrameError("tombstone horizon out of range")

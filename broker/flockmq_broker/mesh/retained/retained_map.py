@@ -2,8 +2,8 @@
 
 The greatest (rank, clock, origin) wins. An empty payload is a deletion, and stays as a tombstone, so that an older
 value which arrives late does not return. Rank comes first because some topics have an order of their own, such as a
-model manifest's counter, and the map must agree with that order. Tombstones older than the floor become graves
-(`horizon.py`, `compacted_tombstones.py`), and so do those that are evicted.
+model manifest's counter, and the map must agree with that order. Tombstones below the horizon (`horizon.py`) are
+compacted (`compacted_tombstones.py`), and so are those that are evicted.
 
 The map has three shares, each with its own quota: user programs, flockmq's own topics, and control. So no program can
 crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges two
@@ -172,7 +172,7 @@ class RetainedMap:
     """Maps topics to entries, and keeps fingerprints of topic ranges.
 
     Args:
-        graves: The stored buckets of graves; None for a map that is not replicated, and so needs none.
+        compacted: The stored buckets of compacted tombstones; None for a map that is not replicated, and so needs none.
     """
 
     __slots__ = (
@@ -221,7 +221,7 @@ class RetainedMap:
         self.discarded = 0
         """Values evicted since the start, not counting tombstones."""
         self.horizon = 0
-        """Tombstones with a clock below it have become graves."""
+        """The tombstone horizon: tombstones with a lower stamp have been compacted."""
         self.live = 0
         """The number of entries that are not tombstones."""
         self.missing: dict[str, bytes] = {}
@@ -409,7 +409,7 @@ class RetainedMap:
         return expired
 
     def purge(self, horizon: int) -> list[str]:
-        """Move the floor, and turn the tombstones below it into graves. Returns their topics."""
+        """Move the horizon, and compact the tombstones below it. Returns their topics."""
         has_risen, self.horizon = horizon > self.horizon, horizon
         if not has_risen:
             return []
@@ -425,10 +425,10 @@ class RetainedMap:
             self.drop(topic)
         return old
 
-    # Graves.
+    # Compacted tombstones.
 
     def is_covered(self, topic: str, entry: RetainedEntry) -> bool:
-        """Return whether a grave covers an entry. A tombstone stays in the map until it is below the floor."""
+        """Return whether a compacted tombstone covers an entry. It covers no tombstone above the horizon."""
         return (
             self.compacted.reaches(entry.clock)
             and (bool(entry.payload) or entry.clock < self.horizon)
@@ -436,7 +436,7 @@ class RetainedMap:
         )
 
     def after_deletion(self, topic: str, clock: int) -> int:
-        """Return a stamp that a new value must exceed: `clock`, or that of the topic's grave if that is later."""
+        """Return a stamp that a new value must exceed: the later of `clock` and the topic's compacted tombstone."""
         tombstone = self.compacted.get(text_hash(topic)) if self.compacted.reaches(clock) else None
         return clock if tombstone is None else max(clock, tombstone[0] | LARGE_MARK)
 

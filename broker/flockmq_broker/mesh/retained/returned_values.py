@@ -1,8 +1,8 @@
 """Remembers the retained values that may have returned after a forgotten deletion, so that the status can name them.
 
-Releases up to 0.7.0 forget a deletion after ten days, and a full bucket of graves forgets its oldest. A spare that has
-missed such a deletion brings the value back. That looks just like a value that was written on a bench and never
-deleted, so the value stays, and an operator decides.
+Releases up to 0.7.0 forget a deletion after ten days, and a full bucket of compacted tombstones evicts its oldest. A
+spare board that has missed such a deletion brings the value back. No device can tell that from a value that was written
+without a link and never deleted. So the value stays, and an operator decides.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RETURNED_MAX: Final = 1_000
 
 
 class ReturnedValues:
-    """The values of programs that have arrived although this device should have had them long before."""
+    """The values of users' programs that have newly arrived, and are so old that a deletion may be forgotten."""
 
     __slots__ = ("_retained", "_stamps", "_tombstones_since", "is_unstored")
 

@@ -1,11 +1,14 @@
-"""Exchanges graves with one neighbour.
+"""Anti-entropy for compacted tombstones (`compacted_tombstones.py`), with one neighbour.
 
-Graves travel in two cases. A neighbour that offers a deleted value is answered with its grave. And a device whose
-graves differ from a neighbour's fetches those of the days that differ, so that a new board refuses deleted values too,
-and a deletion outlives the boards that have seen it.
+Compacted tombstones are sent in two cases:
 
-Releases up to 0.7.0 keep no graves. They drop an old value if a device with a higher tombstone floor requests it, so
-they are answered with such a request. Graves pass through them only on demand (`old_values.py`).
+- If the neighbour offers a value that was deleted, this device answers with the tombstone.
+- If the checksum in the neighbour's digest differs, this device fetches the tombstones of the days that differ. So a
+  new board refuses deleted values too, and the fleet remembers a deletion after all its boards have been replaced.
+
+Releases up to 0.7.0 have no compacted tombstones. They drop an old value when a device requests it and states a
+tombstone horizon above the value's stamp, so this device answers them with such a request. They do not pass compacted
+tombstones on; a device behind them has to ask the fleet (`old_values.py`).
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ _BUCKETS_AT_ONCE: Final = 32
 
 
 class TombstoneExchange:
-    """Queues graves for one neighbour, and decides when to fetch the neighbour's."""
+    """Queues compacted tombstones for one neighbour, and decides when to fetch the neighbour's."""
 
     __slots__ = (
         "_answered",
@@ -53,8 +56,9 @@ class TombstoneExchange:
 
     def __init__(self, now_ns: int) -> None:
         self._fingerprint: int | None = None
-        """The fingerprint of the neighbour's graves; None before its first digest, and if it keeps no graves."""
+        """The checksum of the neighbour's tombstones; None before its first digest, and for releases up to 0.7.0."""
         self._is_steady = False
+        """Whether that checksum was the same in the digest before, or is the first. If not, it is still changing."""
         self._fetch_after_ns = now_ns
         self._pause_ms = TOMBSTONES_PAUSE_MS
         self._answers: dict[int, None] = {}
@@ -63,23 +67,23 @@ class TombstoneExchange:
         """The topic hashes that were answered since the neighbour's last digest. An earlier release that keeps a value
         takes each answer for a request."""
         self._buckets: list[int] = []
-        """The buckets from which the graves of `_days` remain to be sent."""
+        """The buckets from which the tombstones of `_days` remain to be sent."""
         self._days: set[int] = set()
         self.queues: list[Sized] = [self._answers, self._buckets]
 
     @property
     def is_supported(self) -> bool:
-        """Whether the neighbour has shown that it keeps graves."""
+        """Whether the neighbour has shown that it keeps compacted tombstones."""
         return self._fingerprint is not None
 
     def on_digest(self, fingerprint: int | None) -> None:
-        """Record the fingerprint of the neighbour's graves."""
+        """Record the checksum in a digest of the neighbour."""
         self._is_steady = self._fingerprint in (None, fingerprint)
         self._fingerprint = fingerprint
         self._answered.clear()
 
     def start_fetch_if_due(self, compacted: CompactedTombstones, now_ns: int) -> bool:
-        """Return whether to request the neighbour's graves. Pauses double while the graves keep differing."""
+        """Return whether to request the neighbour's tombstones. The back-off doubles while the checksums differ."""
         if self._fingerprint in (None, 0, compacted.fingerprint):
             self._pause_ms, self._fetch_after_ns = TOMBSTONES_PAUSE_MS, now_ns
             return False
@@ -90,13 +94,13 @@ class TombstoneExchange:
         return True
 
     def on_request(self, compacted: CompactedTombstones, sums: dict[int, int]) -> None:
-        """Queue the graves of the days whose sums differ from the neighbour's, unless an answer is under way."""
+        """Queue the tombstones of the days whose sums differ from the neighbour's, unless an answer is under way."""
         if not self._buckets:
             self._days = {day for day, total in compacted.sums.items() if total != sums.get(day, 0)}
             self._buckets.extend(compacted.numbers() if self._days else ())
 
     def answer(self, key: int) -> None:
-        """Queue the grave of a value that the neighbour has offered."""
+        """Queue the tombstone of a deleted value that the neighbour has offered."""
         has_room = max(len(self._answered), len(self._answers)) < RECONCILE_DUE_MAX
         if has_room and key not in self._answered:
             self._answered.add(key)
@@ -105,7 +109,7 @@ class TombstoneExchange:
     def next_record(
         self, compacted: CompactedTombstones, horizon: int
     ) -> Tombstones | EntryRequest:
-        """Take a record from the queues. `floor` is the stamp below which tombstones have become graves."""
+        """Take the next record from the queues. `horizon` is this device's tombstone horizon."""
         keys = list(islice(self._answers, RANGES_MAX))
         for key in keys:
             del self._answers[key]

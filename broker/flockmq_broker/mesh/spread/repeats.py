@@ -1,8 +1,9 @@
-"""Recognises bundles that their origin has moved to a new incarnation, although this device has delivered them.
+"""Deduplicates bundles that this device has delivered, and that their origin has since renumbered.
 
-An origin that finds out about a lost start cannot know which devices have its latest bundles, so it moves them all
-(`mesh/incarnations.py`). They open the new incarnation, with unchanged bodies. A body has the stamps of its messages,
-so one that the log holds at an earlier position is a repetition. If the log no longer has it, it is delivered again.
+An origin that finds that its disk was restored or replaced renumbers its latest bundles into a new incarnation
+(`mesh/incarnations.py`). It cannot know which devices already have them. They come first in that incarnation, with
+unchanged bodies. A body contains the stamps of its messages, so one that the log holds at an earlier position is a
+duplicate. If the log has evicted the earlier copy, the bundle is delivered again.
 """
 
 from __future__ import annotations

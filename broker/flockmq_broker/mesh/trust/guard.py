@@ -205,10 +205,10 @@ class BundleGuard:
         return False
 
     def is_deleted(self, topic: str, entry: RetainedEntry) -> bool:
-        """Return whether a grave deletes an entry.
+        """Return whether a compacted tombstone deletes an entry.
 
-        Any neighbour can forge a grave. So none deletes what an operator has signed, nor a value that needs a proof and
-        is so recent that its signed tombstone would still be in the map.
+        Compacted tombstones are unsigned, so any neighbour can forge one. Therefore none deletes what an operator has
+        signed, nor a value that needs a proof and is so recent that its signed tombstone would still be in the map.
         """
         retained, authenticator = self._state.retained, self._authenticator
         if not retained.is_covered(topic, entry):

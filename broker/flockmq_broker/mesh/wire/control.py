@@ -97,8 +97,8 @@ Signer = Annotated[int, msgspec.Meta(ge=1, le=(1 << 63) - 1)]
 """A public key, identified by 63 bits of its hash."""
 
 DigestEntry = tuple[str, int, int, int, int, int]
-"""origin, lane, position (incarnation, sequence), floor (incarnation, sequence): the log is complete above the
-floor."""
+"""origin, lane, position (incarnation, sequence), low-water mark (incarnation, sequence). The sender's log is complete
+above that mark."""
 BundleRange = tuple[str, int, int, int, int, int]
 """origin, lane, after (incarnation, sequence), up to and including (incarnation, sequence)."""
 TotalRow = tuple[
@@ -173,10 +173,11 @@ class Digest(msgspec.Struct, array_like=True, frozen=True):
     """Hash over all the sender's streams; shows the receiver that it missed a digest."""
     retained_hash: int
     floor: int
-    """0. Releases up to 0.7.0 send the clock below which they take a value that they lack for deleted."""
+    """The tombstone horizon, under its released name. Releases up to 0.7.0 treat an older value that they lack as
+    deleted. Later ones send 0."""
     entries: list[DigestEntry]
     graves: int | None = None
-    """The fingerprint of the sender's graves. Releases up to 0.7.0 keep none."""
+    """The checksum of the sender's compacted tombstones, under its released name. Releases up to 0.7.0 keep none."""
 
 
 class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
@@ -203,7 +204,7 @@ class Ranges(msgspec.Struct, array_like=True, frozen=True):
     """Ranges of the sender's retained map that may differ, by prefixes of the topic hash: (digits, prefix, ...)."""
 
     floor: int
-    """As in `Digest`."""
+    """The tombstone horizon, as in `Digest`."""
     sums: list[tuple[int, int, bytes]]
     """Fingerprints of the sixteen subranges, 8 bytes each, big-endian."""
     lists: list[tuple[int, int, list[tuple[int, int, int, str]]]]
@@ -229,7 +230,7 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests retained values by topic hash."""
 
     floor: int
-    """As in `Digest`, except where it tells an earlier release of deletions (`retained/tombstone_exchange.py`)."""
+    """The tombstone horizon. It is 0, except to make an earlier release delete (`retained/tombstone_exchange.py`)."""
     unknown: list[int]
     """Topics that the sender does not have."""
     newer: list[int]
@@ -237,13 +238,13 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
 
 
 class TombstoneRequest(msgspec.Struct, array_like=True, frozen=True):
-    """Requests the graves of all days whose sums differ from these (day, sum) pairs."""
+    """Requests the compacted tombstones of all days whose sums differ from these (day, sum) pairs."""
 
     sums: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=TOMBSTONE_DAYS)]
 
 
 class Tombstones(msgspec.Struct, array_like=True, frozen=True):
-    """Deletions whose tombstones are gone, by (clock, topic hash, rank)."""
+    """Compacted tombstones, each as (clock, topic hash, rank). The field keeps its released name."""
 
     graves: Annotated[
         list[tuple[int, int, Count]], msgspec.Meta(max_length=RANGES_MAX + TOMBSTONES_PER_BUCKET)

@@ -2,8 +2,8 @@
 
 Retained values, MQTT sessions and wills are copied row by row. SQLite detects corrupt pages, but not wrong bytes in a
 well-formed page, so values that neighbours would refuse are left out. Positions in other devices' streams are not
-copied: the device joins the mesh like a new device, and fetches its neighbours' graves, since a damaged one could
-delete a value. Its own messages are recovered from the journals, which have checksums.
+copied: the device joins the mesh like a new device, and fetches its neighbours' compacted tombstones, since a damaged
+one could delete a value. Its own messages are recovered from the journals, which have checksums.
 
 sqlite3.Error and OSError mean that the new database could not be written, or that nothing is readable.
 """

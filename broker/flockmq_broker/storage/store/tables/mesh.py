@@ -103,7 +103,7 @@ def _tombstones_since(numbers: Mapping[str, int], retained: Mapping[str, Retaine
     Unless that is stored, an earlier release has used the disk, and may have dropped tombstones until its last run. A
     device that has no value of another one has not been in a fleet, and has forgotten none of its deletions.
     """
-    if "graves_since" in numbers:
+    if "graves_since" in numbers:  # its released name; a grave is a compacted tombstone
         return numbers["graves_since"]
     has_had_fleet = len({entry.origin for entry in retained.values()}) > 1
     return horizon_of(numbers.get("clock_bound", 0)) if has_had_fleet else 0
