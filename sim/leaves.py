@@ -34,7 +34,7 @@ AGE_MAX_MS: Final = 500
 ROAM_MS: Final = 150
 """A roam with fast transition (802.11r), and some margin."""
 SETTLE_MS: Final = 11_000
-"""Datagrams are doubted for 5 s, and mutes then spread by one link a second."""
+"""Datagrams are distrusted for 5 s, and mutes then spread by one link a second."""
 CAMERAS: Final = ("c0", "c1", "c2", "c3", "c4")
 ROBOTS: Final = ("r0", "r1")
 ORIGINS: Final = ("c4", *ROBOTS)

@@ -1,7 +1,7 @@
 """The operations that an agent sends to its device: their topics, payloads and limits.
 
 An operation is a message on `local/flockmq/{kind}/{name}/{verb}`. `read_operation` parses one, and refuses anything
-doubtful with a sentence that shows the right form. The methods of `Device` and `Fleet` write the same messages, so
+ambiguous with a sentence that shows the right form. The methods of `Device` and `Fleet` write the same messages, so
 there is one set of rules. This module does no I/O.
 """
 

@@ -1,11 +1,12 @@
-"""The world's counters: joins the shares of each device, and adds up those of all devices.
+"""The world's counters: merges the versions of each device's share, and sums the shares of all devices.
 
-The mesh retains only the newest message on `count/{device}/{name}`. After a disk was replaced or restored, that message
-may lack what an earlier one had. So the world joins every share that it has seen, and those on `outdone-count/`.
-`fleet/telemetry/counters.py` publishes what the retained values lack.
+A *share* is what one device has added to one counter (`crdt/shares.py`). The mesh retains only the newest message on
+`count/{device}/{name}`. After a disk was replaced or restored, that message may supersede one with counts that it
+lacks. So the world joins every version of a share that it has seen. Devices also retain such *superseded shares* on
+`outdone-count/`, so that a device that joins later gets the same total; `fleet/telemetry/counters.py` publishes them.
 
-A share without starts comes from a program or from a release up to 0.7.0. It replaces all that came before it, and so
-does a deletion.
+A share that lists no starts comes from a user's program or from a release up to 0.7.0. It replaces all earlier
+versions instead of joining them, and so does a deletion.
 """
 
 from dataclasses import dataclass, field
@@ -35,9 +36,9 @@ class KnownShares:
     newest: Share = field(default_factory=Share)
     """The share in that message."""
     superseded: dict[str, Share] = field(default_factory=dict)
-    """The shares on `outdone-count/`, by the id in their topic."""
+    """The superseded shares on `outdone-count/`, by the id in their topic."""
     joined: Share = field(default_factory=Share)
-    """The join of all shares, which is what counts."""
+    """The join of all versions. The counter's total uses this one."""
 
     @property
     def is_retained(self) -> bool:
@@ -57,7 +58,7 @@ class Counts:
         self._counters: JoinMap[PnCounter] = JoinMap()
         self._shares: dict[Key, KnownShares] = {}
         self.unsettled: dict[Key, KnownShares] = {}
-        """The shares whose newest message lacks something, or that have values on `outdone-count/`."""
+        """The shares that need repair: their newest message is incomplete, or superseded shares are still retained."""
 
     def counter(self, name: str) -> PnCounter:
         """Return a counter, joined over all devices."""
@@ -79,12 +80,12 @@ class Counts:
         self._update(key, known.newest)
 
     def add_older(self, key: Key, message: Count, clock: int) -> None:
-        """Apply a message that has lost against the newest one."""
+        """Join a message that is older than the newest one on its topic."""
         if key in self._shares:
             self._update(key, share_of(message, clock))
 
     def set_superseded(self, key: Key, share_id: str, message: Count | None) -> None:
-        """Apply a value on `outdone-count/`; None for its deletion."""
+        """Apply a superseded share from `outdone-count/`; None for its deletion."""
         superseded = self._shares.setdefault(key, KnownShares()).superseded
         if message is None:
             superseded.pop(share_id, None)

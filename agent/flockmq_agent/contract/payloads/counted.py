@@ -29,7 +29,7 @@ class Count(Payload, frozen=True, omit_defaults=True):
 
 
 class SupersededCount(Count, frozen=True):
-    """A device's share as another device knows it, if the device's newest `Count` lacks some of it."""
+    """A share with counts that its device's newest `Count` lacks. Other devices retain it on `outdone-count/`."""
 
 
 class Hourly(Payload, frozen=True):

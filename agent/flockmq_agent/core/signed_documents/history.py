@@ -140,7 +140,7 @@ class _History(msgspec.Struct):
     keys: Annotated[dict[str, OperatorKey], Meta(max_length=OPERATORS_MAX)] = {}
     """The newest key of each operator."""
     floors: dict[str, dict[str, HighestCounter]] = {}
-    """The highest counter, by model and then by operator."""
+    """The highest counter, by model and then by operator. The field keeps its stored name."""
     taken: dict[str, bytes] = {}
     """By model: the last accepted manifest, as published."""
     earlier: dict[str, dict[str, bytes]] = {}

@@ -1,1 +1,1 @@
-"""The newest readings as state: repairs missed ones, and stores those of this device."""
+"""Anti-entropy and storage for the newest reading of each sensor, so that all devices agree on it."""

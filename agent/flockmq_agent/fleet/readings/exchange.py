@@ -1,10 +1,10 @@
-"""The call by which two devices exchange the quiet readings in which they differ.
+"""The remote call with which a device fetches the quiet readings (`replica.py`) that it has missed.
 
-The caller lists its versions, and gets what is newer. An origin that is asked also names what it lacks itself, as after
-the loss of its disk, and the caller returns those readings. What the origin still does not have then, it has evicted
-or refused, so the caller discards it too.
+The caller lists the versions that it has, and the called device answers with its newer ones. If the called device is
+their origin, it also names its own readings that it lacks, for example after losing its disk, and the caller sends
+those back. If the origin still lacks one after that, it has evicted or refused it, so the caller discards it too.
 
-With `tags = "signed"` no device may speak for another, so readings are taken only from their origin.
+With `tags = "signed"` no device may publish in another's name, so readings are taken only from their origin.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class _Answer(msgspec.Struct):
 
 
 class ReadingsExchange:
-    """Both sides of the call.
+    """The client and the server of the call.
 
     Args:
         here: This device.
@@ -71,7 +71,7 @@ class ReadingsExchange:
         calls.serve(SERVICE, self._answer, binary=True)
 
     async def fetch(self, device: str, origins: list[str], before: Version) -> list[str]:
-        """Fetch the readings of some origins from a device, and return the topics of those that found no room.
+        """Fetch the readings of some origins from a device, and return the topics of those that could not be merged.
 
         Raises:
             FlockmqError: The call has failed.

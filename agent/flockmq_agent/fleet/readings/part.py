@@ -1,9 +1,10 @@
-"""The part that makes the newest readings state: it notices which ones this device has missed, and fetches them.
+"""The part that detects which readings this device has missed, and fetches them.
 
-Readings travel once, at QoS 0. Each device's `Resources` therefore has two checksums (`replica.py`): `quiet` for its
-own readings, and `absent` for those of devices that it does not hear. A device whose own checksum differs calls the
-sender (`exchange.py`). So an origin answers for its readings while it runs, and any device does while it is away.
-A removed or revoked device has no status in the world, and nobody asks for its readings.
+A reading is sent once, at QoS 0. If it is lost and the sensor stays silent, a device would keep the previous value for
+ever. Each device's periodic `Resources` message therefore has two checksums of such quiet readings (`replica.py`):
+`quiet` covers its own, and `absent` those of the devices that are offline. A receiver that computes another checksum
+calls the sender (`exchange.py`). So readings are fetched from their origin while it runs, and from any device while it
+is offline. The readings of a removed or revoked device, which has no status in the world, are not fetched.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -117,7 +118,7 @@ class ReadingsPart(Part):
             )
 
     def _review_devices(self) -> None:
-        """Find the absent devices, and forget what was compared with them."""
+        """Update the list of absent devices and their checksum, and drop the mismatches with them."""
         world = self._world.snapshot()
         present = {world.device, *world.alive(time.monotonic_ns())}
         self._absent = sorted(world.status.keys() - present) if self._trusts_copies else []
@@ -144,7 +145,7 @@ class ReadingsPart(Part):
             )
 
     def _compare(self, device: str, difference: int, before: Version) -> None:
-        """Queue an exchange if a difference is not explained by messages in flight."""
+        """Queue an exchange, unless messages in flight may explain the difference."""
         is_of_absent, now_s = before == ALL_QUIET, time.monotonic()
         key, difference = (device, is_of_absent), difference % CHECKSUM_MODULUS
         if not difference:
@@ -163,7 +164,7 @@ class ReadingsPart(Part):
             self._due.put_nowait(mismatch)
 
     def _alike(self, mismatch: _Mismatch) -> list[_Mismatch]:
-        """Return the mismatches that one exchange settles: many devices have the same readings of absent ones."""
+        """Return the mismatches that one exchange resolves, since many devices have the same copies of absent ones."""
         if not mismatch.is_of_absent:
             return [mismatch]
         others = self._mismatches.values()

@@ -1,9 +1,11 @@
-"""One device's replica of the fleet's quiet readings: checksums, differences, and the rules for merging. No I/O.
+"""One device's replica of the newest readings in the fleet: their versions, checksums and merge rules.
 
-A reading is *quiet* once it has outlived its message without being replaced. Only quiet readings are compared and
-copied, so streams such as poses never are. The greater (incarnation, clock) wins, as for live readings.
+A reading is *quiet* once its message has expired, after READING_MS, and no newer one has replaced it. A door contact is
+quiet most of the time; a robot's pose never is. Only quiet readings need repair, since the next message repairs the
+others. So only they are compared and copied. The greater (incarnation, clock) wins, as for live readings.
 
-A copy enters only the world, dated back to its true age. No listener, model or subscriber gets it as a message.
+A repaired reading enters only the world, with its true age. No listener, model or subscriber gets it as a message. This
+module does no I/O.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ Versions: TypeAlias = dict[Id, Version]
 """The versions of one device's readings, by name."""
 
 ALL_QUIET: Final = (2**63, 0)
-"""A bound above all versions, for an origin that is absent."""
+"""A bound above all versions. All readings of an origin that is offline count as quiet."""
 CHECKSUM_MODULUS: Final = 2**24 - 3
 """A prime. One difference in 17 million goes unnoticed, and a checksum takes eight digits in every `Resources`."""
 _MS: Final = 1_000_000
@@ -79,7 +81,7 @@ class ReadingsReplica:
         return sensor_topic(site=self._world.site, device=device, name=name)
 
     def listed(self, devices: Iterable[str]) -> set[str]:
-        """Return those of the devices that have a status, which a removed or revoked one has not."""
+        """Return those of the devices that have a status, and so are neither removed nor revoked."""
         return self._world.snapshot().status.keys() & devices
 
     def versions(self, device: str, before: Version = ALL_QUIET) -> Versions:
@@ -96,7 +98,7 @@ class ReadingsReplica:
         return sum(map(sum, self.versions(device, before).values())) % CHECKSUM_MODULUS
 
     def checksum_of_absent(self, devices: Iterable[str]) -> int:
-        """Return one checksum for several origins. Full tables count as equal, since each device evicts by itself."""
+        """Return one checksum for several origins. Full tables count as equal, since devices evict independently."""
         terms = (
             crc32(each.encode()) * (1 if self.is_full(each) else self.checksum(each))
             for each in devices

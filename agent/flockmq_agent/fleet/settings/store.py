@@ -130,7 +130,7 @@ class SettingStore:
             trust.on_revocation.append(self._on_revocation)
 
     def take(self, topic: str, payload: bytes) -> None:
-        """Queue a message of class `setting`, `device-setting` or `outdone`, or apply an `unconfirmed-setting`."""
+        """Queue a setting, a device's setting or a superseded one (class `outdone`), or apply an unconfirmed one."""
         if classify(topic).name == "unconfirmed-setting":
             # At once, before an earlier hall can count as confirmed.
             self._take_unconfirmed(topic, payload)

@@ -5,9 +5,10 @@ published once a second. An agent's addition is published at once, since the age
 errors accumulate, so a user may correct a total; this device then adds the difference.
 
 A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
-replace a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
-share as soon as it knows it; until then, the devices that know it retain it on `outdone-count/`. Plain brokers and
-earlier releases do not, so the device also recalls its shares from each new neighbour (`Node.recall`).
+supersede a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
+share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`. Plain
+brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
+(`Node.recall`).
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ class FleetCounters:
             self._add_pending(name, 0)  # a share of a lost disk has displaced this start
 
     def publish(self) -> None:
-        """Publish this device's changed counters, and the shares that the retained values lack."""
+        """Publish this device's changed counters, and repair the shares whose retained message is incomplete."""
         here = self._here
         for topic, old in here.node.recall.take():
             message = Delivered(
@@ -151,7 +152,7 @@ class FleetCounters:
         self._own[name] = own
 
     def _publish_share(self, name: str, added: Sums) -> bool:
-        """Publish all that this device is known to have counted, and more. Return whether the node has it."""
+        """Publish this device's joined share plus `added`. Return whether the node has accepted the message."""
         message, own = self._next_share(name, added)
         if not self._here.publish(self._topic(name), message):
             return False

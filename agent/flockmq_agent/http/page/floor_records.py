@@ -104,7 +104,10 @@ def object_record(key: _Key, found: FloorObject) -> tuple[str, Any]:
 
 
 def observer_record(key: _Key, observer: Observing) -> tuple[str, Any]:
-    """Return the page's key and record of a living observer. `doubted` is unwatched for all; empty: the whole frame."""
+    """Return the page's key and record of a living observer.
+
+    `doubted` is the ground on which its unplaced detections may be; an empty list stands for the whole frame.
+    """
     pose, covers, unplaced = observer.report.pose, observer.report.covers, observer.report.unplaced
     return _record(
         key,

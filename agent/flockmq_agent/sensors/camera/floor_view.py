@@ -58,7 +58,7 @@ class FloorView:
         pixels: Width and height of a frame in the detector's input, if they are known.
 
     Attributes:
-        doubt: What is questionable about `floor`, as the end of a sentence with the remedy; empty if nothing is.
+        warning: What is questionable about `floor`, as the end of a sentence with the remedy; empty if nothing is.
     """
 
     def __init__(

@@ -1,7 +1,9 @@
-"""Places the scan of a moving robot both with and without its ambiguous ages. This module does no I/O.
+"""Computes the positions in a moving robot's scan twice: with and without the ages that ambiguous keys state.
 
-An age of the scan moves the sensor back along the robot's path, and an age of the pose moves it ahead. While such a key
-is unsettled, commands count a detection at both places, and trust only the ground that both views contain.
+An older scan was taken further back on the robot's path, and an older pose means that the robot is further ahead. So an
+age changes the sensor's pose, and with it every position. Until the user settles the key (`safer_interpretation.py`),
+commands count each detection at both positions, and take only ground that both poses cover as watched. This module does
+no I/O.
 """
 
 from __future__ import annotations
@@ -32,12 +34,12 @@ __all__ = ["AgedPoses", "common_coverage"]
 
 
 class AgedPoses:
-    """The poses of a robot's sensor during one scan, by each reading of the ambiguous ages.
+    """The poses of a robot's sensor during one scan, for each interpretation of the ambiguous ages.
 
     Args:
         own: The robot's poses, which include their own ambiguous age.
         mount: The sensor's place on the robot.
-        reading: The ambiguous keys of the scan alone.
+        interpretation: The ambiguous keys of the scan, without those of the pose.
         at_ns: The time of the scan by its documented keys.
 
     Attributes:

@@ -1,8 +1,9 @@
-"""The keys to which only release 0.6.0 gave a meaning. The list is closed. This module does no I/O.
+"""Parses the keys to which only release 0.6.0 gave a meaning. No further keys will be added.
 
-In a scan, any unknown key ends the coverage, so these are other spellings of the documented keys. In a sighting, a pose
-or a header, the other releases ignored them, so they may be a program's own. There they are *ambiguous*: this module
-says what 0.6.0 read from them, and `safer_interpretation.py` what follows from that.
+At the top level of a scan, any unknown key ends the coverage, so these keys are simply accepted as other spellings of
+the documented ones. In a sighting, a pose or a header, the other releases ignored them, so a program may use them for
+its own data. There they are *ambiguous*. This module returns what 0.6.0 read from such a key, and
+`safer_interpretation.py` decides what follows from it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ __all__ = [
 ]
 
 KEY_CHARACTERS_MAX: Final = 32
-"""No longer key had a meaning."""
+"""Release 0.6.0 gave no meaning to any longer key."""
 KEYS_MAX: Final = 256
 """Keys whose spelling is cached. A program uses about ten."""
 _VALID: Final = frozenset({"valid", "isvalid", "posevalid", "positionvalid"})
@@ -73,7 +74,7 @@ _DOCUMENTED: Final = {each: key for key, words in _SPELLINGS.items() for each in
 _FLAGS: Final = dict.fromkeys(("relative", "isrelative", "normalized", "normalised"), False) | dict.fromkeys(
     ("positioninitialized", "positioninitialised", "localized", "localised", "islocalized", "islocalised"), True
 )  # fmt: skip
-"""Each with the value that changes nothing."""
+"""The Boolean keys, each with the value that leaves the position usable as it is."""
 
 
 def with_documented_keys(

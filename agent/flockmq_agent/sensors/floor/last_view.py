@@ -19,7 +19,7 @@ CORNERS: Final = 12
 
 
 class LastView:
-    """The best knowledge of where one observer looks. A scan in doubt often states neither its pose nor its coverage.
+    """The best knowledge of where one observer looks. A faulty scan often states neither its pose nor its coverage.
 
     Args:
         config: The observer's settings.

@@ -79,7 +79,7 @@ class PoseHistory:
     Args:
         config: The device's `[floor]`.
         commands: The device's commands. A pose lasts as long as the most patient of them accepts it. With a safe
-            direction, a jump of the pose is doubted, and a pose at which nobody can stand is refused.
+            direction, a pose that jumps is suspect, and a pose at which nobody can stand is refused.
         hall_of: Returns the hall that is in force for a frame.
     """
 

@@ -1,8 +1,15 @@
-"""Where two releases read a message differently, the reading that is safer for a command holds. It does no I/O.
+"""Applies the safer interpretation of the keys in a message that releases interpret differently.
 
-`former_keys.py` finds such keys. Until `ambiguous_keys` in `[floor]` settles one, a detection counts at both of its
-places, a scan has the greater age, and a flaw ends its coverage. The report also carries the age and the coverage
-without that key, so a device without commands goes on counting its zones.
+Release 0.6.0 gave a meaning to keys such as `age_s`, which other releases left to the sending program
+(`former_keys.py`). A device cannot know which the sender means, until the user *settles* the key with `ambiguous_keys`
+in `[floor]`. While a key is unsettled, commands assume the worse case:
+
+- If the key names another frame, the detection counts at both positions.
+- If it gives an age, the scan has the greater age.
+- If it marks the position as unusable, which is called a *flaw*, the scan covers no ground.
+
+The report also carries the age and the coverage without that key, so that a device without commands still counts the
+objects in its zones. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -26,17 +33,18 @@ __all__ = ["SaferInterpretation", "remedy_for"]
 
 
 class SaferInterpretation(NamedTuple):
-    """The ambiguous keys of one scan that count."""
+    """The ambiguous keys that affect one scan."""
 
     read: tuple[AmbiguousKey, ...] = ()
-    """The settled keys that change the scan, for all readers."""
+    """The settled keys that change the scan. They apply on all devices."""
     unsettled: tuple[AmbiguousKey, ...] = ()
+    """The keys that `ambiguous_keys` does not mention. They apply only to commands."""
 
     @classmethod
     def of(
         cls, keys: Iterable[AmbiguousKey], choices: Mapping[str, str], frames: Container[str]
     ) -> SaferInterpretation:
-        """Sort keys by the `ambiguous_keys` of a device. A frame other than the usable `frames` is a flaw."""
+        """Classify keys by a device's `ambiguous_keys`. A key that names a frame outside `frames` is a flaw."""
         checked = [
             each._replace(frame="", is_flaw=True)
             if each.frame and not (each.sighting and each.frame in frames)
@@ -50,9 +58,9 @@ class SaferInterpretation(NamedTuple):
         )
 
     def sightings(self, documented: Sequence[Sighting], pose: Pose | None) -> Sequence[Sighting]:
-        """Return the sightings in the frames that are read, and a second one for each that is unsettled.
+        """Return the sightings in the frames that settled keys name, plus a copy for each unsettled frame.
 
-        If a sighting has its key's frame already, it only gets a second place, by the observer's `pose`.
+        A sighting that is already in its key's frame gets a second position instead, computed from `pose`.
         """
         unapplied = {
             _identity(each.sighting): each for each in self.read if each.sighting and each.frame

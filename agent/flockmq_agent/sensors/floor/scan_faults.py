@@ -1,8 +1,13 @@
-"""The rule for all observers: doubt takes away coverage, never a detection. This module does no I/O.
+"""Collects the faults of a scan. A fault ends the scan's coverage, but never removes a detection.
 
-Whatever is wrong with a scan has one of two effects. A *doubt* ends the scan's coverage, and all its detections count.
-A detection without a usable position is *unplaced*: the report names the ground on which it may be, and no other
-observer's coverage makes that ground watched. `ScanPlacer` applies both to the scans of every kind of observer.
+A robot may drive only where a scan shows that the ground is free, so bad input must never make ground look free.
+Each fault therefore has one or both of two effects:
+
+- The scan covers no ground, but all its detections still count.
+- A detection without a usable position is *unplaced*. The report names the ground on which it may be, and that ground
+  counts as unwatched even if other observers cover it.
+
+`ScanPlacer` applies both to the scans of every kind of observer. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -20,7 +25,7 @@ if TYPE_CHECKING:
 __all__ = ["ANY_KIND", "UNREADABLE", "RecentUnplaced", "ScanFaults"]
 
 ANY_KIND: Final = ""
-"""The kind of a detection of which even that is unknown."""
+"""Stands for the kind of a detection if that is unknown."""
 UNREADABLE: Final = "?"
 """Stands for the detections that an unreadable message may have had. It counts as any kind, but only on ground that its
 observer has stated: anybody's stray message would otherwise stop the whole fleet."""
@@ -43,12 +48,12 @@ class ScanFaults:
         self._unplaced: list[str] = []
 
     def end_coverage(self, reason: object, what: str = "coverage") -> None:
-        """End the scan's coverage."""
+        """Report a fault, after which the scan covers no ground."""
         self._is_whole = False
         self._reject(what, str(reason))
 
     def optional(self, read: Callable[[*_Arguments], _Value], *given: *_Arguments) -> _Value | None:
-        """Return a value that detections can do without; None, with a doubt, if it cannot be read."""
+        """Read a value that detections do not need. If it is invalid, end the coverage and return None."""
         try:
             return read(*given)
         except PlacementError as error:
@@ -56,13 +61,13 @@ class ScanFaults:
             return None
 
     def unplace(self, kind: object, reason: object = None) -> None:
-        """Note a detection without a usable position. There is no reason if a doubt has given it."""
+        """Record a detection without a usable position. Omit `reason` if `end_coverage` has already reported it."""
         self._unplaced.append(kind if isinstance(kind, str) and kind.strip() else ANY_KIND)
         if reason is not None:
             self._reject("sighting", str(reason))
 
     def added_to(self, scan: FloorScan) -> FloorScan:
-        """Return a scan with these doubts besides its own."""
+        """Return a scan with these faults added: it is marked as incomplete, and lists the unplaced detections."""
         if self._is_whole and not (self._unplaced or scan.unplaced):
             return scan
         return scan._replace(is_whole=False, unplaced=(*scan.unplaced, *self._unplaced))
@@ -77,7 +82,7 @@ class RecentUnplaced:
         """By kind."""
 
     def update(self, unplaced: Unplaced | None, now_ns: int) -> Unplaced | None:
-        """Note those of a scan, and return those that count now."""
+        """Add the unplaced detections of a scan, and return all that have not expired."""
         if unplaced is not None:
             self._newest = unplaced
             self._until_ns |= dict.fromkeys(unplaced.kinds or [ANY_KIND], now_ns + UNPLACED_NS)

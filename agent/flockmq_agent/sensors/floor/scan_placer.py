@@ -63,7 +63,7 @@ class PlacedScan(NamedTuple):
     floor."""
     is_camera: bool
     is_partial: bool
-    """Whether the scan is in doubt, or it is unknown where the observer has looked."""
+    """Whether the scan has a fault, or it is unknown where the observer has looked."""
     kinds: tuple[str, ...] = ()
     """The kinds that the observer detects; empty: all."""
     held_ms: float = 0.0
@@ -76,7 +76,7 @@ class PlacedScan(NamedTuple):
 
     @property
     def is_blind(self) -> bool:
-        """Whether the scan is in doubt, and has no placed detection."""
+        """Whether the scan has a fault, and has no placed detection."""
         return self.is_partial and not self.detections
 
 

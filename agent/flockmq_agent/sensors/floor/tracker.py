@@ -81,7 +81,7 @@ JOIN_COST: Final = 4.0
 UNCONFIRMED_COST: Final = 8.0
 """The extra cost of an object that no observer has confirmed yet."""
 WITNESSES: Final = 2
-"""A detection is doubted if this many other devices cover its place. With one, a single faulty device could veto."""
+"""A detection is disputed if this many other devices cover its place. With one, a single faulty device could veto."""
 CROWD_MAX: Final = 64
 """Maximum objects of one other device that are considered per square of REACH_M, whose cost is quadratic. That is seven
 people per square metre."""

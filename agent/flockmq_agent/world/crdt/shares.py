@@ -1,9 +1,9 @@
 """One device's share of a counter, as a CRDT that survives the loss or restoration of the device's disk.
 
 Each start of the device counts under an id of its own, so two shares join without loss even if neither was written in
-knowledge of the other. To keep a share small, the earliest starts are folded into one sum. Ids are hybrid clock values,
-and a fold covers all ids up to its own. A start that turns up only after a later one has been folded is therefore
-taken for counted.
+knowledge of the other. To keep a share small, the earliest starts are compacted ("folded") into one sum. Ids are hybrid
+clock values, and that sum stands for all ids up to `folded_until`. So if a start becomes known only after a later one
+has been folded, it is assumed to be part of the sum, and its counts are lost.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,9 +1,11 @@
-"""Follows the tracks of all observers, so that `lost.py` knows which have ended, who else had them, and who goes on.
+"""Keeps the history of every observer's tracks, from which `lost.py` learns which objects are lost.
 
-A tracker only guesses which detection belongs to which track. When it misses somebody, it may move their track on to a
-neighbour. So a detection replaces the one before only if it is on its course. Otherwise the track has *jumped*, and
-keeps the earlier detection as a further place for a while. A track that ends beside another leaves its detection to
-that one in the same way, since it is most often a second box on one person.
+For each track it knows when it has ended, which other observers had the same object, and which track continues it.
+
+A tracker only guesses which detection belongs to which track. When it misses a person, it may move their track to a
+neighbour. So a detection replaces the one before only if it lies on the track's course. Otherwise the track has
+*jumped*, and keeps the earlier detection as an additional position for a while. A track that ends beside another passes
+its detection to that one in the same way, since it is most often a second box on the same person.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ if TYPE_CHECKING:
 __all__ = ["EDGE_M", "SAME_ID_M", "Followed", "Following", "Others"]
 
 SUSTAINED_NS: Final = 300_000_000
-"""For how long a track must be detected to be no glitch: three scans of a camera."""
+"""For how long a track must be detected to count as a real object: three scans of a camera."""
 JITTER_NS: Final = 30_000_000
 """By how much the time of one detection may differ between two reports, from rounding and the network."""
 SAME_ID_M: Final = 1.0
@@ -48,13 +50,13 @@ BEGUN_M_MAX: Final = 2.0
 COURSE_M: Final = 0.3
 """A detection that is further than this from the course of the one before may be of a neighbour."""
 JUMPS_MAX: Final = 32
-"""Maximum further places of a track: one for each scan of a second. The oldest make room."""
+"""Maximum additional positions of a track: one for each scan of a second. The oldest are evicted."""
 EDGE_M: Final = 0.2
 """The jitter of a coverage's edge, from the noise of poses and ranges."""
 
 
 class Others(NamedTuple):
-    """What the other observers made of a track at its last detection."""
+    """Which other observers had a track's object at its last detection, and which had missed it."""
 
     seen_by: frozenset[str]
     missed_by: frozenset[str]
@@ -93,7 +95,7 @@ class Followed:
 
     @property
     def is_sustained(self) -> bool:
-        """Whether it was more than a glimpse."""
+        """Whether it was detected for at least SUSTAINED_NS."""
         return self.detected_ns - detected_ns(self.first) >= SUSTAINED_NS - JITTER_NS
 
     @property
@@ -140,7 +142,7 @@ class Followed:
             self.rest = member
 
     def others(self) -> Others:
-        """Return what the other observers made of the track.
+        """Return which other observers had the track's object, and which had missed it.
 
         If observers detected the object only at `other_interpretation`, none counts as having missed it.
         """
@@ -175,20 +177,20 @@ class Followed:
 
 
 class Step(NamedTuple):
-    """What a report has done to its observer's tracks."""
+    """The changes that one report makes to its observer's tracks."""
 
     ended: list[Followed]
     jumped: list[Followed]
     """As they were before the jump."""
     patch: Patch
-    """The report's patch, with the further places."""
+    """The report's patch, with the additional positions of the tracks that have jumped."""
 
 
 class Following:
-    """The tracks that the living observers report.
+    """The tracks of all observers whose reports have not expired.
 
     Args:
-        evidence_ns: How long a track keeps a detection from which it has jumped; 0 if trackers are believed.
+        evidence_ns: How long a track keeps a detection from which it has jumped; 0 if trackers are trusted.
     """
 
     def __init__(self, evidence_ns: int) -> None:
@@ -247,7 +249,7 @@ class Following:
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
     def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
-        """Leave the detections of an ended track to the nearest one of its kind, if that may be the same object."""
+        """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""
         old = ended.last.track
         alike = (each for each in tracks if each.last.track.kind == old.kind)
         heir = min(
@@ -263,7 +265,7 @@ class Following:
         return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
     def successors(self, name: str, lost: Member, others: Others) -> Iterator[Followed]:
-        """Yield the tracks that an observer takes for a lost object. A passer-by or a companion is none."""
+        """Yield an observer's tracks that continue a lost object, excluding those of passers-by and companions."""
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
         place = detected_place(old)

@@ -1,25 +1,31 @@
-"""Lost objects: a deciding device's memory of what nobody has seen leave, at any distance.
+"""Remembers *lost* objects: those that are no longer detected, although no observer has seen them leave.
 
-When a track ends and no other track continues it, its object is *lost*. It is first *held*: it stays in the cautious
-view. Then it is *doubted*: it no longer stops a robot, but its place counts as unwatched. Then it is forgotten.
+A person who is hidden, or whose camera has failed, may still be there. So a device that makes decisions keeps each
+track that ends without a successor, at any distance, through three stages:
 
-    the object                  is held until                       and doubted until
+1. The object is *held*. It stays in the cautious view at its last position, and stops a robot like a detected one.
+2. Its place is *possibly occupied*. The object no longer stops a robot, but the place counts as unwatched.
+3. The object is forgotten.
+
+    the object                  is held until                       its place is possibly occupied until
     stood, observer failed      its place is seen empty             a witness has seen the place empty
     stood, view moved on        its place is seen empty             the same, or for STOOD_NS
-    walked, observer failed     its place is seen empty             anybody has seen the place empty
+    walked, observer failed     its place is seen empty             any observer has seen the place empty
     walked, view moved on       the same, or for WALKED_NS          the same, or for `miss_ns`
 
-A witness is an observer that had the object. A place must look empty for EMPTY_NS to end the hold, and for `miss_ns` to
-end the doubt. While the observer has failed, one that has overlooked the object is not believed, so silence never frees
-a robot. Nobody sees into a shelf or below this robot, so such a place is seen with the free ground next to it. An
-operator's release forgets the places that they have checked.
+A *witness* is an observer that had detected the object, or a fixed camera that had not missed it. A place must look
+empty for EMPTY_NS to end the hold, and for `miss_ns` to count as free. While the object's own observer has failed, the
+scans of an observer that had missed the object do not count, so a failure never lets a robot drive on. No observer sees
+into a shelf or below this robot, so such a place counts as seen if the free ground next to it is. An operator's release
+forgets the places that the operator has checked.
 
-With `age_ns`, trackers are doubted as well (`following.py`). For an object that stood, or was merged with a bystander,
-a track with its id ends the hold, but ends the doubt only if it has a trail from the place. So a jump leaves a doubt. A
-lone track that is discarded as a glitch is held for as long as a missed one counts.
+With `age_ns`, a tracker's association of detections with tracks is not trusted either (`following.py`). If an object
+stood, or was merged with a bystander, a track with its id ends the hold. The place stays possibly occupied unless that
+track has moved continuously from there. So when a track jumps, its previous position stays possibly occupied. A track
+that its tracker discards as a false detection, with no other track nearby, is held for as long as a missed one counts.
 
-Unlike the rest of the world, this memory depends on what one device has heard, and in which order. Its only clock is
-the time of the newest report.
+Unlike the rest of the world, this memory depends on which messages one device has received, and in which order. Its
+only clock is the time of the newest report.
 """
 
 from __future__ import annotations
@@ -65,19 +71,19 @@ MISS_NS: Final = 8_000_000_000
 WALKED_NS: Final = 5_000_000_000
 """How long a walker who has left the view is held. By then they are several metres away, or have stopped."""
 STOOD_NS: Final = 300_000_000_000
-"""How long a place is doubted that others see empty, while its observer works elsewhere: a robot's usual round."""
+"""How long a place stays possibly occupied if only observers other than witnesses see it empty: a robot's round."""
 STANDING_MPS: Final = 0.3
 """The speed below which an object stands."""
 UNREPORTED_NS: Final = 200_000_000
 """How long a detection may have been repeated in scans that its observer left out, since they said nothing new."""
 LOST_MAX: Final = 512
-"""Maximum lost tracks: those of two full observers. Distant and doubted ones make room for others."""
+"""Maximum lost tracks: those of two full observers. Distant ones are evicted first, then those no longer held."""
 _SUSTAINED: Final = 3
 _NOBODY: Final = Others(frozenset(), frozenset())
 
 
 class Decider(Protocol):
-    """Says which objects a device decides on."""
+    """Says which objects matter to a device's models and rules."""
 
     def takes(self, member: Member) -> bool:
         """Return whether an input or a rule takes a track's kind, and the track is not the device itself."""
@@ -99,12 +105,13 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
     outside_m: float
     """How far outside of its observer's coverage it was detected; usually 0."""
     reports: int
-    """3 if the track was sustained, and less for a glimpse."""
+    """3 if the track was sustained, and less if it was detected only briefly."""
     seen_by: frozenset[str]
     """The other witnesses."""
     missed_by: frozenset[str]
     """The observers that covered its place, and did not have it."""
     is_doubted: bool = False
+    """Whether the hold has ended, so that the place is only possibly occupied. The field keeps its stored name."""
 
     @property
     def has_stood(self) -> bool:
@@ -118,7 +125,7 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PossiblyOccupied(NamedTuple):
-    """The place of a lost object that was more than a glimpse. It counts as unwatched."""
+    """The last position of a lost object whose track was sustained. The ground there counts as unwatched."""
 
     place: Point
     kind: str
@@ -126,7 +133,7 @@ class PossiblyOccupied(NamedTuple):
 
 
 class Remembered(NamedTuple):
-    """What the memory adds to one floor."""
+    """The held objects and the possibly occupied places of one frame."""
 
     held: Scatter[CautiousObject] = Scatter()
     possibly_occupied: Scatter[PossiblyOccupied] = Scatter()
@@ -143,9 +150,9 @@ class _Lost:
     hold_ended_ns: int = 0
     """When the hold ended."""
     discarded_ns: int | None = None
-    """When it is forgotten, if its tracker has taken it for a glitch or has merged it."""
+    """When it is forgotten, if its tracker has discarded it as a false detection or has merged it."""
     empty: dict[str, tuple[int, Observing]] = field(default_factory=dict)
-    """By observer that is believed: since when it has seen the place empty, and the last report that did."""
+    """By observer whose scans count: since when it has seen the place empty, and the last report that did."""
 
     @classmethod
     def of(cls, followed: Followed, others: Others) -> _Lost:
@@ -169,8 +176,8 @@ class LostObjects:
     Args:
         device: This device's id.
         decider: Says which objects matter to it.
-        miss_ns: How long a place is doubted although it looks empty; 0 if detectors are believed.
-        age_ns: How long a scan is evidence; 0 if trackers are believed. A hold lasts at least as long.
+        miss_ns: How long a place stays possibly occupied although it looks empty; 0 if detectors are trusted.
+        age_ns: How long a scan is evidence; 0 if trackers are trusted. A hold lasts at least as long.
     """
 
     def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
@@ -182,13 +189,13 @@ class LostObjects:
         """By observer that has such detections: their frame and ground."""
         self._lost: list[_Lost] = []
         self._expiry_ns = math.inf
-        """No hold or doubt ends by itself before this time."""
+        """No lost object reaches its next stage by a time-out before this time."""
         self._by_frame: dict[str, Remembered] | None = None
         self._index: tuple[Scatter[_Lost], dict[str, list[_Lost]]] | None = None
         """`_lost` by place and by observer; None after a change."""
 
     def by_frame(self) -> Mapping[str, Remembered]:
-        """Return the held objects and the doubts of each frame."""
+        """Return the held objects and the possibly occupied places of each frame."""
         if self._by_frame is None:
             frames: dict[str, list[_Lost]] = {}
             for each in self._lost:
@@ -224,7 +231,7 @@ class LostObjects:
             self._add(_Lost(each, last, detected_place(each.track), others, hold_ended_ns=now_ns))
 
     def lasting(self) -> list[LostTrack]:
-        """Return the lost tracks that time alone does not end."""
+        """Return the lost tracks that have no time-out."""
         return [each.stored for each in self._lost if self._end_ns(each) == math.inf]
 
     def release(self, is_checked: Callable[[LostTrack], bool]) -> None:
@@ -287,7 +294,10 @@ class LostObjects:
         self._add(lost)
 
     def _keep_previous_place(self, followed: Followed, observer: Observing) -> None:
-        """Doubt the place from which a track has jumped, if its object stood or was merged, and is not found."""
+        """Keep the previous position of a track that has jumped as possibly occupied.
+
+        That applies only if the object stood or was merged, and no observer has followed it from there.
+        """
         now_ns = observer.published_ns
         may_be_guess = followed.former_id or _Lost.of(followed, _NOBODY).stored.has_stood
         if may_be_guess and self._decider.takes(followed.last):
@@ -319,10 +329,10 @@ class LostObjects:
         is_conclusive = self._is_witness(observer, lost) or not stored.has_stood
         return stored.reports >= _SUSTAINED and not (is_conclusive and empty_ns >= self._miss_ns)
 
-    # Who is believed
+    # Which observers count as evidence
 
     def _is_found(self, lost: _Lost, names: Iterable[str], now_ns: int) -> bool:
-        """Return whether any of some observers follows a lost object. A guess that one does only ends the hold."""
+        """Return whether one of these observers tracks a lost object. An uncertain match only ends the hold."""
         last = lost.last
         distrusts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
@@ -359,10 +369,10 @@ class LostObjects:
             if covers is None or not observer.detects(stored.track.kind):
                 return False
             # Another device's range says nothing about what hides the place from it.
-            is_doubtful = name in stored.missed_by or (
+            is_unreliable = name in stored.missed_by or (
                 covers.is_nominal and observer.device != self._device
             )
-            if is_doubtful and lost.has_failed and stored.reports >= _SUSTAINED:
+            if is_unreliable and lost.has_failed and stored.reports >= _SUSTAINED:
                 return False
         return self._sees(observer, lost) and not self._following.has_track_at(
             name, lost.place, stored.track.kind
@@ -421,7 +431,7 @@ class LostObjects:
             self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
 
     def _end_ns(self, lost: _Lost) -> float:
-        """Return when a hold or a doubt ends by itself."""
+        """Return when a lost object's present stage times out; infinite if it does not."""
         if lost.has_failed:
             return math.inf
         if lost.discarded_ns:
@@ -466,7 +476,7 @@ def _held(
 ) -> list[tuple[Circle, CautiousObject]]:
     """Return the objects that the lost tracks of one id make, given whether each one's observer has failed.
 
-    Each stands at its last detection. After a failure it keeps its predicted place too: silence takes no place away.
+    Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
     """
     members, held = [last if has_failed else _standing(last) for last, has_failed in tracks], []
     for fused in from_tracks(frame, members, is_id_taken=True):

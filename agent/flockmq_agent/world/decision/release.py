@@ -1,4 +1,4 @@
-"""The ground that an operator checks before releasing a robot. A release forgets nothing beyond it."""
+"""The ground that an operator checks before releasing a robot. The robot forgets only the lost objects on it."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ CHECKED_M: Final = 5.0
 
 
 def checked_range_m(ranges_m: Iterable[float]) -> float:
-    """Return the range of a release, given those of a robot's inputs. It ends where ways are no longer measured."""
+    """Return the range of a release, given those of a robot's inputs. It is at most the longest measured detour."""
     return min(max(filter(math.isfinite, (CHECKED_M, *ranges_m))), DETOUR_M_MAX)
 
 
 class Checked(NamedTuple):
-    """The ground within a way on foot from a robot. The next aisle is not in sight, however near it is."""
+    """The ground within a walking distance of a robot. This excludes the next aisle, which an operator cannot see."""
 
     frame: str
     hall: Hall

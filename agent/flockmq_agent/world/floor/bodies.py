@@ -1,4 +1,4 @@
-"""The sizes of robots' bodies, at whose edges the distances of a decision end. This module does no I/O.
+"""The sizes of robots' bodies, so that decisions measure distances to their edges. This module does no I/O.
 
 A pose report states its body's radius through the variance of its track, in all releases that have bodies.
 """
@@ -38,14 +38,14 @@ def body_radius_m(track: Track) -> float:
 class Bodies:
     """The kind and radius of each body that a device has heard of, by object id. It is immutable.
 
-    A size outlasts its reports, since a robot that fails does not shrink.
+    A size is kept after the robot's reports have expired, since a robot that has failed is still in the way.
     """
 
     def __init__(self, by_id: Mapping[str, tuple[str, float]] = MappingProxyType({})) -> None:
         self._by_id, self._largest_m = by_id, dict(sorted(by_id.values()))
 
     def with_body(self, object_id: str, kind: str, radius_m: float) -> Bodies:
-        """Return these bodies and one more. The oldest makes room. A person who carries a device stays a point."""
+        """Return these bodies and one more. The oldest is evicted. A person who carries a device stays a point."""
         if kind == "person" or self._by_id.get(object_id) == (kind, radius_m):
             return self
         known = {**self._by_id, object_id: (kind, radius_m)}

@@ -1,8 +1,9 @@
 """The cautious view of a floor, on which models, rules and zones decide.
 
-The map (`objects.py`) weighs a ghost like a missed person, so it leaves out tracks that are new, doubted or hidden, and
-averages the others. A decision must not. This view has every track, and each object has all the *places* at which the
-evidence puts it. A query takes the place that matters to it, such as the nearest. This module does no I/O.
+For the map (`objects.py`), a false detection is as bad as a missed person, so it leaves out tracks that are new,
+disputed or hidden, and averages the others. For a decision, a missed person is far worse. So this view has every track,
+and each object has all the *places* at which the evidence puts it. A query takes the place that matters to it, such as
+the nearest. This module does no I/O.
 """
 
 from __future__ import annotations

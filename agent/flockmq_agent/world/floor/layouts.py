@@ -22,7 +22,7 @@ class Layouts:
     """The hall, zones and fixed poses of one frame. A zone of the hall replaces those of devices with its name.
 
     Attributes:
-        doubts: By the name of each zone that counts as unwatched whatever observers cover: the reason.
+        unwatchable: The zones that count as unwatched whatever observers cover, each with the reason.
     """
 
     def __init__(self, by_device: Mapping[str, FloorLayout], hall: Hall = NO_HALL) -> None:

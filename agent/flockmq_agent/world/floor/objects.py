@@ -152,7 +152,7 @@ def _seen(members: Sequence[Member]) -> tuple[list[Member], int, int]:
 
 
 def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
-    """Return whether tracks make an object. A doubted track needs a second observer."""
+    """Return whether tracks make an object. A disputed track needs a second observer."""
     return len(cluster) + late_observers > 1 or cluster[0].track.state == "seen"
 
 

@@ -36,7 +36,7 @@ JUMP_RAD: Final = 0.5
 SURPRISE_PER_S: Final = 3.0
 """The most by which a robot's speed and turn rate differ from their last measurement, in m/s and rad/s."""
 SUSPECT_NS: Final = 5_000_000_000
-"""For how long a jump is doubted, whatever its size. A localisation that restarts finds itself sooner (an estimate)."""
+"""How long a pose is suspect after a jump of any size. A localisation that restarts converges sooner (an estimate)."""
 UNDONE_NS: Final = 1_000_000_000
 """The same for a jump back to the earlier pose: for this long, tracks that the wrong pose has placed still count."""
 BRAKING_NS: Final = 500_000_000
@@ -82,7 +82,7 @@ class OwnPose(NamedTuple):
     motion: _Motion = _Motion()
     """The motion at `at_ns`, which `followed_by` measures."""
     ambiguous_key: str = ""
-    """A key of the newest reading that releases read differently."""
+    """A key of the newest reading that releases interpret differently."""
     ambiguous_ns: float = 0.0
     """By how much that key makes the pose older for a command; infinite if it makes it unusable."""
 
@@ -107,7 +107,7 @@ class OwnPose(NamedTuple):
         return new._replace(motion=new._measured_motion())
 
     def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
-        """Return the jump that is doubted once a newer pose has come; None if there is none.
+        """Return the jump that makes a newer pose suspect; None if there is none.
 
         After a pose has ended, scans were placed from it all the same. So any other place is a jump then.
         """

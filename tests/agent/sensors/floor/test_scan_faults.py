@@ -1,4 +1,4 @@
-"""Doubt takes away coverage, never a detection: what other devices are told."""
+"""A fault ends a scan's coverage, but never removes a detection: what other devices are told."""
 
 import asyncio
 import math

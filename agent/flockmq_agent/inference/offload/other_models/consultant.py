@@ -141,7 +141,7 @@ class Consultant:
 def _caveat_about(
     name: str, other: ModelInterface, output: FloatArray, query: OffloadQuery
 ) -> _Caveat:
-    """Return what the two packages leave in doubt about an answer."""
+    """Return the caveat about an answer, if the two packages do not show that it means the same."""
     own = ModelInterface.of(query.manifest)
     if assumption := describe_assumption(own, other, is_picture=query.picture is not None):
         return _Caveat(assumption, f"pack {name} with that, and publish it")

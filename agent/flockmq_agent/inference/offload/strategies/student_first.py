@@ -73,7 +73,7 @@ class StudentFirstPlan(OffloadPlan):
         consultant: Asks the teacher.
         teacher: The name of the larger model.
         share: The maximum fraction of inputs that are sent to the teacher.
-        doubt: Returns the uncertainty of an output; larger is less certain.
+        uncertainty: Returns the uncertainty of an output; larger is less certain.
         on_answer: Gets each usable answer of the teacher.
     """
 

@@ -1,4 +1,4 @@
-"""Decides for each frame which ground its camera sees. Doubt takes away coverage, never a detection.
+"""Decides for each frame which ground its camera sees. A fault ends coverage, but removes no detection.
 
 A sudden fault counts from its first frame, which already lacks the people. A camera without a calibration claims no
 ground, and may be meant to pan or to stand in a dark shop. Its readings go on, and its fault is only a note.
