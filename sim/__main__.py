@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.devices import simulation as devices
 from sim.devices.simulator import DEVICES
+from sim.find_bugs import BUGS, SEEDS, BugFinder
 from sim.lives import simulation as lives
 from sim.lives.simulator import LIVES
 from sim.loop import simulation as loop
@@ -48,11 +49,14 @@ def main() -> int:
     """Run the command line."""
     gc.set_threshold(COLLECT_AFTER)
     arguments = _parser().parse_args()
-    if arguments.level in {"--devices", "--lives"} and sys.flags.hash_randomization:
+    has_whole_devices = arguments.find or arguments.level in {"--devices", "--lives"}
+    if has_whole_devices and sys.flags.hash_randomization:
         # Unlike the mesh, a whole device may go through a set of strings, whose order depends on this variable.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606 - this program
     simulator = LEVELS[arguments.level][0]
     try:
+        if arguments.find:
+            return _find(arguments.find, arguments.seed, arguments.seeds or SEEDS)
         if arguments.scenario:
             return _scenario(arguments.scenario, arguments.seed, as_json=arguments.json)
         if arguments.sweep is not None:
@@ -108,6 +112,23 @@ def _scenario(name: str, seed: int, *, as_json: bool) -> int:
     if as_json:
         print(json.dumps(rows, indent=2))
     return 1 if any(row["failures"] for row in rows) else 0
+
+
+def _find(names: str, first: int, seeds: int) -> int:
+    """Search some seeds for planted bugs. Fail if one is missed, or if a run fails for another reason."""
+    bugs = BUGS if names == "all" else devices.chosen(names, BUGS, "bug")
+    finder, found = BugFinder(range(first, first + seeds)), 0
+    for bug in bugs:
+        if find := finder.find(bug):
+            found += 1
+            row = find.violation
+            print(f"{bug}: seed {find.seed} finds {row.guarantee}: {row.device}", flush=True)
+        else:
+            print(f"{bug}: NOT FOUND", flush=True)
+    for reason in finder.rejected:
+        print(reason)
+    print(f"seeds {first} to {first + seeds - 1} find {found} of {len(bugs)} bugs")
+    return 1 if found < len(bugs) or finder.rejected else 0
 
 
 def _sweep(simulator: Simulator[R], options: object, arguments: argparse.Namespace) -> int:
@@ -190,6 +211,11 @@ def _parser() -> argparse.ArgumentParser:
         ("--loop", "simulate robots that obey their devices, and check them against ground truth"),
     ):
         add(flag, dest="level", action="store_const", const=flag, default="", help=text)
+    add(
+        "--find",
+        metavar="BUGS",
+        help=f"search {SEEDS} seeds for planted bugs of replication: all, or a comma-separated list",
+    )
     add = parser.add_argument_group("meshes").add_argument
     add("--degree", type=int, help="links per device; default 4, or 6 for large fleets")
     add("--rate", type=float, help="publishes per second; default 30, or 10 for large fleets")

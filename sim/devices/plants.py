@@ -8,6 +8,7 @@ from flockmq_broker.base.files.journal import Journal
 from flockmq_broker.server.clients.queues.in_flight import InFlightWindow
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
 from flockmq_broker.server.clients.wills.registry import Wills
 from flockmq_broker.server.migration.coordinator import SessionMigration
 from flockmq_broker.server.migration.merging.history import SessionHistory
@@ -15,13 +16,9 @@ from flockmq_broker.server.migration.merging.selection import MergeSelection
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.commits import Commits
-from sim.faults.plants import PlantedBug
+from sim.faults.plants import PlantedBug, returns
 
 __all__ = ["PLANTS"]
-
-
-def _does_nothing(_: Any) -> Any:
-    return lambda *_, **__: None
 
 
 def _raises(_: Any) -> Any:
@@ -62,11 +59,11 @@ PLANTS: Final = {
     ),
     "endless-sync": PlantedBug(
         "the end of a sync is not noticed, so nothing is acknowledged",
-        "none", Commits, "_on_sync_end", _does_nothing,
+        "none", Commits, "_on_sync_end", returns(None),
     ),
     "no-sync": PlantedBug(
         "publishes are acknowledged although the journal is not synced",
-        "split,power", Journal, "sync", _does_nothing, seed=22,
+        "split,power", Journal, "sync", returns(None), seed=22,
     ),
     "forgotten-acknowledgement": PlantedBug(
         "a message stays in flight although its client has acknowledged it",
@@ -78,23 +75,27 @@ PLANTS: Final = {
     ),
     "deaf-migration": PlantedBug(
         "devices ignore what others say about sessions",
-        "split", SessionMigration, "on_message", _does_nothing,
+        "split", SessionMigration, "on_message", returns(None),
+    ),
+    "deaf-work-queue": PlantedBug(
+        "devices ignore what others say about shared subscriptions",
+        "none", SharedSubscriptions, "on_notice", returns(None),
     ),
     "merge-takes-all": PlantedBug(
         "a merge takes every message of the other session",
-        "split", MergeSelection, "takes", lambda _: lambda *_, **__: True,
+        "split", MergeSelection, "takes", returns(value=True),
     ),
     "merge-takes-none": PlantedBug(
         "a merge takes no message that has a stamp",
-        "split,kill", MergeSelection, "_is_needed", _does_nothing,
+        "split,kill", MergeSelection, "_is_needed", returns(None),
     ),
     "merge-forgets-acknowledgements": PlantedBug(
         "a merge forgets what the client has acknowledged in the other session",
-        "split", SessionHistory, "add_acknowledged", _does_nothing,
+        "split", SessionHistory, "add_acknowledged", returns(None),
     ),
     "no-wills": PlantedBug(
         "the will of a lost client is not published",
-        "none", Wills, "client_lost", _does_nothing,
+        "none", Wills, "client_lost", returns(None),
     ),
     "will-after-disconnect": PlantedBug(
         "a client that has sent DISCONNECT counts as lost",

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.spread.log import EncodedBundle
 
-__all__ = ["PLANTS", "PlantedBug", "planted"]
+__all__ = ["PLANTS", "PlantedBug", "planted", "returns"]
 
 
 class PlantedBug(NamedTuple):
@@ -112,12 +112,13 @@ def _raises(original: Any) -> Any:
     return bug
 
 
+def returns(value: object) -> Callable[[Any], Any]:
+    """Return a `PlantedBug.make` whose replacement does nothing but return a value."""
+    return lambda _original: lambda *_arguments, **_options: value
+
+
 def _always_returns(make: Callable[[], Any]) -> Callable[[Any], Any]:
     return lambda _original: lambda *_arguments, **_options: make()
-
-
-def _nothing() -> None:
-    """Do nothing."""
 
 
 def _value(value: int) -> Callable[[Any], int]:
@@ -143,7 +144,7 @@ PLANTS: Final = {
     ),
     "requests-ignored": PlantedBug(
         "bundles that a neighbour requests are not sent",
-        "partition,hub", ControlHandler, "_on_bundle_request", _always_returns(_nothing),
+        "partition,hub", ControlHandler, "_on_bundle_request", returns(None),
     ),
     "gap-given-up-early": PlantedBug(
         "a gap is given up although a neighbour can fill it",
@@ -151,7 +152,7 @@ PLANTS: Final = {
     ),
     "no-requests": PlantedBug(
         "missing bundles are never requested",
-        "partition", GapRepair, "_request", _always_returns(_nothing),
+        "partition", GapRepair, "_request", returns(None),
     ),
     "out-of-order": PlantedBug(
         "bundles behind a gap are delivered before it is filled",
@@ -159,11 +160,11 @@ PLANTS: Final = {
     ),
     "incarnation-reused": PlantedBug(
         "a device that lost its disk uses an incarnation that neighbours know",
-        "restart", incarnations, "_move", _always_returns(_nothing), seed=11,
+        "restart", incarnations, "_move", returns(None), seed=11,
     ),
     "corrected-as-news": PlantedBug(
         "a value whose stamp was corrected is delivered again",
-        "clock", reconcile, "_has_same_content", _always_returns(bool), seed=10,
+        "clock", reconcile, "_has_same_content", returns(value=False), seed=10,
     ),
     "no-tombstones": PlantedBug(
         "a deletion leaves no tombstone, so an older value returns",

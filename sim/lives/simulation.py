@@ -10,8 +10,11 @@ from typing import TYPE_CHECKING, Final
 from sim.checkers.checker import Violation
 from sim.devices.releases import PRESENT, WITH_AGENT, release
 from sim.devices.simulation import chosen
+from sim.faults.plants import planted
 from sim.lives.check import check
+from sim.lives.episodes import EPISODES, MIXED_EPISODES, Episode, draw_episode
 from sim.lives.fleet import DAY_S, Fleet, run_fleet
+from sim.lives.plants import PLANTS
 from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, OPERATIONS, WRITES, Step, draw_steps
 from sim.lives.view import KINDS
 from sim.randomness import stream
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
     from random import Random
 
 
-__all__ = ["Options", "Result", "simulate"]
+__all__ = ["Options", "Result", "simulate", "steps_of"]
 
 NODES: Final = 3, 3, 3, 4
 TAGS: Final = "mac", "mac", "mac", "signed", ""
@@ -43,6 +46,8 @@ class Options:
     """`all`, or the kinds of values to judge."""
     log: bool = False
     """Whether the story has all that the devices log, instead of their warnings."""
+    plant: str = ""
+    """A bug to inject, from `plants.py`."""
 
 
 @dataclass(slots=True)
@@ -69,20 +74,27 @@ def simulate(options: Options) -> Result:
     ]
     if options.nodes < 2 or not releases:
         raise ValueError("a fleet needs at least two devices, and a release")
-    steps = draw_steps(options.seed)
-    if options.faults != "swarm":
-        named = chosen(options.faults, [*WRITES, *OPERATIONS, *EVENTS, CHECK], "step")
-        steps = [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
-    result, random = Result(options, steps), stream(options.seed, "fleet")
+    chosen(options.plant or "none", PLANTS, "bug")
+    result, random = Result(options, steps_of(options)), stream(options.seed, "fleet")
     level = logging.INFO if options.log else logging.WARNING
-    run_fleet(
-        partial(_live, result, random),
-        options.seed,
-        releases,
-        tags=random.choice(TAGS),
-        log_level=level,
-    )
+    with planted(PLANTS.get(options.plant)):
+        run_fleet(
+            partial(_live, result, random),
+            options.seed,
+            releases,
+            tags=random.choice(TAGS),
+            log_level=level,
+        )
     return result
+
+
+def steps_of(options: Options) -> list[str]:
+    """Return the names of a life's steps."""
+    if options.faults == "swarm":
+        return [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
+    known = [*EPISODES, *MIXED_EPISODES, *WRITES, *OPERATIONS, *EVENTS, CHECK]
+    named = chosen(options.faults, known, "step")
+    return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
 
 
 async def _live(result: Result, random: Random, fleet: Fleet) -> None:
@@ -97,7 +109,9 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
     await fleet.wait(START_S)
 
     for name in result.steps:
-        if not name.startswith(CHECK):
+        if name.startswith((*EPISODES, *MIXED_EPISODES)):
+            await Episode(fleet, seed, name).run()
+        elif not name.startswith(CHECK):
             await Step(fleet, seed, name).run()
         elif findings := await check(fleet, seed, name, kinds):
             break

@@ -6,6 +6,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from sim.lives.check import LIMIT
+from sim.lives.episodes import EPISODES
 from sim.lives.fleet import DAY_S
 from sim.lives.limits import LIMITS
 from sim.lives.simulation import simulate
@@ -23,7 +24,9 @@ __all__ = ["LIVES"]
 
 SHRINK_RUNS_MAX: Final = 30
 """Enough to try each kind of step of a life, and then some single steps."""
-MUST_HAPPEN: Final = [kind for kind in (*WRITES, *OPERATIONS, *EVENTS) if kind != "upgrade"]
+MUST_HAPPEN: Final = [
+    kind for kind in (*EPISODES, *WRITES, *OPERATIONS, *EVENTS) if kind != "upgrade"
+]
 """An upgrade needs several releases."""
 
 
@@ -46,7 +49,9 @@ def _smaller(result: Result) -> Iterator[Options]:
 def _command(options: Options) -> str:
     return (
         f"python -m sim --lives --seed {options.seed} --nodes {options.nodes} --releases {options.releases}"
-        f" --faults {options.faults} --checks {options.checks} --no-shrink"
+        f" --faults {options.faults} --checks {options.checks}"
+        + (f" --plant {options.plant}" if options.plant else "")
+        + " --no-shrink"
     )
 
 

@@ -12,13 +12,9 @@ from flockmq_agent.world.floor import state
 from flockmq_agent.world.floor.cautious import CautiousObject
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.floor.view import Floor
-from sim.faults.plants import PlantedBug
+from sim.faults.plants import PlantedBug, returns
 
 __all__ = ["PLANTS"]
-
-
-def _returns(value: object) -> Any:
-    return lambda _: lambda *_, **__: value
 
 
 def _only_the_map(_: Any) -> Any:
@@ -38,7 +34,7 @@ PLANTS: Final = {
     ),
     "no-body": PlantedBug(
         "a robot's pose is no object for the others",
-        "none", PoseReporter, "_tracks", _returns(()), seed=32,
+        "none", PoseReporter, "_tracks", returns(()), seed=32,
     ),
     "own-obstacle": PlantedBug(
         "a robot brakes for its own body",
@@ -50,11 +46,11 @@ PLANTS: Final = {
     ),
     "believes-jumps": PlantedBug(
         "a pose counts at once, however far it has jumped",
-        "wrong-pose", OwnPose, "jump_to", _returns(None), seed=78,
+        "wrong-pose", OwnPose, "jump_to", returns(None), seed=78,
     ),
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",
-        "hidden,death,hang,dead-spot", LostObjects, "by_frame", _returns({}), seed=10,
+        "hidden,death,hang,dead-spot", LostObjects, "by_frame", returns({}), seed=10,
     ),
     "stays-unproven": PlantedBug(
         "after a burst of lapses, the evidence never counts as steady again",

@@ -23,6 +23,7 @@ FOUND_BY = [
     ("lost", "no-sync", "p1,p2,p3,fixed"),
     ("loss-named", "no-sync", "p1,p2,p3,fixed"),
     ("repeated", "forgotten-acknowledgement", "p1,roamer1"),
+    ("repeated", "deaf-work-queue", "boss,worker1,worker2"),
     ("repeated-at-merge", "deaf-migration", "p1,p2,roamer1,roamer2"),
     ("lost", "merge-takes-all", "p1,p2,roamer1,roamer2"),
     ("lost", "merge-takes-none", "p1,p2,roamer1,roamer2"),

@@ -1,17 +1,13 @@
 """All devices agree after a fleet's life, and the judge finds the faults of release 0.7.0 and forged values."""
 
-import asyncio
 import json
 import subprocess
 import sys
 
 import pytest
 
-from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.fleet.operations.applied_ids import AppliedIds
-from flockmq_agent.fleet.operations.sets import SharedSets
 from sim.devices.releases import PRESENT, release
-from sim.lives import check, steps
+from sim.lives import check
 from sim.lives.fleet import run_fleet
 from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
@@ -144,29 +140,6 @@ def test_release_0_7_0_fails_a_life_that_the_present_code_passes(fault, life, mo
     assert not simulate(Options(*life)).violations
 
 
-def publish_later(here, topic, payload):
-    asyncio.get_running_loop().call_later(0.1, here.node.publish_nowait, topic, payload)
-    return here.node.clock()
-
-
-def add_if_absent(sets, name, element, add=SharedSets.add):
-    if element not in sets._joined(name).elements:
-        add(sets, name, element)
-
-
-async def die_after_an_acknowledgement(fleet, step, board):
-    await step._add(board, dies=True)
-
-
-async def add_and_remove(fleet, step, board):
-    await step._insert(board)
-    await step._erase(board)
-
-
-async def race(fleet, step, board):
-    await step._race()
-
-
 async def write_on_an_empty_disk(fleet, step, board):
     await step._insert(board)
     await fleet.wait(8)
@@ -176,36 +149,6 @@ async def write_on_an_empty_disk(fleet, step, board):
     await board.start()
     await step._insert(board)
     fleet.heal(board)
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
-@pytest.mark.parametrize(
-    ("fault", "plant", "act"),
-    [
-        ("count-lost", (LocalDevice, "publish_effect", publish_later), die_after_an_acknowledgement),
-        ("count-invented", (AppliedIds, "has", lambda *_: False), die_after_an_acknowledgement),
-        ("set-back", (SharedSets, "remove", lambda *_: None), add_and_remove),
-        ("set-lost", (SharedSets, "add", add_if_absent), race),
-        ("set-lost", (SharedSets, "repair", lambda _: None), write_on_an_empty_disk),
-    ],
-)  # fmt: skip
-def test_judge_finds_planted_bugs_of_operations(fault, plant, act, monkeypatch):
-    async def story(fleet):
-        for name in "ab":
-            fleet.add(name, release(PRESENT), is_leaf=False)
-        for board in fleet.boards:
-            await board.start()
-        await fleet.wait(3)
-        await act(fleet, Step(fleet, 1, "act"), fleet.boards[0])
-        await fleet.wait(15)
-        return {each.check for each in Judge(fleet).findings()}
-
-    for name, only in ("DEATH_S", 0.05), ("PAUSES_S", 1.0), ("ELEMENTS", "jobs/dig"):
-        monkeypatch.setattr(steps, name, [only])
-    assert not run_fleet(story, 1, [release(PRESENT)], tags="")
-    monkeypatch.setattr(*plant)
-    assert fault in run_fleet(story, 1, [release(PRESENT)], tags="")
 
 
 @pytest.mark.slow

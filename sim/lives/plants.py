@@ -1,0 +1,154 @@
+"""Known bugs that can be injected into lives. Most of them switch one mechanism of replication off.
+
+`faults` has the steps of a short life that shows the bug. Only boards of the present release get a bug.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
+from flockmq_agent.fleet.operations.applied_ids import AppliedIds
+from flockmq_agent.fleet.operations.sets import SharedSets
+from flockmq_agent.fleet.readings.exchange import ReadingsExchange
+from flockmq_agent.fleet.readings.part import ReadingsPart
+from flockmq_agent.fleet.telemetry.counters import FleetCounters
+from flockmq_broker.mesh.repair.repair import GapRepair
+from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
+from flockmq_broker.mesh.retained.map_exchange import MapExchange
+from flockmq_broker.mesh.retained.old_values import OldValues
+from flockmq_broker.mesh.retained.recall import Recall
+from flockmq_broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
+from flockmq_broker.server.clients.wills.replicas import WillReplicator
+from sim.faults.plants import PlantedBug, returns
+
+if TYPE_CHECKING:
+    from flockmq_agent.fleet.readings.replica import Reading
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+
+__all__ = ["PLANTS"]
+
+
+def _starts_empty(original: Any) -> Any:
+    return lambda self, _stored: original(self, {})
+
+
+def _evicts_without_trace(original: Any) -> Any:
+    def bug(self: RetainedMap) -> None:
+        keeps, self._keeps_compacted = self._keeps_compacted, False
+        original(self)
+        self._keeps_compacted = keeps
+
+    return bug
+
+
+def _sends_like_any_value(_: Any) -> Any:
+    def bug(
+        _: OldValues, exchange: MapExchange, topic: str, entry: RetainedEntry, _ns: int
+    ) -> None:
+        exchange.offer(topic, entry.clock)
+
+    return bug
+
+
+def _omits_deletions(original: Any) -> Any:
+    def bug(self: ReadingsExchange, keys: object) -> tuple[list[Reading], bool]:
+        page, has_more = original(self, keys)
+        return [each for each in page if each.payload], has_more
+
+    return bug
+
+
+def _publishes_later(_: Any) -> Any:
+    def bug(self: LocalDevice, topic: str, payload: bytes) -> int:
+        asyncio.get_running_loop().call_later(0.1, self.node.publish_nowait, topic, payload)
+        return self.node.clock()
+
+    return bug
+
+
+def _adds_if_absent(original: Any) -> Any:
+    def bug(self: SharedSets, name: str, element: str) -> None:
+        if element not in self._joined(name).elements:
+            original(self, name, element)
+
+    return bug
+
+
+PLANTS: Final = {
+    "no-stream-repair": PlantedBug(
+        "missed bundles of a stream are never requested",
+        "split,order,order,order", GapRepair, "_request", returns(None),
+    ),
+    "no-reconciliation": PlantedBug(
+        "retained maps that differ are never compared by ranges",
+        "heirs", MapExchange, "start_if_due", returns(value=False),
+    ),
+    "no-compacted-tombstones": PlantedBug(
+        "a tombstone that leaves the retained map is forgotten",
+        "spare", CompactedTombstones, "add", returns(None),
+    ),
+    "compacted-not-loaded": PlantedBug(
+        "compacted tombstones are not loaded at a start",
+        "spare", CompactedTombstones, "__init__", _starts_empty,
+    ),
+    "compacted-not-fetched": PlantedBug(
+        "compacted tombstones are not fetched from neighbours",
+        "heirs", TombstoneExchange, "start_fetch_if_due", returns(value=False),
+    ),
+    "evicted-not-compacted": PlantedBug(
+        "a tombstone that is evicted from a full map is forgotten",
+        "evict", RetainedMap, "_evict", _evicts_without_trace,
+    ),
+    "no-old-values": PlantedBug(
+        "a value that an earlier release has dropped for its age gets no new stamp",
+        "veterans", OldValues, "on_lacking", _sends_like_any_value,
+    ),
+    "no-recall": PlantedBug(
+        "a device does not ask new neighbours for its own earlier values",
+        "pioneer", Recall, "requests", returns(()),
+    ),
+    "no-superseded-counts": PlantedBug(
+        "a share of a count that a newer message lacks is not retained by the others",
+        "detour", FleetCounters, "_publish_superseded", returns(None),
+    ),
+    "no-document-repair": PlantedBug(
+        "the winning signed document is not published again when its topic retains a losing one",
+        "rivals", DeviceDocuments, "restore", returns(None),
+    ),
+    "no-will-replicas": PlantedBug(
+        "neighbours keep no replicas of wills",
+        "blackout", WillReplicator, "_on_message", returns(None),
+    ),
+    "no-reading-repair": PlantedBug(
+        "missed readings are never fetched",
+        "miss", ReadingsPart, "_compare", returns(None),
+    ),
+    "deleted-reading-not-copied": PlantedBug(
+        "the deletion of a reading is not copied to a device that has missed it",
+        "miss", ReadingsExchange, "_page", _omits_deletions,
+    ),
+    "effect-after-acknowledgement": PlantedBug(
+        "an operation is acknowledged before its effect is published",
+        "interrupt,interrupt,interrupt", LocalDevice, "publish_effect", _publishes_later,
+    ),
+    "ids-forgotten": PlantedBug(
+        "an addition that is repeated with its id is counted again",
+        "add,add,add", AppliedIds, "has", returns(value=False),
+    ),
+    "no-removals": PlantedBug(
+        "no element is ever removed from a set",
+        "race,erase,erase,erase", SharedSets, "remove", returns(None),
+    ),
+    "no-new-dot": PlantedBug(
+        "the addition of a present element has no effect, so a concurrent removal wins",
+        "race", SharedSets, "add", _adds_if_absent,
+    ),
+    "no-set-repair": PlantedBug(
+        "a set's replica is lost when its device writes on a new disk",
+        "detour", SharedSets, "repair", returns(None),
+    ),
+}  # fmt: skip
