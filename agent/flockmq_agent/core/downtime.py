@@ -1,9 +1,10 @@
-"""Measures the time since a state file was written, so that the ages in it survive steps of the clock.
+"""Measures the time since a state file was written, so that the ages in it stay right when the wall clock steps.
 
-Within one boot of the machine, its uptime measures that time exactly. Across a reboot, the wall clock has to tell how
-long the machine was off, and it may be wrong on either side. So a file also has the earliest time that its clock can
-have meant, which omits that power cut and all steps since. A later clock that lies between the two shows that the
-file's clock was ahead. A file must be written again after a step, since its clock then means another time.
+Within one boot of the machine, its uptime measures that time exactly. Across a reboot, only the wall clock can tell how
+long the machine was off, and that clock may have been wrong before the reboot or after it. So beside its wall time, a
+file records a lower bound: the wall time without the last power cut and without the clock steps since. If the next
+start finds the clock between that bound and the file's wall time, the clock was ahead when the file was written, and
+the time is counted from the bound. A file must be rewritten after a step, since its wall time is of the old clock.
 """
 
 from __future__ import annotations
@@ -33,15 +34,15 @@ class SavedClock(msgspec.Struct, frozen=True):
 
 
 class _Estimate(NamedTuple):
-    """What the time of this process's start means for a file."""
+    """The estimated time between the writing of a file and the start of this process."""
 
     passed_ms: int
     """The time from the writing to the start. Negative if the clock was set back beyond all that is known."""
     refund_ms: int
-    """How much too high the ages from before the file's boot are."""
+    """By how much the file overstates the ages that date from before its boot, if it overestimated that power cut."""
     cut_ms: int
     earliest_ms: int
-    """The earliest time that the start can have had."""
+    """A lower bound of the true wall time at this start."""
 
 
 class Downtime:
@@ -59,7 +60,7 @@ class Downtime:
         self._settled: _Estimate | None = None
 
     def settle(self, now_ms: int) -> bool:
-        """Fix the estimate, so that only a step back changes it, and return whether it has changed."""
+        """Freeze the estimate, or lower it if the clock has stepped back. Return whether it has changed."""
         old, new = self._settled, self._estimate(now_ms)
         if old is None or (
             new.passed_ms >= 0

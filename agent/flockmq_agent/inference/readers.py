@@ -1,7 +1,9 @@
-"""The rules, commands and inputs of a device that read a model's results, and whether a version serves them.
+"""Checks that a model's version has the outputs and classes that a device's configuration refers to.
 
-A version silences a reader if it lacks a value or a class that the running version gives to that reader, or has another
-class in that place. A reader that the published version does not serve is a problem (`reader_check/`).
+A *reader* is a rule, a command or another model's input that uses the model's results. A new version *silences* a
+reader if it lacks a value or a class that the running version gives to that reader, or has another class at that
+position. Such a reader would stop reacting without any error. `reader_check/` reports a problem for each reader that
+refers to something which the published version lacks.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ __all__ = ["Readers", "describe_lack", "paths_in"]
 
 
 class _Place(NamedTuple):
-    """What a reader gets from a version."""
+    """The part of a version's outputs that a reader refers to."""
 
     output: str = ""
     classes: Sequence[str] = ()
@@ -116,7 +118,7 @@ def paths_in(config: Config) -> Iterator[tuple[str, ValuePath, object]]:
 def describe_lack(
     field: str, equals: object, outputs: Sequence[TensorInfo], further: Sequence[str] = ()
 ) -> str:
-    """Say what a version's results have in place of a field, or of the value that it must equal; empty if they have it.
+    """Return a hint at what a version offers instead, if it lacks a field or the awaited value; otherwise empty.
 
     Args:
         field: The field of a path.

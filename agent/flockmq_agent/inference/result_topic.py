@@ -1,4 +1,4 @@
-"""Publishes a model's results on `inference/{device}/{name}`, and reports what they lack.
+"""Publishes a model's results on `inference/{device}/{name}`, and reports outputs that are too large for it.
 
 Both a device's own model and the last stage of another device's model publish through this module.
 """
@@ -48,7 +48,7 @@ class ResultTopic:
         self.readers = readers
         self.topic = topic_names.inference_topic(site=here.site, device=here.device, name=name)
         self.has_features = False
-        """Whether the outputs are features for `[learn]`, which nobody misses in a result."""
+        """Whether the outputs are features for `[learn]`. Leaving those out of a result is not a problem."""
         self._too_large: list[str] = []
         """The outputs that were last left out."""
         self._incomplete = 0
@@ -132,6 +132,6 @@ class ResultTopic:
 
 
 def _best_of(classes: Mapping[str, float]) -> str:
-    """Return the first class. A model's only class competes with its absence, so it needs a probability of a half."""
+    """Return the class with the best score. If the model has only one class, its score must be at least 0.5."""
     name, score = next(iter(classes.items()), ("", 0.0))
     return "" if len(classes) == 1 and score < 0.5 else name

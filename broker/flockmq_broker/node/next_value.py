@@ -1,4 +1,7 @@
-"""Lets a new subscriber of a sampled reading wait for the next message, since the sample may be two seconds old."""
+"""Delays a new subscriber's first value of a muted topic until the next message arrives.
+
+While no program reads a topic, the device gets only occasional samples of it, so its value may be two seconds old.
+"""
 
 from __future__ import annotations
 

@@ -7,11 +7,11 @@ import msgspec
 __all__ = ["KEPT_MAX", "ReleaseAnswer"]
 
 KEPT_MAX: Final = 32
-"""The lost objects that an answer names, which fill about ten lines of a terminal."""
+"""Maximum number of lost objects that an answer names. They fill about ten lines of a terminal."""
 
 
 class ReleaseAnswer(msgspec.Struct, frozen=True):
-    """The robot's reply, and the payload of `local/flockmq/released`. Release 0.7.0 keeps nothing."""
+    """The robot's reply, and the payload of `local/flockmq/released`. In 0.7.0, `kept` is always empty."""
 
     device: str = ""
     problem: str = ""

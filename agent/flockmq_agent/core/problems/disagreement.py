@@ -9,7 +9,7 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 __all__ = ["disagreement", "some_of"]
 
 NAMED_MAX: Final = 4
-"""Topics or devices that a problem names. More would not fit into its text."""
+"""Maximum number of topics or devices that a problem names. More would not fit into its text."""
 
 
 def disagreement(

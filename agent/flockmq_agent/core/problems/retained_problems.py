@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 __all__ = ["RetainedProblems"]
 
 DELETION_NAMED_S: Final = 24 * 3600.0
-"""How long a deletion from the future is named. Deleting the topic is the remedy, so it must end the problem."""
+"""How long a deletion with a future stamp is reported. Deleting the topic is the remedy, so it must end the problem."""
 SETTLED_S: Final = 3.0
 """Time that a device gets to learn the time from its first neighbour."""
 
 
 class RetainedProblems:
-    """Names the topics that time cannot order, and those whose value may have returned after its deletion."""
+    """Reports the topics with stamps in the future, and those whose value may have returned after its deletion."""
 
     def __init__(self) -> None:
         self._deleted_s: dict[str, float] = {}
-        """By topic: since when a deletion from the future has been known."""
+        """By topic: since when a deletion with a future stamp has been known."""
 
     def findings(self, mesh: MeshStatistics, now_s: float) -> Iterator[ProblemFinding]:
         """Yield the present problems."""

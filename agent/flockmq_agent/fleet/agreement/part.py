@@ -1,8 +1,9 @@
 """The part that reports lasting differences from other devices, with their topics.
 
-The mesh compares retained values, and `fleet/readings/` readings. This part compares what devices derive from them: the
-world's digest and the settings in force, both in `Resources`. If a digest of another device has not matched for
-`LASTING_S`, the two compare fingerprints by topic. A topic that differs in two such checks in a row is a problem.
+The mesh compares retained values, and `fleet/readings/` compares readings. This part compares the state that devices
+derive from them: `Resources` has a digest of the world, and one of the settings in force. If another device's digest
+has not matched for `LASTING_S`, the two compare fingerprints by topic. A topic that differs in two such checks in a row
+is reported as a problem.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods

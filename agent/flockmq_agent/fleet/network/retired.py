@@ -1,8 +1,8 @@
-"""Tells devices that join later which devices are retired.
+"""Publishes the certificates of revoked ("retired") devices, so that devices which join later know their names.
 
 A revocation list has only serial numbers, and a new device has never seen the certificates that they belong to. So
 `retired-certificate/{device}` retains the certificate of each revoked device. If the name has a valid certificate
-again, that one takes its place. Receivers believe only the authority's signature and the revocation list.
+again, the topic retains that one instead. Receivers trust only the authority's signature and the revocation list.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ An operation changes the joined set, and the device publishes the part of the re
 additions of its own replicas, and those of every writer whose addition it has ever replaced or removed. Each message
 therefore includes the one before it, and says so by `extends`.
 
-A device with an empty or restored disk breaks that promise without knowing it. Every device that sees such a message
-replace one that it does not include (`World.displaced_sets`) publishes the missing part in its own replica.
+A device with an empty or restored disk may unknowingly publish a replica that lacks part of its previous one. Each
+device that had the previous replica notices that (`World.displaced_sets`), and adds the missing part to its own.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class SharedSets:
         self.repair()
 
     def repair(self) -> None:
-        """Publish what displaced replicas had, and the retained ones lack."""
+        """Publish the changes that a superseded replica had, and that no retained replica has."""
         for name, displaced in list(self._world.displaced_sets.items()):
             joined = self._joined(name)
             whole = prune_context(joined.join(displaced), (joined, displaced))

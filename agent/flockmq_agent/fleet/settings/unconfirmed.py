@@ -1,9 +1,12 @@
-"""Replicates the saved work of revoked operators, so that every device treats it alike.
+"""Replicates the *saved work* of revoked operators: their halls, zones and calibrations.
 
-The mesh drops a revoked operator's setting, since a stolen key's counter would otherwise hold its topic for ever. Saved
-work is therefore retained on `unconfirmed-setting/{id}/{name}`, with its signature, and so is the setting that
-replaces it. These documents form a grow-only set, from which each device derives the same work that awaits
-confirmation. Such work can only make ground count as unwatched.
+The mesh drops the settings of a revoked operator, since a stolen key could otherwise block a topic for ever with a high
+counter. But going back to an earlier zone or calibration could start a machine. So such a setting stays in use, marked
+as unconfirmed, until another operator signs a successor. Meanwhile it can only make ground count as unwatched.
+
+Every device must agree on that, including those that never had the setting. So it is retained, with its signature, on
+`unconfirmed-setting/{id}/{name}`, and so is its successor. These documents form a grow-only set, from which each device
+derives the same unconfirmed settings.
 """
 
 from __future__ import annotations
@@ -88,9 +91,9 @@ class UnconfirmedWork:
     def awaiting(
         self, key: str, confirmed: PastVersion | None, past: Iterable[PastVersion]
     ) -> Document | None:
-        """Return the work that awaits confirmation; None if all has been succeeded.
+        """Return the work that awaits confirmation; None if all of it has a successor.
 
-        A stolen key may have used a counter that none exceeds, so a setting also succeeds the one that it names as
+        A stolen key may have used the highest possible counter. So a setting also supersedes the one that it names as
         replaced, and with it all earlier ones under the same certificate.
 
         Args:

@@ -51,7 +51,7 @@ class ObjectResults:
     ) -> tuple[ObjectResult, ...]:
         """Forget the objects that have left, and return the results of the others.
 
-        In a crowd, the surest object of each class goes first, so that many sparrows do not displace one jay.
+        If there are too many, the highest score of each class goes first, so that a rare class is not crowded out.
         """
         kept = in_sight - {object_id} if version == self._version else frozenset()
         self._results = {key: each for key, each in self._results.items() if key in kept}

@@ -1,8 +1,8 @@
 """Finds the outages in a sensor's readings, so that no window spans one.
 
 An outage is a pause that exceeds `state_age_max_ms`, and is also much longer than the sensor's usual interval. Without
-the second condition, the window of a sensor that reports once a minute would never fill. A first pause is therefore
-judged when the following readings have shown what is usual.
+the second condition, the window of a sensor that reports once a minute would never fill. So a sensor's first pause is
+classified only when the following readings have shown its usual interval.
 """
 
 from collections import deque
@@ -15,7 +15,7 @@ __all__ = ["Outages"]
 INTERVALS: Final = 9
 """Number of recent intervals whose median is the usual one. An estimate."""
 LONGER: Final = 3
-"""An outage takes more than this many usual intervals, so that one lost reading of a slow sensor is none."""
+"""An outage lasts more than this many usual intervals, so that one lost reading of a slow sensor does not count."""
 
 
 class Outages:
@@ -26,7 +26,7 @@ class Outages:
         self._heard_ns: int | None = None
         self._intervals_ns: deque[int] = deque(maxlen=INTERVALS)
         self._unbroken = 0
-        """How many of the newest intervals lie behind the last outage."""
+        """How many of the newest intervals came after the last outage."""
 
     def note(self, now_ns: int) -> int:
         """Record a reading. If that reveals an outage, return the number of readings after it; otherwise 0."""

@@ -1,7 +1,7 @@
 """The bounded queue of a model that needs every reading in order.
 
 An entry holds the model's inputs as they were when the reading arrived. A full queue drops its oldest entry. After a
-dropped entry or a long pause, the state of a streaming model begins anew.
+dropped entry or a long pause, the state of a streaming model is reset.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class _Entry(NamedTuple):
 
 
 class ReadingQueue:
-    """The readings that wait for the model `name`. `restart` makes its state begin anew."""
+    """The readings that wait for the model `name`. `restart` resets the model's state."""
 
     def __init__(self, name: str, limits: LoopLimits, restart: Callable[[], None]) -> None:
         self._name = name
@@ -50,7 +50,7 @@ class ReadingQueue:
         self._bytes = 0
         self._heard_ns: int | None = None
         self._has_paused = self._has_dropped = False
-        """Whether a pause precedes the next entry to be added, and a dropped one the next to be taken."""
+        """Whether the next entry to be added follows a pause, and whether the next to be taken follows a drop."""
         self._pauses_in_row = 0
         self._skipped = self._skipped_ns = 0
         """How many readings have given no result, and when that number was last seen to rise."""
@@ -72,7 +72,7 @@ class ReadingQueue:
             self._pauses_in_row = 0
 
     def note_gap(self) -> None:
-        """Record that a reading was lost before it came here, so that the state begins anew behind the waiting ones."""
+        """Record that a reading was lost before it came here, so that the state is reset after the waiting entries."""
         self._has_paused = True
 
     def add(self, trigger: Trigger, size_bytes: int, length_max: int) -> None:
@@ -88,7 +88,7 @@ class ReadingQueue:
             self.count_dropped(1)
 
     def count_dropped(self, readings: int) -> None:
-        """Count readings that could not wait."""
+        """Count readings that were dropped for lack of room."""
         self.dropped += readings
         self._has_dropped = True
 

@@ -1,4 +1,4 @@
-"""Repeats a model's last result while its inputs do not change, in place of an inference.
+"""Caches a model's last result, and repeats it instead of running the model while the inputs do not change.
 
 The inputs are still filled, so a repeated result obeys the same limits on their age as any other. Another version, or a
 failed inference, empties the cache. A result that another device has published is not kept: only that device can

@@ -1,7 +1,7 @@
 """Streams of requests to a streaming model, from `fleet.infer` or HTTP.
 
 A serving device has one state for each model. A caller numbers its requests, and sends all of them to the device that
-got the first. Request 0 takes that device's state, and starts it anew. Any other request is refused unless it directly
+got the first. Request 0 claims that device's state, and resets it. Any other request is refused unless it directly
 follows the last one that ran there, so no answer rests on another caller's inputs, or on a lost or repeated one. After
 any failure, the caller begins a new stream.
 """

@@ -1,7 +1,8 @@
 """Reports each rule, command and input that names a class or an output which a model's published version lacks.
 
-A trial knows only the readers of its own device, and a class that a result does not list counts as 0. So a rule on
-another device would fall silent without a trace. Every device has the manifests, and checks its own readers here.
+The trial of a new version checks only the rules of the device that runs it, and a class that a result does not list
+counts as 0. So a rule on another device would never fire again, without any error. Every device has the manifests, and
+therefore checks its own readers (`inference/readers.py`) here.
 
 A device publishes its verdict as soon as a manifest arrives, with that manifest's counter. `flockmq model publish
 --wait-for` waits for these verdicts, and prints them.
@@ -130,7 +131,7 @@ class ReaderCheckPart(Part):
     def _check(
         self, manifests: dict[str, Manifest], advisers: _Advisers
     ) -> Iterator[ProblemFinding]:
-        """Yield a problem for each reader that no model serves which its path matches."""
+        """Yield a problem for each reader whose field is missing in all the models that its path matches."""
         for who, path, equals in self._readers:
             lacks = {}
             for name in manifests.keys() if path.name == "+" else manifests.keys() & {path.name}:

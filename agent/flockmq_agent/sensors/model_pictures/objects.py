@@ -1,8 +1,8 @@
 """Feeds a device's own model with the best picture of each object that one of its cameras detects. Needs OpenCV.
 
-Rules read only the newest result, which lists all objects in sight. So when one leaves, the model gets another one
-again, and after the last one there is a result without an object. The same happens after a quiet time, since a result
-may be lost on its way, and a restarted device knows none.
+Rules read only the newest result, which lists all objects in sight. So when an object leaves, the model runs again on a
+remaining one, to publish the shorter list. When the last one leaves, an empty result is published. The result is also
+repeated after REPEAT_NS without a change, since a message may be lost, and a restarted device has none.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 """Adapts stored state to a device's new name, as after a rename or on a cloned card.
 
-The stored own bundles name their origin, so the state of every release shows whose it was. What becomes of a former
-name's bundle depends on whether it can have left the device (`mesh/incarnations.py`):
+In every release, the stored bundles name their origin, which reveals the former name. What happens to such a bundle
+depends on whether it can have left the device (`mesh/incarnations.py`):
 
-- If its start has had a link, others may have it. It keeps its origin, position and tag, and this device passes it on
-  like any other device's bundle. So it arrives once.
-- Otherwise it moves to the new name, with its stamps and its retained values. It must not appear under the former
-  name, which a cloned card's original still uses. Messages about the former device itself do not move, but their
-  retained values stay, such as its counts. Only its status is dropped.
+- If the start that published it had a link, other devices may have it. It keeps its origin, position and tag, and this
+  device relays it like any other device's bundle. So it is delivered only once.
+- Otherwise it is republished under the new name, with its stamps and its retained values. It must not appear under the
+  former name, which the original of a cloned card still uses. Messages about the former device itself are not
+  republished. Their retained values, such as its counts, are kept, except for its status.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def follow_rename(
 def _rewind_streams(
     restored: RestoredState, changes: MeshChanges, unsent: list[Header], linked: int
 ) -> None:
-    """Return the former streams to where others know them, so that this device follows a cloned card's original."""
+    """Rewind the former name's streams to their last sent positions, since a clone's original continues from there."""
     for stream in dict.fromkeys(header.stream for header in unsent):
         before = min(header.previous for header in unsent if header.stream == stream)
         # The oldest bundles are missing if they did not fit into the store.

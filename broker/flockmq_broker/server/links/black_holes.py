@@ -1,9 +1,9 @@
 """Recognises paths that drop large packets without an ICMP error, the black holes of RFC 2923.
 
 On such a path a link works until its first full TCP segment. Then it stalls, times out, and is dialled again. When a
-link ends, the state of its socket tells that from an outage, because small packets have still passed:
+link ends, the state of its socket distinguishes this from an outage, because small packets still got through:
 
-- The sender has repeated a large segment in vain, while new data of the neighbour arrived.
+- The sender has retransmitted a large segment without success, while new data of the neighbour arrived.
 - The receiver holds data behind a gap, while its own data was acknowledged.
 
 If both ends stall at once, neither sees that. Then the sign is that new links stall on large segments again and again.
@@ -30,15 +30,15 @@ REPORTED_S: Final = 120.0
 
 
 class BlackHoles:
-    """The neighbours behind such paths. Entries expire, and each takes a stall of a link, which bounds their number."""
+    """The neighbours behind such paths. Only a stalled link adds an entry, and entries expire, so they stay few."""
 
     def __init__(self) -> None:
         self._found_s: dict[str, float] = {}
         self._young_stall_s: dict[str, float] = {}
-        """When a link has ended that had stalled soon after its start."""
+        """By neighbour: when its last link ended that had stalled within YOUNG_S of its start."""
 
     def on_link_down(self, peer: str, state: TcpState, lived_s: float, now_s: float) -> None:
-        """Judge the last state of a link's connection."""
+        """Check the last TCP state of a link for the signs of a black hole."""
         is_stuck = state.stuck_bytes > LARGE_BYTES
         sends_in_vain = is_stuck and state.data_ago_ms < HEARD_MS
         waits_in_vain = (

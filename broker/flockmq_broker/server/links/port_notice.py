@@ -1,4 +1,4 @@
-"""The port notice, with which a device's amqtt names flockmq's own ports to those whom it cannot serve.
+"""The port notice: a message that tells a neighbour or a command that has reached amqtt's port which port to use.
 
 docs/developers/protocol.md has the format. A notice is not authenticated, so a device only shows it as advice.
 """

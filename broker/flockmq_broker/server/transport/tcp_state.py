@@ -1,4 +1,4 @@
-"""Reads from Linux how a TCP connection is getting on."""
+"""Reads a TCP connection's retransmissions and queues from the Linux kernel."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ POSES: Final = tuple(
     for x in (0.0, -0.049, 0.049)
     for y in (0.0, -0.049, 0.049)
 )
-"""Whether somebody fits into a gap depends on how it lies on the raster, so a robot is tried all over one cell."""
+"""The poses to test. Whether a person fits into a gap depends on its alignment with the raster, so they span a cell."""
 STEP_DEG: Final = 10
 """Advised angles are multiples of this."""
 
@@ -40,7 +40,7 @@ STEP_DEG: Final = 10
 def check_own_sensors(
     config: Config, command: ModelCommandConfig, read: Collection[str]
 ) -> Iterator[Finding]:
-    """Yield the warnings about one command of a robot, whose inputs read some kinds; the empty text stands for all."""
+    """Yield the warnings about one command of a robot. `read` has the kinds that its inputs use; "" means all."""
     floor, watched, name = config.floor, command.watched, f"command {command.topic}"
     assert floor is not None
     kinds = set(map(kind_name, watched.kinds)) or set(read) if watched else set()

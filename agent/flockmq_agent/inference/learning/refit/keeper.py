@@ -30,7 +30,7 @@ WAITING_MAX: Final = 16
 
 
 class AnswerKeeper:
-    """Writes answers to disk in the background: each until there are enough, and then one at an interval.
+    """Writes answers to disk in the background: all until the folder is full, and then one per interval.
 
     Args:
         folder: Where they are stored.

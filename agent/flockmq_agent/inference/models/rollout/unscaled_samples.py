@@ -1,7 +1,7 @@
 """Converts samples and cases of packages up to release 0.8.0 whose tensors are quantised with more than 8 bits.
 
-Those releases ignored such scales, so these state integers, and the manifest declares an integer type. All others
-stay as they are.
+Those releases ignored the scales of such tensors. So their samples and cases contain raw integers, and their manifests
+declare an integer type. Other tensors and packages are not converted.
 """
 
 from __future__ import annotations

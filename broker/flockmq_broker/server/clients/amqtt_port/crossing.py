@@ -2,8 +2,8 @@
 
 amqtt's sessions are *inside*, all other subscribers *outside*. A message of amqtt's clients that crosses both ways goes
 to the node like any other. One that does not enter the fleet, or is too large for it, is *private*: it is routed to the
-inside alone. So is a copy of one that enters, but would not return as it was published. Of the fleet's messages,
-`select` keeps those from the inside that may not reach it, or not yet.
+inside alone. So is a copy of one that enters, but would not return as it was published. For each message of the fleet,
+`select` removes the inside subscribers that may not get it, or not yet.
 
 With the default rules and no plugin that listens to messages, the router does not call `select` at all.
 
