@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.reports.fields import DeviceReport, SensorState
 
-__all__ = ["full_tables", "own_problems"]
+__all__ = ["IPV6_REMEDY", "full_tables", "own_problems"]
 
 NO_RESULT_S: Final = 20.0
 """Time for which a model may get readings and give no result: enough for other devices to start. An estimate."""
@@ -41,6 +41,10 @@ The value is an estimate, not measured."""
 DISK_FREE_MIN: Final = 0.03
 """Minimum free fraction of the disk. The 5 % that some systems reserve for root are not counted as free."""
 
+IPV6_REMEDY: Final = (
+    'on IPv6, every device needs host = "::" in [tls], and seeds in [discovery] instead of mDNS; '
+    "see docs/guide/install.md#an-ipv6-network"
+)
 _LOG: Final = "see the device's log for details"
 _FIX_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
 _STEADY: Final = "raise steady_kbit_s in device.toml"
@@ -133,13 +137,8 @@ def _links(
         why, _, do = report.name_problem.partition("; ")
         yield ProblemFinding("name", "two devices have the same name", why, do)
     linked = {link.name for link in report.links if link.established}
-    expects = was_linked or report.known or report.hubs or report.discovery.seeds
-    if not linked and (expects or report.dial_failures):
-        yield ProblemFinding(
-            "alone", "no link to any other device",
-            "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
-            "check this device's network, and whether the other devices are running", FAILING, after_s=ALONE_S,
-        )  # fmt: skip
+    if not linked:
+        yield from _alone(report, was_linked=was_linked)
     for name in report.black_holes:
         yield ProblemFinding(
             "link", f"the path to {name} drops large packets", "small packets pass, but a large message stops the link",
@@ -192,6 +191,23 @@ def _links(
         yield ProblemFinding(
             "steady", "steady links are too slow",
             f"messages had to wait during {late_s} of {report.uptime_s:.0f} s", _STEADY, NOTE,
+        )  # fmt: skip
+
+
+def _alone(report: DeviceReport, *, was_linked: bool) -> Iterator[ProblemFinding]:
+    """Yield the problem, if any, of a device without a link. It may be the first of its fleet."""
+    discovery = report.discovery
+    do = "check this device's network, and whether the other devices are running"
+    if was_linked or report.known or report.hubs or discovery.seeds or report.dial_failures:
+        yield ProblemFinding(
+            "alone", "no link to any other device",
+            "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
+            f"{do}; {IPV6_REMEDY}" if discovery.is_alone_on_ipv6 else do, FAILING, after_s=ALONE_S,
+        )  # fmt: skip
+    elif discovery.is_alone_on_ipv6:
+        yield ProblemFinding(
+            "alone", "no other device can be found", "this machine has only IPv6, and mDNS needs IPv4",
+            IPV6_REMEDY, NOTE, after_s=ALONE_S,
         )  # fmt: skip
 
 

@@ -331,6 +331,8 @@ class DiscoveryStatus(msgspec.Struct, frozen=True):
     passed_over: int = 0
     no_room: int = 0
     seeds: dict[str, str] = {}
+    is_alone_on_ipv6: bool = False
+    """Whether the device has no link, and can reach the others only over IPv6."""
 
 
 class DatagramStatus(msgspec.Struct, frozen=True):

@@ -30,6 +30,7 @@ from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
 from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
+from flockmq_broker.services.discovery.ipv6 import needs_ipv6
 from flockmq_broker.services.discovery.medium import Medium
 
 if TYPE_CHECKING:
@@ -126,6 +127,7 @@ class Neighbourhood:
         self._medium = self._mesh_medium = UNKNOWN
         """The medium of this device's links, and what the mesh was told, which depends on the fleet's size."""
         self._medium_due_s = 0.0
+        self._is_alone_on_ipv6 = False
         self._was_attached = False
         """Whether this device was a leaf with a link to a chosen wired device, at the last choice."""
         self._overdue_s = 0.0
@@ -189,6 +191,7 @@ class Neighbourhood:
                 "passed_over": mdns.passed_over if mdns else 0,
                 "no_room": self._book.refused + self._book.evicted,
                 "seeds": {f"{host}:{port}": state for (host, port), state in self._seeds.items()},
+                "is_alone_on_ipv6": self._is_alone_on_ipv6,
             },
         }
 
@@ -248,11 +251,9 @@ class Neighbourhood:
     def _follow_medium(self) -> None:
         """Tell mDNS this device's medium, and the topology and the mesh whether it counts."""
         stated = self._settings.wireless
-        if stated is not None:
-            self._medium = WIRELESS if stated else WIRED
-        elif time.monotonic() >= self._medium_due_s:
+        if time.monotonic() >= self._medium_due_s:
             self._medium_due_s = time.monotonic() + MEDIUM_S
-            self._medium = self._interfaces.find(self._node.links.hosts())
+            self._look_at_interfaces()
         if self._mdns is not None:
             self._mdns.set_medium(self._medium)
         is_large = max(self._node.fleet_size, len(self._book) + 1) > FLOODED_DEVICES_MAX
@@ -262,6 +263,17 @@ class Neighbourhood:
         if medium != self._mesh_medium:
             self._mesh_medium = medium
             self._node.set_medium(medium)
+
+    def _look_at_interfaces(self) -> None:
+        """Find this device's medium, and whether it looks for others in vain on an IPv6 network."""
+        settings, linked = self._settings, self._node.links.hosts()
+        if settings.wireless is None:
+            self._medium = self._interfaces.find(linked)
+        else:
+            self._medium = WIRELESS if settings.wireless else WIRED
+        hosts = [each.host for each in settings.configured] + [host for host, _ in settings.seeds]
+        is_looking = not linked and (settings.mdns or bool(hosts))
+        self._is_alone_on_ipv6 = is_looking and needs_ipv6(hosts)
 
     async def _keep_asking(self, seed: tuple[str, int]) -> None:
         host, port = seed

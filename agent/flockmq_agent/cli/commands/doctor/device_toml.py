@@ -21,11 +21,12 @@ from flockmq_agent.cli.output.problem_text import headline
 from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import AgentError, ConfigError, NoDevice
 from flockmq_agent.contract.payloads.problem import FAILING
-from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_agent.core.config.addresses import is_loopback, parse_address
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.factories import FactoryFailed, call_factory
 from flockmq_agent.core.interfaces.features import INSTEAD, Features
 from flockmq_agent.core.interfaces.sensor import ChecksModel, Sensor
+from flockmq_agent.core.problems.own_problems import IPV6_REMEDY
 from flockmq_agent.core.problems.report_problems import report_problems
 from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
@@ -39,7 +40,7 @@ from flockmq_broker.api.errors import (
     UsersUnusable,
 )
 from flockmq_broker.api.mqtt import foreign_context
-from flockmq_broker.api.node import own_addresses
+from flockmq_broker.api.node import needs_ipv6, own_addresses
 from flockmq_broker.api.security import DAY_MS, CertificateStatus, Trust, read_users, system_moment
 
 if TYPE_CHECKING:
@@ -304,9 +305,15 @@ def _check_neighbourhood(config: Config) -> Iterator[Finding]:
                 f"[[neighbour]] {each.name} is this device itself ({key})",
                 "correct its port",
             )
+    host = config.broker.host if config.tls is None else config.tls.host
+    hosts = [each.host for each in config.neighbour]
+    hosts += [parse_address(each).host for each in config.discovery.seeds]
+    if host == "0.0.0.0" and needs_ipv6(hosts):  # noqa: S104 - the address is compared, not bound
+        yield Finding(
+            "warn", "the network uses IPv6, but links are accepted only over IPv4", IPV6_REMEDY
+        )
     if not mdns:
         return
-    host = config.broker.host if config.tls is None else config.tls.host
     try:
         addresses = asyncio.run(own_addresses(host))
         for address in addresses:

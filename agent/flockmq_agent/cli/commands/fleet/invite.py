@@ -183,7 +183,10 @@ async def _serve(
             print_line(f"run this on {invited.name}, within {minutes:g} minutes:")
             print_line(f"  flockmq fleet enroll {invitation.code} --at {Address(first, port)}")
             if is_loopback(first) and not is_loopback(host):
-                print_line("this machine has no network, so only a device on it can join")
+                print_line(
+                    "this machine has no IPv4 network, so only a device on it can join; "
+                    "on IPv6, add --listen with this machine's address"
+                )
             if others:
                 print_line(f"if it cannot reach that address, try {', '.join(others)}")
         with redirect_stdout(sys.stderr) if as_json else nullcontext():
