@@ -186,7 +186,7 @@ def test_curve_on_sampled_ground_reaches_its_controller_and_its_vehicle_elsewher
             controller(far, "agv/do") as vehicle,
         ):
             hall.x_m = 96
-            await hall.scan(70)  # such a jump is doubted for five seconds
+            await hall.scan(70)  # such a jump is suspect for five seconds
             for each in (here, there):
                 each.got.clear()
             await hall.scan(25)

@@ -12,7 +12,7 @@ from tests.agent.world.floor_messages import HALL, thing
 X, Y = 7.1, -4.1
 PERSON, WALKER = thing(1, X, Y), thing(1, X, Y, vx=1)
 NOMINAL = replace(HALL, is_nominal=True)
-HELD, POSSIBLY_OCCUPIED, GONE = "held", "doubted", "gone"
+HELD, POSSIBLY_OCCUPIED, GONE = "held", "possibly occupied", "gone"
 
 
 def east_of(gap_m):

@@ -1,4 +1,4 @@
-"""When an object is held, doubted and forgotten, report by report and away from the origin."""
+"""When an object is held, its place possibly occupied, and both forgotten: report by report, away from the origin."""
 
 import pytest
 from msgspec.structs import replace

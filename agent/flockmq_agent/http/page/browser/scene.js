@@ -81,9 +81,9 @@ export class Scene {
       context.lineTo(x + height, 0);
     }
     this.stroke(colours.strong, 1, 0.4);
-    const doubts = [...floor.observers.values()].map(({ doubted }) => doubted).filter(Boolean);
-    const observers = doubts.every(({ length }) => length) ? [...floor.observers.values()].filter(({ outline }) => outline.length) : [];
-    for (const ground of doubts) this.exclude(ground);
+    const unplaced = [...floor.observers.values()].map(({ doubted }) => doubted).filter(Boolean);
+    const observers = unplaced.every(({ length }) => length) ? [...floor.observers.values()].filter(({ outline }) => outline.length) : [];
+    for (const ground of unplaced) this.exclude(ground);
     context.globalCompositeOperation = "destination-out";
     for (const observer of observers) this.cover(observer, () => this.fill(colours.text));
     context.globalCompositeOperation = "source-over";
