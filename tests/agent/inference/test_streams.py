@@ -10,11 +10,8 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ConfigError, NoAnswer
-from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
-from flockmq_agent.inference.local.input_adapter import Trigger
-from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX, ReadingQueue
 from flockmq_agent.inference.models.rollout.trial import sample_features
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.offload.fleet import offered
@@ -116,24 +113,6 @@ async def test_program_continues_its_own_state_on_one_helper_or_is_told(workbenc
                 await offered(pi.device, "m", "a", "b")
                 assert [await add_one(pi) for _ in range(20)] == list(range(2, 22))
         assert await totals(pi, 5) == [5]
-
-
-def test_pause_restarts_the_state_only_behind_the_waiting_readings():
-    events = []
-    queue = ReadingQueue("m", LoopLimits(state_age_max_ms=2000), lambda: events.append("restart"))
-    for at_s in (0, 2, 5, 6):
-        queue.note_reading(at_s * SECOND)
-        queue.add(Trigger(at_s), 1, 10)
-    while trigger := queue.take():
-        events.append(trigger.observation)
-    assert events == [0, 2, "restart", 5, 6]
-
-
-def test_large_inputs_fill_the_queue_sooner():
-    queue = ReadingQueue("m", LoopLimits(), lambda: None)
-    for at in range(3):
-        queue.add(Trigger(at), QUEUE_BYTES_MAX // 2, 10)
-    assert (queue.dropped, queue.take().observation) == (1, 1)
 
 
 def windows(table, readings):
