@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 COLLECT_AFTER: Final = 100_000
 """Allocations between two garbage collections. A fleet has millions of objects and few cycles, and the default cost a
 sixth of the time (measured)."""
+PROGRESS_S: Final = 60.0
+"""How often a sweep prints its progress."""
 SEEDS_SHOWN: Final = 12
 """How many failed seeds a sweep lists for each guarantee."""
 LEVELS: Final[dict[str, tuple[Simulator[Any], Any]]] = {
@@ -134,20 +136,26 @@ def _find(names: str, first: int, seeds: int) -> int:
 def _sweep(simulator: Simulator[R], options: object, arguments: argparse.Namespace) -> int:
     """Run seed after seed until the time or the seeds are used up, or Ctrl-C. Then report what never happened."""
     began_s, cpu_began_s = time.monotonic(), time.process_time()
-    done = SweepResult(simulator)
+    done, progress_s = SweepResult(simulator), 0.0
     with contextlib.suppress(KeyboardInterrupt):
         for seed in count(arguments.seed):
             passed_s = time.monotonic() - began_s
             if 0 < arguments.sweep < passed_s or done.seeds == arguments.seeds:
                 break
-            if not arguments.json and seed % 100 == 0:
-                print(f"seed {seed} after {passed_s:.0f} s", flush=True)
+            if not arguments.json and passed_s >= progress_s:
+                print(
+                    f"seed {seed} after {passed_s:.0f} s: {done.seeds} done, {len(done.failed)} failed",
+                    flush=True,
+                )
+                progress_s = passed_s + PROGRESS_S
             one = done.run(options, seed)
             if one.violations and arguments.shrink:
                 print(simulator.as_text(shrink(simulator, one), {"seconds": "?"}), flush=True)
             elif one.violations and not arguments.json:
-                broken = dict.fromkeys(row.guarantee for row in one.violations)
-                print(f"seed {seed} breaks: {', '.join(broken)}", flush=True)
+                broken = {row.guarantee: row for row in reversed(one.violations)}
+                print(f"seed {seed} breaks: {', '.join(broken)}")
+                for row in broken.values():
+                    print(f"  {row.guarantee}: {row.device}: {row.text}", flush=True)
     wall = _wall(began_s, cpu_began_s)
     if arguments.json:
         report = {

@@ -13,7 +13,8 @@ from sim.devices import simulation as devices
 from sim.devices.releases import PRESENT
 from sim.devices.simulator import DEVICES
 from sim.lives import simulation as lives
-from sim.lives.episodes import MIXED_EPISODES, OLD_RELEASES
+from sim.lives.board import OLD_RELEASES
+from sim.lives.episodes import MIXED_EPISODES
 from sim.lives.plants import PLANTS
 from sim.lives.simulator import LIVES
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import time
 from functools import cache
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar
 
 from sim.devices.disk import Disk
 from sim.devices.machines import Process
-from sim.devices.releases import PRESENT
 from sim.devices.tcp import PORT
 from sim.lives.agents import AgentClient
-from sim.lives.programs import OrderReader, Turnstile
+from sim.lives.programs import DOOR_RULE, OrderReader, Turnstile
 from sim.lives.system import TLS_PORT
 from sim.lives.view import origins_reported_missing, written_values
 
@@ -25,12 +25,15 @@ if TYPE_CHECKING:
     from sim.devices.machines import Machine
     from sim.devices.releases import Release
     from sim.lives.fleet import Fleet
-    from sim.lives.history import Holdings
+    from sim.lives.history import Holdings, Write
+    from sim.lives.view import Key
 
-__all__ = ["UNSTORED_S", "Board", "Image"]
+__all__ = ["OLD_RELEASES", "UNSTORED_S", "Board", "Image"]
 
 T = TypeVar("T")
 
+OLD_RELEASES: Final = "0.6.0", "0.7.0"
+"""The releases that forget deletions, join no shares of a count, repair no readings, and report no differences."""
 UNSTORED_S: Final = {"stop": 0.0, "kill": 1.5, "power": 6.0}
 """By the way in which a process ends: for how long a device may have shown a value without having stored it."""
 
@@ -41,6 +44,7 @@ class Image(NamedTuple):
     folder: Path
     holdings: Holdings
     joined_s: float
+    met_others_s: float
 
 
 class Board:
@@ -57,13 +61,26 @@ class Board:
         self.disk.folder.mkdir(parents=True)
         self.holdings: Holdings = {}
         self.backup: Image | None = None
-        self.is_running = self.has_run_earlier_release = False
-        self.started_s = 0.0
+        self.is_running = False
+        self.started_s = self._ended_s = 0.0
+        self.ran_old_release_s = -inf
+        """When the board last ran one of OLD_RELEASES."""
         self.lost_state_s = -inf
         self.joined_s = inf
         """When the device was first seen to hear another one, since its disk was empty."""
         self.in_reach_s = 0.0
         """For how long the device has run, in all, while the network connected it to another one that ran."""
+        self.longest_absence_s = 0.0
+        """The longest time for which the device was off or cut off from all others, or that a backup has lacked."""
+        self.met_others_s = fleet.ledger.now()
+        self.dropped_keys: set[Key] = set()
+        """What a defect of the present process drops."""
+        self.undated: list[Write] = []
+        """The writes of a clock that is behind, until the device learns the time."""
+        self.can_notice_lag = True
+        """Whether the device can tell that its clock is behind: it has booted so, and its disk has a later time."""
+        self.booted_ahead_s = -inf
+        """When the device last started with a clock that was ahead."""
         self._fleet = fleet
         self.reader = self._new_reader()
 
@@ -75,17 +92,31 @@ class Board:
         """The identity folder."""
         return self.disk.folder / "identity"
 
+    @property
+    def has_old_release(self) -> bool:
+        """Whether the board runs one of OLD_RELEASES."""
+        return self.release.name in OLD_RELEASES
+
+    @property
+    def clock_error_s(self) -> float:
+        """By how much the wall clock is ahead."""
+        return self.machine.wall_offset_ns / 1e9
+
     async def start(self) -> None:
         """Start the device and its programs."""
         if not self.machine.has_power:
+            if self.clock_error_s < 0:  # a clock without a battery has stood still
+                off_s = self._fleet.ledger.now() - self._ended_s
+                self.machine.wall_offset_ns -= round(off_s * 1e9)
             self.machine.restore_power()
         self.process, self.started_s = Process(self.machine), self._fleet.ledger.now()
+        if self.clock_error_s > 0:
+            self.booted_ahead_s = self.started_s
         await self.process.spawn(self._start())
         self.is_running = True
-        self.has_run_earlier_release |= self.release.name != PRESENT
 
     async def end(self, how: str) -> None:
-        """End the process in a way of UNSTORED_S, if there is one. Only their origin stores readings."""
+        """End the process in a way of UNSTORED_S, if there is one."""
         if not self.is_running:
             return
         self.observe()
@@ -96,22 +127,41 @@ class Board:
         self.process.pause()
         self._fleet.network.end_process(self.process)
         self.disk.leave(self.machine.random if how == "power" else None)
-        stored_s = max(self.started_s, self._fleet.ledger.now() - UNSTORED_S[how])
+        self._ended_s, self.dropped_keys = self._fleet.ledger.now(), set()
+        if how == "power":
+            self._fleet.history.misdated.update(self.undated)
+        stored_s = max(self.started_s, self._ended_s - UNSTORED_S[how])
         self.holdings = {
             each: at_s
             for each, at_s in self.holdings.items()
-            if at_s <= stored_s and (each.key.kind != "reading" or each.device == self.name)
+            if at_s <= stored_s and self._stores(each)
         }
+
+    def _stores(self, write: Write) -> bool:
+        """Return whether a write outlasts the process. Only their origin stores readings."""
+        return write.key.kind != "reading" or (
+            write.device == self.name and not self.has_old_release
+        )
 
     def read(self, reader: Callable[[Device], T]) -> T:
         """Read from the device in its own process."""
         return self.process.context.run(reader, self.device)
+
+    def hears(self) -> set[str]:
+        """Return the other devices that are alive for this one."""
+        return set(self.read(lambda device: device.world.snapshot().alive(time.monotonic_ns())))
 
     def observe(self) -> None:
         """Note which writes the device shows, and which orders it has delivered or reports as missing."""
         history, reader, now_s = self._fleet.history, self.reader, self._fleet.ledger.now()
         if self.read(lambda device: device.world.snapshot().peers):
             self.joined_s = min(self.joined_s, now_s)
+        if self.has_old_release:
+            self.ran_old_release_s = now_s
+        if self.undated and self.hears():
+            self.undated = [
+                each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
+            ]
         history.observe(self.holdings, self.read(written_values), now_s)
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):
@@ -123,9 +173,11 @@ class Board:
             elif write.device in origins:
                 reader.reported_s.setdefault(number, now_s)
 
-    async def publish(self, topic: str, payload: bytes, *, retain: bool = False) -> None:
-        """Publish at QoS 1, and wait for the acknowledgement."""
-        await self.process.spawn(self.device.publish(topic, payload, qos=1, retain=retain))
+    async def publish(
+        self, topic: str, payload: bytes, *, retain: bool = False, qos: Literal[0, 1] = 1
+    ) -> None:
+        """Publish, and at QoS 1 wait for the acknowledgement."""
+        await self.process.spawn(self.device.publish(topic, payload, qos=qos, retain=retain))
 
     async def connect_agent(self, *operations: tuple[str, bytes]) -> AgentClient:
         """Start an agent, and return once it has sent its operations."""
@@ -138,7 +190,10 @@ class Board:
         """Copy the disk of the stopped device."""
         folder = self._fleet.folder / f"backup-{self._fleet.next_number()}"
         self.backup = Image(
-            shutil.copytree(self.disk.folder, folder), dict(self.holdings), self.joined_s
+            shutil.copytree(self.disk.folder, folder),
+            dict(self.holdings),
+            self.joined_s,
+            self.met_others_s,
         )
 
     def lose_state(self, image: Image | None) -> None:
@@ -151,7 +206,19 @@ class Board:
         self.holdings = {} if image is None else dict(image.holdings)
         self.lost_state_s = self._fleet.ledger.now()
         self.joined_s = inf if image is None else image.joined_s
+        self.met_others_s = self.lost_state_s if image is None else image.met_others_s
         self.reader = self._new_reader()
+        self.can_notice_lag = False
+        self._fleet.history.settled_alerts = {}
+        self._fleet.history.misdated.update(self.undated)
+
+    def take_over(self, former: Board) -> None:
+        """Continue with the state and the reader of a stopped board, as the same hardware under a new name."""
+        shutil.copytree(former.disk.folder / "state", self.disk.folder / "state")
+        self.holdings = {each: at_s for each, at_s in former.holdings.items() if self._stores(each)}
+        self.joined_s, self.met_others_s = former.joined_s, former.met_others_s
+        self.reader = former.reader
+        self._fleet.history.misdated.update(former.undated)
 
     def _new_reader(self) -> OrderReader:
         reader = OrderReader(f"reader-{len(self._fleet.readers)}")
@@ -185,6 +252,8 @@ class Board:
                 for each in self._fleet.neighbours_of(self)
             ],
         }
+        if self._fleet.has_rule:
+            config["rule"] = [DOOR_RULE]
         if tags:
             config["tls"] = {"identity": str(self.identity), "port": TLS_PORT, "tags": tags}
         return config

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from flockmq_broker.mqtt import packets
 from sim.devices.releases import PRESENT, release
+from sim.lives.board import OLD_RELEASES
 from sim.lives.steps import Step
 from sim.lives.view import Key
 
@@ -26,8 +27,6 @@ __all__ = ["EPISODES", "MIXED_EPISODES", "Episode", "draw_episode"]
 EPISODES: Final = "spare", "heirs", "blackout", "detour", "rivals"
 MIXED_EPISODES: Final = "pioneer", "veterans"
 """The episodes that need the present release and one of OLD_RELEASES."""
-OLD_RELEASES: Final = "0.6.0", "0.7.0"
-"""The releases that keep no compacted tombstones, and join no shares of a count."""
 AWAY_DAYS: Final = 12, 21, 35
 """Longer than the ten days for which a tombstone stays in the retained map."""
 SYNC_S: Final = 10.0
@@ -170,9 +169,7 @@ class Episode(Step):
         return Key("retained", f"kept/{self._name}")
 
     async def _write(self, board: Board) -> None:
-        key, number = self._own_key(), self._fleet.next_number()
-        await board.publish(key.name, b"%d" % number, retain=True)
-        board.holdings[self._record(board, key, number)] = 0
+        await self._retain(board, self._own_key().name)
 
     async def _delete_during_absence(self, spare: Board, others: list[Board]) -> Write:
         """Delete a value at QoS 0, so that no stored message can repeat the deletion, and let weeks pass."""
@@ -180,7 +177,7 @@ class Episode(Step):
         await self._write(self._pick([spare, *others]))
         await self._fleet.wait(SYNC_S)
         await self._end(spare)
-        await deleter.process.spawn(deleter.device.publish(key.name, b"", qos=0, retain=True))
+        await deleter.publish(key.name, b"", retain=True, qos=0)
         deletion = self._record(deleter, key, None)
         await self._weeks_pass()
         await self._fleet.wait(SYNC_S)

@@ -40,6 +40,8 @@ STEP_DAYS: Final = 7
 """The most days that pass in one step. After a longer one, a device that runs could take itself for long absent."""
 AWAKE_S: Final = 1.5
 """How long the devices run between two steps: enough to link again, and for their housekeeping."""
+CLOCK_READ_S: Final = 1.1
+"""A device reads its clock once a second."""
 
 
 class Fleet:
@@ -76,6 +78,9 @@ class Fleet:
         """By name: the removal of a device."""
         self.readers: list[tuple[str, OrderReader]] = []
         """All readers that there ever were, each with its board."""
+        self.has_rule = False
+        """Whether boards start with DOOR_RULE."""
+        self.has_had_wrong_clock = False
         self._seed = seed
         self._disks: dict[str, Disk] = {}
         self._parts: dict[str, int] = {}
@@ -113,6 +118,7 @@ class Fleet:
     def split(self, *boards: Board) -> None:
         """Cut these boards off from all others."""
         self._parts |= dict.fromkeys((each.name for each in boards), self.next_number())
+        self.history.settled_alerts = {}
         self._cut()
 
     def heal(self, *boards: Board) -> None:
@@ -129,6 +135,31 @@ class Fleet:
             others = (other for other in self.running if other is not each)
             if not all(self.network.cuts[each.name, other.name] for other in others):
                 each.in_reach_s += seconds
+                absent_s = self.ledger.now() - each.met_others_s
+                each.longest_absence_s = max(each.longest_absence_s, absent_s)
+                each.met_others_s = self.ledger.now()
+
+    def all_hear_each_other(self) -> bool:
+        """Return whether each running board has all the others alive."""
+        names = {each.name for each in self.running}
+        return all(each.hears() >= names - {each.name} for each in self.running)
+
+    async def set_clock(self, board: Board, error_s: int) -> None:
+        """Set a board's clock ahead or back, and wait until its device has read it."""
+        board.machine.wall_offset_ns = error_s * 10**9
+        board.can_notice_lag = not board.is_running
+        self.has_had_wrong_clock |= bool(error_s)
+        if board.is_running:
+            await self.wait(CLOCK_READ_S)
+        if board.machine.has_power and not board.is_running:
+            return  # its device corrects the stamps when it starts
+        board.undated = []
+
+    async def set_clocks_right(self) -> None:
+        """Synchronise all clocks."""
+        for each in self.boards:
+            if each.clock_error_s:
+                await self.set_clock(each, 0)
 
     async def pass_days(self, days: int) -> None:
         """Let days pass, in which the devices run only for moments."""

@@ -10,7 +10,10 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
+from sim.lives.small_tables import READINGS_MAX
+
 if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.alert import Alert
     from sim.lives.agents import SetOperation
     from sim.lives.view import Key, View
 
@@ -29,6 +32,10 @@ class Write:
     device: str
     at_s: float
     operator: str = ""
+    clock_error_s: float = 0
+    """By how much the device's clock was ahead."""
+    replaces: object = None
+    """The value that the device showed before; only known for retained values."""
 
     def __str__(self) -> str:
         return f"{'the deletion' if self.value is None else self.value} from {self.device}"
@@ -48,6 +55,13 @@ class History:
         """The messages that are not retained, by their number."""
         self.set_operations: dict[Key, list[SetOperation]] = defaultdict(list)
         """By element, oldest first."""
+        self.mass_deletions_s: list[float] = []
+        """When more topics were deleted than a retained map holds tombstones."""
+        self.misdated: set[Write] = set()
+        """The writes of a clock that was behind, and whose device could not correct their stamps."""
+        self.settled_alerts: dict[Key, Alert] = {}
+        """The alerts at the last check, unless a split or the loss of a disk has followed."""
+        self.settled_s = 0.0
 
     def write_of(self, key: Key, value: object) -> Write | None:
         """Return the newest write of a value."""
@@ -55,11 +69,26 @@ class History:
             (each for each in reversed(self.writes.get(key, [])) if each.value == value), None
         )
 
+    def has_full_table(self, view: View, origin: str) -> bool:
+        """Return whether a device may have no room for another reading of an origin. A deletion takes room, too."""
+        return (
+            sum(
+                key in view or any(each.value is None for each in writes)
+                for key, writes in self.writes.items()
+                if key.kind == "reading" and key.origin == origin
+            )
+            >= READINGS_MAX
+        )
+
     def observe(self, holdings: Holdings, view: View, now_s: float) -> None:
         """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion."""
         for key, writes in self.writes.items():
             if key in view:
                 shown = self.write_of(key, view[key])
+            elif key.kind == "reading" and self.has_full_table(view, key.origin):
+                shown = None  # it may have been evicted
+                for each in writes:
+                    holdings.pop(each, None)
             else:
                 had = [each.order for each in writes if each in holdings and each.value is not None]
                 deletions = (each for each in writes if each.value is None)

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
 from sim.lives.agents import allowed_presence
-from sim.lives.view import Key, disagreements, reading_ages_s, whole_view
+from sim.lives.programs import is_open
+from sim.lives.view import (
+    Key,
+    alerts,
+    disagreements,
+    reading_ages_s,
+    topic_of,
+    value_warnings,
+    whole_view,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from sim.lives.board import Board
     from sim.lives.fleet import Fleet
@@ -20,6 +30,8 @@ __all__ = ["Finding", "Judge"]
 
 AGE_ERROR_S: Final = 3.0
 """By how much a reading's age may be wrong: the time that it may spend on its way."""
+AHEAD_S: Final = 70.0
+"""How far in the future a stamp must be for the status to name its topic: a minute, and the time for a report."""
 CHARACTERS_SHOWN: Final = 110
 
 
@@ -33,6 +45,8 @@ class Finding(NamedTuple):
     text: str
     write: Write | None = None
     """The write that these boards should show."""
+    shown: Write | None = None
+    """The write that they show instead."""
 
     @property
     def check(self) -> str:
@@ -46,6 +60,7 @@ class Judge:
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._history = fleet, fleet.history
         self._views = {each: each.read(whole_view) for each in fleet.running}
+        self._alarms = {each: each.read(disagreements) for each in fleet.running}
 
     def findings(self) -> Iterator[Finding]:
         """Yield all that is wrong."""
@@ -61,7 +76,14 @@ class Judge:
             )
             owed = self._newest_held(key)
             wrong = [
-                Finding(verdict, key, boards, shown + f"; expected {owed}" * bool(owed), owed)
+                Finding(
+                    verdict,
+                    key,
+                    boards,
+                    shown + f"; expected {owed}" * bool(owed),
+                    owed,
+                    self._history.write_of(key, value),
+                )
                 for value, boards in sides.items()
                 if (verdict := self._verdict(key, value, owed))
             ]
@@ -70,8 +92,11 @@ class Judge:
             if not wrong:  # the largest group with the present release is taken to be right
                 for boards in sorted(sides.values(), key=_number_up_to_date)[:-1]:
                     yield Finding("differs", key, boards, shown)
+            yield from self._missing_alarm(key, sides.values(), shown)
         if all_agree:
             yield from self._false_alarms()
+        yield from self._wrong_warnings()
+        yield from self._wrong_alerts()
         yield from self._wrong_elements()
         yield from self._wrong_ages()
         yield from self._missing_orders()
@@ -84,10 +109,7 @@ class Judge:
 
     def _verdict(self, key: Key, value: object, owed: Write | None) -> str:
         """Return what is wrong with showing a value; empty if it may be shown."""
-        if (
-            key.kind in {"state", "zones", "reading"}
-            and key.name.partition("/")[0] in self._fleet.retired
-        ):
+        if key.kind in {"state", "zones", "reading"} and key.origin in self._fleet.retired:
             return "" if value is None else "of-retired"
         if key not in self._history.writes:
             return ""
@@ -108,9 +130,61 @@ class Judge:
         return "back" if owed.value is None else "lost"
 
     def _false_alarms(self) -> Iterator[Finding]:
-        for board in self._views:
-            for problem in board.read(disagreements):
+        for board, problems in self._alarms.items():
+            for problem in problems:
                 yield Finding("false", Key("status", board.name), [board], problem)
+
+    def _missing_alarm(
+        self, key: Key, sides: Iterable[list[Board]], shown: str
+    ) -> Iterator[Finding]:
+        """Yield a finding if boards differ whose releases report that, and no status names the topic."""
+        reporting = [side for side in sides if not all(each.has_old_release for each in side)]
+        problems = [problem for each in self._alarms.values() for problem in each]
+        if len(reporting) > 1 and not _is_named(topic_of(key), problems):
+            boards = [each for side in reporting for each in side]
+            yield Finding("unreported", key, boards, f"no status names the difference: {shown}")
+
+    def _wrong_warnings(self) -> Iterator[Finding]:
+        """Yield the topics with a stamp from the future that a status omits, and warnings without any cause."""
+        fleet, now_s = self._fleet, self._fleet.ledger.now()
+        has_cause = fleet.has_had_wrong_clock or any(
+            each.ran_old_release_s > 0 for each in fleet.all_boards
+        )
+        for board, view in self._views.items():
+            problems = board.read(value_warnings)
+            if problems and not has_cause:
+                yield Finding("false", Key("status", board.name), [board], problems[0])
+            for key in (each for each in view if each.kind == "retained"):
+                write = self._history.write_of(key, view[key])
+                is_ahead = write and write.at_s + write.clock_error_s > now_s + AHEAD_S
+                if is_ahead and not _is_named(key.name, problems):
+                    text = f"the status of {board.name} omits the stamp from the future"
+                    yield Finding("unreported", key, [board], text)
+
+    def _wrong_alerts(self) -> Iterator[Finding]:
+        """Compare each alert with the reading of a running board, and with the alert at the last check."""
+        for board, view in self._views.items():
+            key, sensor = (Key(kind, f"{board.name}/door") for kind in ("alert", "reading"))
+            if not self._fleet.has_rule or sensor not in self._history.writes:
+                continue
+            alert, number = board.read(alerts).get(key), view.get(sensor)
+            newest, settled = (
+                self._history.writes[sensor][-1],
+                self._history.settled_alerts.get(key),
+            )
+            text = f"the alert is {alert.state if alert else 'absent'}, and the reading {number}"
+            if isinstance(number, int):
+                if is_open(number) != (alert is not None and alert.state == "on"):
+                    yield Finding("lost" if is_open(number) else "back", key, [board], text)
+                elif (
+                    alert
+                    and settled
+                    and alert.id != settled.id
+                    and newest.at_s < self._history.settled_s
+                ):
+                    yield Finding("repeated", key, [board], text)
+            elif alert and newest.value is None and newest in board.holdings:
+                yield Finding("back", key, [board], text)
 
     def _wrong_elements(self) -> Iterator[Finding]:
         for element, operations in self._history.set_operations.items():
@@ -141,6 +215,11 @@ class Judge:
                     yield Finding(
                         "lost", write.key, [board], f"{board.name} never got {write}", write
                     )
+
+
+def _is_named(topic: str, problems: list[str]) -> bool:
+    """Return whether a problem names a topic. A list that ends with "and 3 more" may include any."""
+    return any(topic in each or re.search(r" and \d+ more", each) for each in problems)
 
 
 def _number_up_to_date(boards: list[Board]) -> int:

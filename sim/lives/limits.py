@@ -1,7 +1,9 @@
-"""The limits that docs/guide/guarantees.md states. A finding within one is counted, and is no violation.
+"""The limits that the documentation states. A finding within one is counted, and is no violation.
 
-Each limit is recognised by what has happened to the fleet. What a device says never suffices, but where the guide
-promises that a loss is reported, the limit covers it only if the status has named its origin and its client.
+They stand in docs/guide/guarantees.md, under "Limits of the guarantees" in docs/developers/protocol.md, and for earlier
+releases in the changelog. Each limit is recognised by what has happened to the fleet. What a device says never
+suffices, but where the guide promises that a loss is reported, the limit covers it only if the status has named its
+origin and its client.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
 from sim.lives.fleet import DAY_S
+from sim.lives.view import written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,14 +27,16 @@ __all__ = ["LIMITS", "limit_of"]
 
 BRIEF_LINK_S: Final = 2.0
 """The longest time in reach of others that gives a link of "about a second", since dialling takes time too."""
+TEN_DAYS_S: Final = 10 * DAY_S
 
 
-class _Case(NamedTuple):
+class _WriteCase(NamedTuple):
     """A write that some boards do not show as they should."""
 
     fleet: Fleet
     write: Write
     boards: list[Board]
+    shown: Write | None
 
     def precedes_joining(self) -> bool:
         write = self.write
@@ -48,7 +53,10 @@ class _Case(NamedTuple):
         return was_passed_on and not is_in_memory and self._was_reported()
 
     def was_missing_for_ten_days(self) -> bool:
-        return self._was_reported(ago_s=10 * DAY_S)
+        return self._was_reported(ago_s=TEN_DAYS_S)
+
+    def was_refused_and_reported(self) -> bool:
+        return self.is_of_revoked_device() and self._was_reported()
 
     def _was_reported(self, ago_s: float = 0) -> bool:
         by_s = self.fleet.ledger.now() - ago_s
@@ -65,90 +73,236 @@ class _Case(NamedTuple):
             self.write in each.holdings for each in origins
         )
 
+    def was_evicted_while_signed(self) -> bool:
+        write = self.write
+        return self.fleet.tags == "signed" and any(
+            write.at_s + write.clock_error_s <= at_s < write.at_s + TEN_DAYS_S
+            for at_s in self.fleet.history.mass_deletions_s
+        )
 
-class _MixedCase(NamedTuple):
-    """A finding in a fleet that has both the present release and earlier ones."""
+    def follows_clock_ahead(self) -> bool:
+        at_s, writes = self.write.at_s, self.fleet.history.writes[self.write.key]
+        return self._lost_to_unseen_write() and any(
+            each.at_s < at_s < each.at_s + each.clock_error_s for each in writes
+        )
+
+    def is_misdated(self) -> bool:
+        return self._lost_to_unseen_write() and self.write in self.fleet.history.misdated
+
+    def _lost_to_unseen_write(self) -> bool:
+        """Return whether all boards agree on another write than the one that this write has replaced."""
+        was_seen = self.shown and self.shown.value and self.shown.value == self.write.replaces
+        return self.boards == self.fleet.running and not was_seen
+
+    def was_fetched_with_clock_ahead(self) -> bool:
+        origins = (each for each in self.fleet.all_boards if each.name == self.write.device)
+        return all(each.name != self.write.device for each in self.boards) and any(
+            self.write.at_s < each.booted_ahead_s for each in origins
+        )
+
+
+class _Case(NamedTuple):
+    """Any finding."""
 
     fleet: Fleet
     finding: Finding
 
-    def lacks_repair(self) -> bool:
-        return self.is_at_earlier_release() or self._origin_ran_earlier_release()
+    def had_only_brief_link(self) -> bool:
+        return any(each.in_reach_s <= BRIEF_LINK_S for each in self._named(self.finding.key.name))
 
-    def is_at_earlier_release(self) -> bool:
-        return all(each.release.name != PRESENT for each in self.finding.boards)
+    def is_removal_unknown(self) -> bool:
+        """Return whether no running board has removed a retired device, or has been seen without it since."""
+        removal = self.fleet.retired[self.finding.key.origin]
+        return not any(removal in each.holdings for each in self.fleet.running)
+
+    def is_signed_and_absent(self) -> bool:
+        return self.fleet.tags == "signed" and not self._running(self.finding.key.origin)
+
+    def is_full_and_absent(self) -> bool:
+        origin, history = self.finding.key.origin, self.fleet.history
+        return not self._running(origin) and all(
+            history.has_full_table(each.read(written_values), origin)
+            for each in self.finding.boards
+        )
+
+    def is_defect(self) -> bool:
+        return all(self.finding.key in each.dropped_keys for each in self.finding.boards)
+
+    # Releases up to 0.7.0.
+
+    def is_at_old_release(self) -> bool:
+        return all(each.has_old_release for each in self.finding.boards)
+
+    def is_not_fetched(self) -> bool:
+        origins = self._running(self.finding.key.origin)
+        return self.is_at_old_release() or any(each.has_old_release for each in origins)
+
+    def follows_lost_disk(self) -> bool:
+        return any(each.ran_old_release_s > 0 and each.lost_state_s > 0 for each in self._writers())
+
+    def follows_key_change(self) -> bool:
+        return self.fleet.office.has_changed_key and (
+            self.is_at_old_release() or any(each.ran_old_release_s > 0 for each in self._writers())
+        )
+
+    def is_earlier_hall(self) -> bool:
+        fleet = self.fleet
+        halls = [
+            each
+            for key in fleet.history.writes
+            if key.kind == "hall"
+            for each in fleet.history.writes[key]
+        ]
+        return self.is_at_old_release() and any(
+            each.operator in fleet.office.revoked_s for each in halls
+        )
 
     def drops_old_value(self) -> bool:
-        return self._is_ten_days_old() and self.is_at_earlier_release()
+        """Return whether an old release lacks an old value, which no upgraded writer can give a new stamp."""
+        can_renew = any(
+            each in self.fleet.running
+            and each.release.name == PRESENT
+            and each.longest_absence_s < TEN_DAYS_S
+            and max(each.lost_state_s, each.ran_old_release_s) < 0
+            for each in self._writers()
+        )
+        return self._is_ten_days_old() and self.is_at_old_release() and not can_renew
 
-    def revives_old_value(self) -> bool:
-        return self._is_ten_days_old() and self.finding.verdict in {"back", "of-retired"}
+    def is_forgotten_deletion(self) -> bool:
+        """Return whether each running board that has had a deletion has run an old release ten days later."""
+        deletion = self.finding.write or self.fleet.retired[self.finding.key.origin]
+        holders = (each for each in self.fleet.running if deletion in each.holdings)
+        return all(each.ran_old_release_s > deletion.at_s + TEN_DAYS_S for each in holders)
+
+    def was_published_again(self) -> bool:
+        """Return whether the writer of the shown value was away for ten days, and may have met an old release."""
+        shown = self.finding.shown
+        if shown is None or shown.value is None:
+            return False
+        has_met = any(
+            each.ran_old_release_s > shown.at_s + TEN_DAYS_S for each in self.fleet.all_boards
+        )
+        return has_met and any(
+            each.longest_absence_s > TEN_DAYS_S for each in self._named(shown.device)
+        )
 
     def _is_ten_days_old(self) -> bool:
         write = self.finding.write
-        return self.fleet.ledger.now() - (write.at_s if write else 0) > 10 * DAY_S
+        return self.fleet.ledger.now() - (write.at_s if write else 0) > TEN_DAYS_S
 
-    def follows_lost_disk(self) -> bool:
-        return self._origin_ran_earlier_release() and any(
-            each.lost_state_s > 0 for each in self._origins()
-        )
-
-    def follows_key_change(self) -> bool:
-        return self.fleet.office.has_changed_key and self.lacks_repair()
-
-    def follows_revocation(self) -> bool:
-        return bool(self.fleet.office.revoked_s) and self.is_at_earlier_release()
-
-    def _origins(self) -> list[Board]:
+    def _writers(self) -> list[Board]:
         write = self.finding.write
-        name = write.device if write else self.finding.key.name.partition("/")[0]
+        return self._named(write.device if write else self.finding.key.origin)
+
+    def _named(self, name: str) -> list[Board]:
         return [each for each in self.fleet.all_boards if each.name == name]
 
-    def _origin_ran_earlier_release(self) -> bool:
-        return any(each.has_run_earlier_release for each in self._origins())
+    def _running(self, name: str) -> list[Board]:
+        return [each for each in self.fleet.running if each.name == name]
 
 
-def _had_only_brief_link(fleet: Fleet, name: str) -> bool:
-    return any(each.name == name and each.in_reach_s <= BRIEF_LINK_S for each in fleet.all_boards)
+def _checks(kinds: str, verdicts: str) -> frozenset[str]:
+    return frozenset(f"{kind}-{each}" for kind in kinds.split() for each in verdicts.split())
 
 
-def _is_removal_unknown(fleet: Fleet, finding: Finding) -> bool:
-    """Return whether no running board has removed a retired device, or has been seen without it since."""
-    removal = fleet.retired[finding.key.name.partition("/")[0]]
-    return not any(removal in each.holdings for each in fleet.running)
-
-
-_OF_WRITES: Final[dict[str, tuple[str, Callable[[_Case], bool]]]] = {
-    "a message is older than a new board's first link": ("order-lost", _Case.precedes_joining),
+_RETAINED: Final = "retained count set setting hall model state zones topic"
+_OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]] = {
+    "a message is older than a new board's first link": (
+        _checks("order", "lost"),
+        _WriteCase.precedes_joining,
+    ),
     "all devices that had a reported message have restarted": (
-        "order-lost",
-        _Case.was_only_in_memory,
+        _checks("order", "lost"),
+        _WriteCase.was_only_in_memory,
     ),
-    "a message was reported missing for ten days": ("order-lost", _Case.was_missing_for_ten_days),
-    "the origin of a missed message was revoked": ("order-lost", _Case.is_of_revoked_device),
-    "the origin of a reading was revoked": ("reading-lost", _Case.is_of_revoked_device),
+    "a message was reported missing for ten days": (
+        _checks("order", "lost"),
+        _WriteCase.was_missing_for_ten_days,
+    ),
+    "the origin of a reported message was revoked": (
+        _checks("order", "lost"),
+        _WriteCase.was_refused_and_reported,
+    ),
+    "the origin of a reading was revoked": (
+        _checks("reading", "lost"),
+        _WriteCase.is_of_revoked_device,
+    ),
     "all is signed, and a reading's origin is off or has lost it": (
-        "reading-lost",
-        _Case.is_unsigned_copy,
+        _checks("reading", "lost back"),
+        _WriteCase.is_unsigned_copy,
+    ),
+    "all is signed, and a tombstone was evicted": (
+        _checks("retained", "back"),
+        _WriteCase.was_evicted_while_signed,
+    ),
+    "a clock was ahead when it wrote a retained value": (
+        _checks("retained", "lost back"),
+        _WriteCase.follows_clock_ahead,
+    ),
+    "a clock was behind, and its write kept that time": (
+        _checks("retained", "lost back"),
+        _WriteCase.is_misdated,
+    ),
+    "a reading was fetched after a boot with a clock that was ahead": (
+        _checks("reading", "too-old"),
+        _WriteCase.was_fetched_with_clock_ahead,
     ),
 }
-"""By its description: the check to which a limit applies, and its condition."""
-_RETAINED: Final = "retained", "count", "set", "setting", "hall", "model", "state", "zones", "topic"
-_OF_EARLIER_RELEASES: Final[dict[str, tuple[tuple[str, ...], Callable[[_MixedCase], bool]]]] = {
-    "an earlier release repairs no readings": (("reading",), _MixedCase.lacks_repair),
-    "an earlier release has lost its disk": (("count", "order"), _MixedCase.follows_lost_disk),
-    "an earlier release has met a key change": (("order",), _MixedCase.follows_key_change),
-    "an earlier release has met a revocation": (_RETAINED, _MixedCase.follows_revocation),
-    "an earlier release drops a value after ten days": (_RETAINED, _MixedCase.drops_old_value),
-    "an earlier release forgets a deletion after ten days": (
-        _RETAINED,
-        _MixedCase.revives_old_value,
+"""By its description: the checks to which a limit applies, and its condition."""
+_OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] = {
+    "a board's only link has lasted for about a second": (
+        _checks("state", "differs unreported"),
+        _Case.had_only_brief_link,
+    ),
+    "no reachable device remembers a removal": (
+        _checks("state zones reading", "of-retired"),
+        _Case.is_removal_unknown,
+    ),
+    "all is signed, and boards differ on an absent origin's reading": (
+        _checks("reading", "differs unreported"),
+        _Case.is_signed_and_absent,
+    ),
+    "an absent origin has the most readings": (
+        _checks("reading", "differs unreported"),
+        _Case.is_full_and_absent,
+    ),
+    "the step `defect` makes a board drop the value": (
+        _checks("retained reading model", "lost"),
+        _Case.is_defect,
     ),
 }
-"""By its description: the kinds of values to which a limit applies, and its condition."""
-_BRIEF_LINK: Final = "a board's only link has lasted for about a second"
-_UNKNOWN_REMOVAL: Final = "no reachable device remembers a removal"
-LIMITS: Final = *_OF_WRITES, _BRIEF_LINK, _UNKNOWN_REMOVAL, *_OF_EARLIER_RELEASES
+_OF_OLD_RELEASES: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] = {
+    "an earlier release repairs no readings": (
+        _checks("reading", "lost back differs unreported"),
+        _Case.is_not_fetched,
+    ),
+    "an earlier release has lost its disk": (
+        _checks("count order", "lost"),
+        _Case.follows_lost_disk,
+    ),
+    "an earlier release has met a key change": (_checks("order", "lost"), _Case.follows_key_change),
+    "an earlier release takes a revoked operator's hall wrongly": (
+        _checks("hall", "lost differs"),
+        _Case.is_earlier_hall,
+    ),
+    "an earlier release shows a retired device's zones": (
+        _checks("zones", "of-retired"),
+        _Case.is_at_old_release,
+    ),
+    "an earlier release drops a value after ten days": (
+        _checks(_RETAINED, "lost differs"),
+        _Case.drops_old_value,
+    ),
+    "only earlier releases have had a deletion for ten days": (
+        _checks("retained", "back") | _checks("state zones reading", "of-retired"),
+        _Case.is_forgotten_deletion,
+    ),
+    "a device publishes a value again for an earlier release": (
+        _checks("retained", "lost back"),
+        _Case.was_published_again,
+    ),
+}
+LIMITS: Final = *_OF_WRITES, *_OF_FINDINGS, *_OF_OLD_RELEASES
 
 
 def limit_of(fleet: Fleet, finding: Finding) -> str:
@@ -156,19 +310,13 @@ def limit_of(fleet: Fleet, finding: Finding) -> str:
 
     A fleet that runs only earlier releases is held to the present promises, which shows that the judge finds faults.
     """
-    for name, (check, covers) in _OF_WRITES.items():
-        if (
-            finding.write
-            and check == finding.check
-            and covers(_Case(fleet, finding.write, finding.boards))
-        ):
-            return name
-    if finding.check == "state-differs" and _had_only_brief_link(fleet, finding.key.name):
-        return _BRIEF_LINK
-    if finding.verdict == "of-retired" and _is_removal_unknown(fleet, finding):
-        return _UNKNOWN_REMOVAL
-    if {each.name for each in fleet.releases} > {PRESENT}:
-        for name, (kinds, applies) in _OF_EARLIER_RELEASES.items():
-            if finding.key.kind in kinds and applies(_MixedCase(fleet, finding)):
+    if finding.write is not None:
+        case = _WriteCase(fleet, finding.write, finding.boards, finding.shown)
+        for name, (checks, covers) in _OF_WRITES.items():
+            if finding.check in checks and covers(case):
                 return name
+    is_mixed = {each.name for each in fleet.releases} > {PRESENT}
+    for name, (checks, applies) in (_OF_FINDINGS | (_OF_OLD_RELEASES if is_mixed else {})).items():
+        if finding.check in checks and applies(_Case(fleet, finding)):
+            return name
     return ""

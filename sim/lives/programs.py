@@ -1,4 +1,4 @@
-"""The users' programs that run on each board: a sensor that counts, and an MQTT client with a persistent session."""
+"""What users run on each board: a sensor that counts, a rule, and an MQTT client with a persistent session."""
 
 from __future__ import annotations
 
@@ -13,9 +13,21 @@ if TYPE_CHECKING:
 
     from sim.devices.releases import Release
 
-__all__ = ["ORDERS", "OrderReader", "Turnstile"]
+__all__ = ["DOOR_RULE", "ORDERS", "OrderReader", "Turnstile", "is_open"]
 
 ORDERS: Final = "orders"
+DOOR_RULE: Final = {
+    "name": "draught",
+    "when": "sensor/+/door/open",
+    "above": 0.5,
+    "pause_s": 0,
+    "publish": [{"topic": "heaters/{device}", "on": "OFF", "off": "ON"}],
+}
+
+
+def is_open(number: int) -> bool:
+    """Return whether the reading with a number meets the condition of DOOR_RULE."""
+    return number % 3 > 0
 
 
 class Turnstile:

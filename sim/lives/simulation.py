@@ -14,7 +14,9 @@ from sim.faults.plants import planted
 from sim.lives.check import check
 from sim.lives.episodes import EPISODES, MIXED_EPISODES, Episode, draw_episode
 from sim.lives.fleet import DAY_S, Fleet, run_fleet
+from sim.lives.hazards import HAZARDS, Hazard, with_hazards
 from sim.lives.plants import PLANTS
+from sim.lives.small_tables import small_tables
 from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, OPERATIONS, WRITES, Step, draw_steps
 from sim.lives.view import KINDS
 from sim.randomness import stream
@@ -91,8 +93,9 @@ def simulate(options: Options) -> Result:
 def steps_of(options: Options) -> list[str]:
     """Return the names of a life's steps."""
     if options.faults == "swarm":
-        return [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
-    known = [*EPISODES, *MIXED_EPISODES, *WRITES, *OPERATIONS, *EVENTS, CHECK]
+        steps = [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
+        return with_hazards(steps, options.seed) if options.releases == PRESENT else steps
+    known = [*EPISODES, *MIXED_EPISODES, *WRITES, *OPERATIONS, *EVENTS, *HAZARDS, CHECK]
     named = chosen(options.faults, known, "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
 
@@ -100,6 +103,8 @@ def steps_of(options: Options) -> list[str]:
 async def _live(result: Result, random: Random, fleet: Fleet) -> None:
     options, seed, ledger = result.options, result.options.seed, fleet.ledger
     kinds = KINDS if options.checks == "all" else chosen(options.checks, KINDS, "check")
+    if options.releases == PRESENT:  # the maps of all releases must have the same limit
+        fleet.cleanup.enter_context(small_tables())
     for number in range(1, options.nodes + 1):
         code = stream(seed, f"release {number}").choice(fleet.releases)
         fleet.add(f"d{number}", code, is_leaf=random.random() < LEAF_SHARE)
@@ -111,6 +116,8 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
     for name in result.steps:
         if name.startswith((*EPISODES, *MIXED_EPISODES)):
             await Episode(fleet, seed, name).run()
+        elif name.startswith(tuple(HAZARDS)):
+            await Hazard(fleet, seed, name).run()
         elif not name.startswith(CHECK):
             await Step(fleet, seed, name).run()
         elif findings := await check(fleet, seed, name, kinds):

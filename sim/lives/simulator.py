@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sim.lives.check import LIMIT
 from sim.lives.episodes import EPISODES
 from sim.lives.fleet import DAY_S
+from sim.lives.hazards import HAZARDS
 from sim.lives.limits import LIMITS
 from sim.lives.simulation import simulate
 from sim.lives.steps import EVENTS, OPERATIONS, WRITES
@@ -25,7 +26,7 @@ __all__ = ["LIVES"]
 SHRINK_RUNS_MAX: Final = 30
 """Enough to try each kind of step of a life, and then some single steps."""
 MUST_HAPPEN: Final = [
-    kind for kind in (*EPISODES, *WRITES, *OPERATIONS, *EVENTS) if kind != "upgrade"
+    kind for kind in (*EPISODES, *WRITES, *OPERATIONS, *EVENTS, *HAZARDS) if kind != "upgrade"
 ]
 """An upgrade needs several releases."""
 

@@ -18,8 +18,8 @@ from sim.devices.releases import PRESENT
 from sim.lives.agents import SetOperation
 from sim.lives.board import UNSTORED_S
 from sim.lives.history import Write
-from sim.lives.programs import ORDERS
-from sim.lives.view import AGENT_BASE, AGENT_COUNTER, COUNT_BASE, PREFIX, Key, written_values
+from sim.lives.programs import ORDERS, is_open
+from sim.lives.view import AGENT_BASE, AGENT_COUNTER, COUNT_BASE, Key, topic_of, written_values
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -36,7 +36,8 @@ WRITES: Final = {
     "retain": 5,
     "delete": 3,
     "order": 3,
-    "reading": 3,
+    "reading": 4,
+    "remove": 1,
     "count": 3,
     "setting": 1,
     "hall": 1,
@@ -160,24 +161,37 @@ class Step:
     async def _order(self) -> None:
         await self.send_order(self._running())
 
-    async def _retain(self, board: Board | None = None) -> None:
+    async def _retain(self, board: Board | None = None, topic: str = "") -> None:
         board, number = board or self._running(), self._fleet.next_number()
-        topic = f"kept/{self._random.randrange(TOPICS)}"
-        await board.publish(topic, b"%d" % number, retain=True)
-        board.holdings[self._record(board, Key("retained", topic), number)] = 0
+        key = Key("retained", topic or f"kept/{self._random.randrange(TOPICS)}")
+        await self._write_retained(board, key, number)
 
     async def _delete(self) -> None:
         board = self._running()
         key = self._pick(each for each in self._fleet.history.writes if each.kind == "retained")
-        await board.publish(key.name, b"", retain=True)
-        board.holdings[self._record(board, key, None)] = 0
+        await self._write_retained(board, key, None)
 
-    async def _reading(self, board: Board | None = None) -> None:
+    async def _write_retained(self, board: Board, key: Key, number: int | None) -> None:
+        write = self._record(board, key, number)
+        await board.publish(key.name, b"" if number is None else b"%d" % number, retain=True)
+        board.holdings[write] = 0
+
+    async def _reading(self, board: Board | None = None, name: str = "") -> None:
         board, number = board or self._running(), self._fleet.next_number()
-        name = f"{board.name}/{self._pick(['door', 'door', 'window'])}"
-        await board.publish(f"{PREFIX}/sensor/{name}", b'{"number": %d}' % number)
-        write = self._record(board, Key("reading", name), number)
+        key = Key("reading", f"{board.name}/{name or self._pick(['door', 'door', 'window'])}")
+        await board.publish(
+            topic_of(key), b'{"number": %d, "open": %d}' % (number, is_open(number))
+        )
+        write = self._record(board, key, number)
         board.holdings[write] = write.at_s
+
+    async def _remove(self, chosen: Key | None = None) -> None:
+        boards = {each.name: each for each in self._fleet.running}
+        readings = (each for each in self._fleet.history.writes if each.kind == "reading")
+        key = chosen or self._pick(each for each in readings if each.origin in boards)
+        await boards[key.origin].publish(topic_of(key), b"")
+        write = self._record(boards[key.origin], key, None)
+        boards[key.origin].holdings[write] = write.at_s
 
     async def _count(self, board: Board | None = None) -> None:
         board = board or self._running()
@@ -208,9 +222,9 @@ class Step:
         else:
             board.holdings[self._record(board, key, number, counter, operator)] = 0
 
-    async def _model(self) -> None:
-        board, operator = self._running(), self._pick(self._office.operators)
-        key, number = Key("model", "detector"), self._fleet.next_number()
+    async def _model(self, board: Board | None = None, name: str = "detector") -> None:
+        board, operator = board or self._running(), self._pick(self._office.operators)
+        key, number = Key("model", name), self._fleet.next_number()
         counter = await self._office.publish_model(operator, board, key.name, number)
         board.holdings[self._record(board, key, number, counter, operator)] = 0
 
@@ -443,8 +457,13 @@ class Step:
         if not starts_alone:
             await self._start(board)
             return
+        await self._work_alone(board, starts_alone)
+        self._tell(f"{board.name} is connected")
+        self._fleet.heal(board)
+
+    async def _work_alone(self, board: Board, starts: int) -> None:
         self._cut_off(board)
-        for _ in range(starts_alone):
+        for _ in range(starts):
             await self._end(board)
             await self._start(board)
             for write in self._random.sample(
@@ -455,8 +474,6 @@ class Step:
                 for operation in self._agents.sample([self._add, self._insert, self._erase], 2):
                     await operation(board)
             await self._fleet.wait(self._pick([0.3, 1.5, 1.5, 1.5, 18]))
-        self._tell(f"{board.name} is connected")
-        self._fleet.heal(board)
 
     async def _start(self, board: Board) -> None:
         self._tell(f"{board} starts")
@@ -490,8 +507,16 @@ class Step:
                 board.name,
                 self._fleet.ledger.now(),
                 operator,
+                board.clock_error_s,
+                board.read(written_values).get(key)
+                if key.kind == "retained" and board.is_running
+                else None,
             )
         )
+        if board.clock_error_s < 0 and board.can_notice_lag:
+            board.undated.append(writes[-1])
+        elif board.clock_error_s < 0:
+            self._fleet.history.misdated.add(writes[-1])
         signed = f", by {operator} with counter {counter}" if operator else ""
         self._tell(f"{key} = {value} at {board.name}{signed}")
         return writes[-1]

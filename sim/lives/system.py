@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 __all__ = ["TLS_PORT", "simulated_system"]
 
 TLS_PORT: Final = 8883
+_TIME_ERROR: Final = 5
+"""What adjtimex(2) returns for a clock that is not synchronised."""
 _TLS_1_3: Final = SimpleNamespace(version=lambda: "TLSv1.3")
 
 _Replacement = tuple[object, str, object]
@@ -76,9 +78,11 @@ def _kernel(releases: Collection[Release]) -> Iterator[_Replacement]:
     yield random.Random, "seed", seed_from_clock
     yield time, "process_time", float
     yield socket.socket, "__init__", refuse
-    synchronised = SimpleNamespace(adjtimex=lambda _: 0)
+    libc = SimpleNamespace(
+        adjtimex=lambda _: _TIME_ERROR if current().machine.wall_offset_ns else 0
+    )
     for code in releases:
-        yield code.wall_clock, "libc", lambda: synchronised
+        yield code.wall_clock, "libc", lambda: libc
 
 
 def _cryptography(releases: Collection[Release]) -> Iterator[_Replacement]:

@@ -11,6 +11,7 @@ from flockmq_agent.contract.local_topics import STATUS_TOPIC
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from flockmq_agent.contract.payloads.alert import Alert
     from flockmq_agent.device import Device
 
 __all__ = [
@@ -22,9 +23,12 @@ __all__ = [
     "SITE",
     "Key",
     "View",
+    "alerts",
     "disagreements",
     "origins_reported_missing",
     "reading_ages_s",
+    "topic_of",
+    "value_warnings",
     "whole_view",
     "written_values",
 ]
@@ -43,6 +47,7 @@ KINDS: Final = (
     "state",
     "zones",
     "topic",
+    "alert",
     "status",
 )
 """The kinds of keys."""
@@ -62,8 +67,24 @@ class Key(NamedTuple):
     def __str__(self) -> str:
         return f"{self.kind} {self.name}"
 
+    @property
+    def origin(self) -> str:
+        """The device that a reading, an alert, a state or zones belong to."""
+        return self.name.partition("/")[0]
+
 
 View: TypeAlias = dict[Key, object]
+
+
+def topic_of(key: Key) -> str:
+    """Return the topic of a key; empty if its value is derived from several."""
+    prefixes = {
+        "retained": "",
+        "topic": f"{PREFIX}/",
+        "reading": f"{PREFIX}/sensor/",
+        "model": f"{PREFIX}/model/",
+    }
+    return prefixes[key.kind] + key.name if key.kind in prefixes else ""
 
 
 def written_values(device: Device) -> View:
@@ -107,12 +128,29 @@ def whole_view(device: Device) -> View:
 
 def disagreements(device: Device) -> list[str]:
     """Return the problems by which a device's status says that devices differ."""
+    return _problems(device, "agreement")
+
+
+def value_warnings(device: Device) -> list[str]:
+    """Return the problems by which a device's status says that retained values may be wrong on all devices."""
+    return _problems(device, "values")
+
+
+def _problems(device: Device, kind: str) -> list[str]:
     return [
-        problem["what"]
+        f"{problem['what']}: {problem['why']}"
         for _, report, _ in device.node.retained_matching(STATUS_TOPIC)
         for problem in json.loads(report)["problems"]
-        if problem["kind"] == "agreement"
+        if problem["kind"] == kind
     ]
+
+
+def alerts(device: Device) -> dict[Key, Alert]:
+    """Return the alerts, by the name of their reading."""
+    return {
+        Key("alert", f"{origin}/{name}"): each.message
+        for (_, origin, name), each in device.world.snapshot().alerts.items()
+    }
 
 
 def origins_reported_missing(device: Device, client_id: str) -> list[str]:
