@@ -254,3 +254,21 @@ def test_new_obstacle_does_not_wait_for_old_messages_of_other_lanes_after_a_spli
     assert len(radio.arrivals["b", "new"]) == 50
     assert max(radio.delays_ms("b", "new")) < SCAN_MS
     assert_fresh(radio, "b", 5)
+
+
+@pytest.mark.slow
+@paths
+def test_new_obstacle_does_not_wait_for_the_history_after_a_restart(links):
+    radio, obstacle = Radio(**links), {"qos": 1, "priority": 1, "lifetime_ms": 60_000}
+    for _ in range(200):  # more than a second of the link
+        radio.publish("history", 2_000, **obstacle)
+        radio.network.run(20)
+    radio.network.kill("b")
+    radio.publish("missed", 100, **obstacle)
+    radio.network.run(20)
+    radio.network.restart("b")
+    radio.scan(3, lambda: radio.publish("new", 100, **obstacle))
+    assert len(radio.arrivals["b", "history"]) == 2 * 200
+    assert len(radio.arrivals["b", "missed"]) == 1
+    assert len(radio.arrivals["b", "new"]) == 30
+    assert max(radio.delays_ms("b", "new")) < SCAN_MS

@@ -21,7 +21,7 @@ URGENT: Final = 1
 TIMELY: Final = 2
 """Timely bundles of normal priority, such as track reports and commands."""
 URGENT_REPAIR: Final = 3
-"""Urgent bundles that the neighbour has requested. New obstacles of their streams cannot be delivered before them."""
+"""Requested urgent bundles that the neighbour has not passed. New obstacles cannot be delivered before them."""
 REPAIR: Final = 4
 """Other bundles that the neighbour has requested."""
 RECONCILIATION: Final = 5
