@@ -55,10 +55,11 @@ def flockmq(
     """Define the options of the program itself."""
 
 
-def program(name: str = "") -> typer.Typer:
+def program(name: str = "", subcommand: str = "") -> typer.Typer:
     """Build the program with only the named command or group, or with all commands if the name is unknown.
 
-    Importing and preparing the other commands would take 30 ms of CPU time (measured).
+    Of a group, only `subcommand` is prepared, unless it is unknown. Importing and preparing the other commands would
+    take 30 ms of CPU time (measured).
     """
     app = typer.Typer(
         no_args_is_help=True,
@@ -72,16 +73,22 @@ def program(name: str = "") -> typer.Typer:
     )
     places = {each: (each, each) for each in _COMMANDS} | {each: (each, "") for each in _GROUPS}
     places |= _ALIASES
-    for each in [name] if name in places else places:
-        _add(app, each, *places[each])
+    if name in places:
+        _add(app, name, *places[name], subcommand)
+    else:
+        for each, place in places.items():
+            _add(app, each, *place)
     return app
 
 
-def _add(app: typer.Typer, name: str, folder: str, command: str) -> None:
+def _add(app: typer.Typer, name: str, folder: str, command: str, subcommand: str = "") -> None:
     """Add one command of a folder under `name`, or the whole folder as a group if `command` is empty."""
     declared: typer.Typer = import_module(f"flockmq_agent.cli.commands.{folder}.app").app
     if not command:
-        app.add_typer(declared, name=name, hidden=name in _ALIASES)
+        group = copy(declared)
+        called = [each for each in declared.registered_commands if _name(each) == subcommand]
+        group.registered_commands = called or declared.registered_commands
+        app.add_typer(group, name=name, hidden=name in _ALIASES)
         return
     added = copy(next(each for each in declared.registered_commands if _name(each) == command))
     added.name, added.hidden = name, name in _ALIASES

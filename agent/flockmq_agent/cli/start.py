@@ -57,7 +57,7 @@ def _run_command(arguments: list[str]) -> None:
     ):  # as --host, `-h` would be followed by a value
         arguments = [*arguments[:-1], "--help"]
     use_defaults()
-    program(arguments[0] if arguments else "")(arguments, prog_name="flockmq")
+    program(*arguments[:2])(arguments, prog_name="flockmq")
 
 
 def _run(config: str) -> None:

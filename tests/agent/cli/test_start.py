@@ -26,8 +26,13 @@ def test_only_the_called_command_is_prepared(name):
     assert [*typer.main.get_command(program(name)).commands] == [name]
 
 
+def test_only_the_called_command_of_a_group_is_prepared():
+    assert [*typer.main.get_command(program("model", "try")).commands["model"].commands] == ["try"]
+
+
 def test_unknown_command_is_compared_with_all(call):
     assert "Did you mean 'status'?" in call("statsu").err
+    assert "Did you mean 'publish'?" in call("model", "pubilsh").err
 
 
 @pytest.mark.slow
