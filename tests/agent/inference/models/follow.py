@@ -134,12 +134,12 @@ def payload(draft, counter, life_ms=600_000, site=SITE):
 
 def rivals(greater, lesser, counter):
     """Return manifests of two versions with the same counter; the first one wins."""
-    first = payload(greater, counter)
-    return next(
-        (first, other)
+    # Digests depend on the time. Both manifests vary, since a fixed one may have a digest that few others are below.
+    pairs = (
+        (payload(greater, counter, life_ms), payload(lesser, counter, life_ms))
         for life_ms in range(600_000, 601_000)
-        if manifest_digest(other := payload(lesser, counter, life_ms)) < manifest_digest(first)
     )
+    return next(pair for pair in pairs if manifest_digest(pair[1]) < manifest_digest(pair[0]))
 
 
 class Desk:
