@@ -15,7 +15,7 @@ import time
 from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from unittest.mock import patch
 
 from flockmq.testing.repeatable import Seed
@@ -169,6 +169,10 @@ def _write_at_once(_: WriteThread, write: Callable[[], None]) -> bool:
     return True
 
 
+def _refuse_kernel_sync(_: object) -> NoReturn:
+    raise OSError
+
+
 @contextmanager
 def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     """Patch the clocks of the `time` module to follow a loop's virtual time."""
@@ -183,7 +187,7 @@ def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
 
     # Without kernel sync, disks are synced in threads, which the loop waits for.
     with (
-        patch.object(background_sync, "KernelSync", side_effect=OSError),
+        patch.object(background_sync, "KernelSync", _refuse_kernel_sync),
         patch.object(WriteThread, "run", _write_at_once),
         patch.multiple(
             time,
