@@ -35,6 +35,9 @@ QUICK_SEEDS, USUAL_SEEDS = 1, 2
 LOGGERS = ("flockmq", "flockmq.agent.inference.engine.inference_client", "amqtt")
 """The loggers whose levels programs set while tests run them in this process."""
 
+GC_THRESHOLD = 50_000
+"""New objects between two garbage collections. With Python's default, the collector takes 3 % of the tests' time."""
+
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 4 << 30
 """Tests leave less than that at the same time. In most containers there are only 64 MiB."""
@@ -44,6 +47,7 @@ def pytest_configure():
     """Set the environment. Temporary files are in memory if there is room, since devices wait for the disk often."""
     os.environ["XDG_CONFIG_HOME"] = os.devnull  # the developer's flockmq.toml names a real device
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as in a device; idle threads would spin
+    os.environ["ORT_DISABLE_TELEMETRY"] = "1"  # for tests that import ONNX Runtime themselves
     # Debian installs mosquitto, haproxy and others there, which is only in root's path.
     os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), *ADMIN_FOLDERS])
     if "TMPDIR" in os.environ or not MEMORY.is_dir():
@@ -62,6 +66,7 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(GC_THRESHOLD)
         gc.enable()
 
 
@@ -79,6 +84,15 @@ def pytest_collection_modifyitems(items):
                 item.add_marker("long")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    """Drop the keywords from reports of success. Nothing reads them, and xdist is slow to send them."""
+    report = yield
+    if report.passed:
+        report.keywords = {}
+    return report
+
+
 def pytest_asyncio_loop_factories(item):
     """Choose the event loop of an async test by its markers."""
     return loop_factories(item)
@@ -90,7 +104,8 @@ def log_levels():
     levels = {logger: logger.level for logger in map(logging.getLogger, LOGGERS)}
     yield
     for logger, level in levels.items():
-        logger.setLevel(level)
+        if logger.level != level:  # setting a level visits all loggers
+            logger.setLevel(level)
 
 
 @pytest.fixture

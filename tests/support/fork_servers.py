@@ -20,10 +20,12 @@ import traceback
 from importlib import import_module
 from pathlib import Path
 
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_broker.base.runtime.descriptors import kill_process, open_process
 from tests.support.paths import ROOT
 
 FORK_SERVER = "flockmq_agent.inference.engine.worker.fork_server.main"
+ONNX = "flockmq_agent.inference.engine.runtimes.onnx"
 ROLE = "bench.common.role"
 REQUEST_BYTES_MAX = 128 * 1024
 """The environment of a process."""
@@ -139,6 +141,9 @@ def run_site_customisation():
 def fork_programs(tests):
     """Fork a program for each request, until the tests have ended."""
     import_module(FORK_SERVER).tflite.preload()
+    # A real fork server leaves this to each worker. Without telemetry, the pinned version starts no thread here.
+    with contextlib.suppress(RuntimeUnavailable):
+        import_module(ONNX).find_runtime()
     gc.collect()
     gc.freeze()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # so that the kernel reaps them
