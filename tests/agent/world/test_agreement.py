@@ -7,8 +7,12 @@ import msgspec
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.world.agreement import AgreementCheck, shared_digest
+from flockmq_agent.contract.payloads.problem import DISAGREEMENT, Problem
+from flockmq_agent.world.agreement import AgreementCheck, shared_digest, shared_values
+from flockmq_agent.world.reducer import World
 from flockmq_agent.world.view import Heard
+from tests.agent.world import world_inputs as sent
+from tests.agent.world.floor_messages import layout, scan
 
 pytestmark = pytest.mark.virtual_time
 
@@ -60,3 +64,42 @@ async def test_device_of_an_earlier_release_is_not_compared():
     async with LocalFleet() as fleet:
         world = told(await linked_pair(fleet), "", 1)
         assert AgreementCheck().update(world, time.monotonic_ns()) == {"b": "untold"}
+
+
+def world_of(*messages):
+    world = World(sent.SITE, "a")
+    world.apply_batch(messages, sent.S)
+    return world.snapshot()
+
+
+async def test_digest_and_its_list_of_values_cover_the_same_topics():
+    shared = [
+        sent.status(),
+        sent.model(1),
+        sent.alert("b", "air", 1),
+        layout(),
+        sent.landmark(),
+        scan(),
+    ]
+    assert len({shared_digest(world_of(*shared[:length])) for length in range(7)}) == 7
+    assert set(shared_values(world_of(*shared))) == {each.topic for each in shared}
+
+
+@pytest.mark.parametrize(
+    ("reporting", "expected"),
+    [
+        ("", "untold comparing"),
+        ("b", "differs comparing"),
+        ("ab", "differs comparing"),
+        ("a", "differs differs"),
+    ],
+)
+async def test_device_that_reports_a_difference_differs_or_else_all_do(reporting, expected):
+    used = [
+        sent.resources(
+            each, problems=(Problem(DISAGREEMENT if each in reporting else "disk", "x"),)
+        )
+        for each in "ab"
+    ]
+    world = world_of(sent.heartbeat("b"), sent.heartbeat("c"), *used)
+    assert AgreementCheck().update(world, sent.S) == dict(zip("bc", expected.split(), strict=True))

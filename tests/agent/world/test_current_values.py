@@ -30,6 +30,7 @@ from tests.agent.world.world_inputs import (
     measurement,
     obstacle,
     reading,
+    resources,
     status,
 )
 
@@ -162,3 +163,17 @@ async def test_clients_get_obstacles_and_the_world_report(tmp_path, capsys):
     first, *text = capsys.readouterr().out.splitlines()
     assert orjson.loads(first)["obstacles"][0]["id"] == "o-1"
     assert text[0] == "world of j-1, site town"
+
+
+def test_values_are_sent_with_qos_1(world):
+    for topic_filter in (WORLD_TOPIC, "#"):
+        assert {qos for *_, qos in current_values(world, topic_filter, S)} == {1}
+
+
+def test_report_lists_a_device_that_is_known_only_by_a_value_as_not_alive():
+    world = World(SITE, "j-1")
+    messages = [status("a"), resources("b"), link("c"), inference("d"), measurement("e", x=1)]
+    world.apply_batch(messages, S)
+    devices = world_report(world.snapshot(), 3 * S)["devices"]
+    assert [name for name, each in devices.items() if each["alive"]] == ["j-1"]
+    assert (devices["a"]["status"]["state"], devices["c"]["links"]["j-2"]["age_ms"]) == ("up", 2000)

@@ -51,6 +51,13 @@ def _regular(detector, device="j-2", beats=20, start_ns=0, incarnation=1):
     return start_ns + (beats - 1) * S
 
 
+def test_first_heartbeat_counts_as_one_a_second_give_or_take_a_quarter():
+    detector = Liveness()
+    detector.heartbeat("j-2", 0, 0)
+    expected_ms = patience_ms(1_000 + liveness.PAUSE_MS, 250)
+    assert detector.peers.get("j-2").patience_ns == pytest.approx(expected_ms * MS)
+
+
 def test_regular_heartbeats_then_silence():
     detector = Liveness()
     assert detector.alive(0) == ()
@@ -139,10 +146,12 @@ def test_own_lag_lengthens_every_timeout():
     last_ns = _regular(detector)
     assert detector.alive(last_ns + 6 * S) == ()
     detector.loop_lag(LAG_TOLERATED_NS + 1)
-    assert detector.alive(last_ns + 6 * S) == ("j-2",)
+    assert (detector.alive(last_ns + 6 * S), detector.factor) == (("j-2",), 2)
     for _ in range(20):
         detector.loop_lag(LAG_TOLERATED_NS + 1)
     assert detector.factor == HEALTH_MAX + 1
+    detector.loop_lag(LAG_TOLERATED_NS)
+    assert detector.factor == HEALTH_MAX
     for _ in range(20):
         detector.loop_lag(LAG_TOLERATED_NS)
     assert detector.factor == 1

@@ -6,9 +6,10 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.messages import decode
+from flockmq_agent.world import view
 from flockmq_agent.world.current_values import world_report
-from flockmq_agent.world.reducer import World
-from tests.agent.world.world_inputs import SITE, clock, measurement, reading
+from flockmq_agent.world.reducer import Outcome, World
+from tests.agent.world.world_inputs import SITE, clock, deletion, measurement, reading
 
 
 @pytest.fixture
@@ -78,3 +79,46 @@ def test_device_that_invents_names_replaces_its_own_readings_only(subject):
     assert mine == [f"n-{number}" for number in range(44, READINGS_PER_DEVICE_MAX + 44)]
     assert ("j-3", "ppm") in seen
     assert len(subject.snapshot().measurements) == READINGS_PER_DEVICE_MAX + 1
+
+
+def test_deleted_reading_is_remembered_and_one_that_was_removed_is_not(subject):
+    pose, readings = measurement(x_m=1.5), subject.readings
+    subject.apply(pose, 1)
+    assert not readings.is_deleted("j-2", "pose")
+    assert subject.apply_batch([deletion(pose, at=1), pose], 2) == [Outcome.DELETED, Outcome.STALE]
+    assert readings.is_deleted("j-2", "pose") and not subject.snapshot().all_readings
+    assert readings.registers("j-2")["pose"].payload == b""
+    subject.remove_readings("j-2", ["pose"])
+    assert not readings.is_deleted("j-2", "pose") and not readings.registers("j-2")
+    assert subject.apply(pose, 3) is Outcome.APPLIED
+
+
+def test_only_readings_that_a_device_has_published_itself_count_as_its_own(subject):
+    subject.apply_batch([measurement(name=name, x=1) for name in "abc"], 1)
+    subject.apply(replace(measurement(name="b", at=1, x=2), origin="j-3"), 2)
+    subject.remove_readings("j-2", ["c"])
+    assert list(subject.readings.registers("j-2")) == ["a"]
+    assert subject.readings.names("j-2") == ["a", "b"]
+
+
+def test_verification_lasts_while_a_device_has_readings(subject):
+    readings = subject.readings
+    subject.apply_batch([measurement(name=name, x=1) for name in "ab"], 1)
+    for device in ("j-2", "j-3"):
+        readings.verify(device, 5)
+    subject.remove_readings("j-2", ["a"])
+    assert (readings.verified_ns("j-2"), readings.verified_ns("j-3")) == (5, None)
+    subject.remove_readings("j-2", ["b"])
+    assert readings.verified_ns("j-2") is None
+
+
+def test_names_that_fill_the_quota_are_described_and_evict_also_at_another_site(
+    subject, monkeypatch
+):
+    monkeypatch.setattr(view, "READINGS_PER_DEVICE_MAX", 3)
+    for number in range(4):
+        assert ("phone" in subject.crowd()) == (number == 3)
+        subject.apply(measurement("j-1", f"phone-{number}", number, x=1), number)
+        subject.apply_remote_reading(f"flock/v1/north/sensor/a/n-{number}", b'{"x": 1}', number)
+    assert (len(subject.snapshot().all_readings), subject.statistics().fresh_topics) == (6, 3)
+    assert subject.reading("north/a", "n-3") == ({"x": 1}, 3, 0)

@@ -4,9 +4,10 @@ from msgspec.structs import replace
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
-from flockmq_agent.world import reducer
+from flockmq_agent.world import reducer, replicas
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import Outcome, World
 from flockmq_agent.world.replicas import (
     replica_name,
@@ -14,6 +15,7 @@ from flockmq_agent.world.replicas import (
 )
 from flockmq_broker.mesh import limits
 from flockmq_broker.topics import contract, topic_names
+from tests.agent.world.floor_messages import layout, scan, thing
 from tests.agent.world.world_inputs import (
     SITE,
     WALL_MS,
@@ -26,11 +28,13 @@ from tests.agent.world.world_inputs import (
     delivered,
     heartbeat,
     inference,
+    landmark,
     link,
     measurement,
     model,
     obstacle,
     reading,
+    resources,
     status,
     tasks,
     to_task_set,
@@ -460,3 +464,140 @@ def test_deletion_of_a_reading_reaches_another_site():
     assert world.reading("north/cellar", "door")
     world.apply_remote_reading(topic, b"", 2)
     assert not world.snapshot().all_readings
+
+
+def test_digest_depends_on_each_topic_and_payload():
+    def digest(*messages):
+        world = World(SITE, "j-1")
+        world.apply_batch(messages, 1)
+        return world.digest(0)
+
+    one, other = {"1": (1, 0)}, {"1": (2, 0)}
+    assert len({digest(count("a", one)), digest(count("b", one)), digest(count("a", other))}) == 3
+    assert digest(count("a", one)) == "6f02bbe89dc66df44e2a76e9db7220d3", "all releases must agree"
+
+
+def test_tombstone_has_its_clock_until_it_is_forgotten_for_a_lower_rank(subject):
+    topic = model(1).topic
+    for _ in range(2):
+        subject.forget_deleted(topic)
+        assert subject.deleted_clock(topic) is None
+        subject.apply(model(3), 1)
+    assert subject.statistics().outcomes["model"] == {Outcome.APPLIED: 1, Outcome.STALE: 1}
+    subject.apply(deletion(model(3), at=9), 1)
+    assert subject.deleted_clock(topic) == clock(9)
+    subject.forget_deleted(topic)
+    assert (subject.deleted_clock(topic), subject.apply(model(1), 1)) == (None, Outcome.APPLIED)
+
+
+def test_single_values_are_those_of_the_snapshot(subject):
+    counted, event, used = count("j-2", {"1": (7, 0)}), obstacle(), resources()
+    assert (subject.resources("j-2"), subject.newest_clock(used.topic)) == (None, 0)
+    subject.apply_batch([counted, event, used], 1)
+    items = [subject.view_item(each.topic) for each in (counted, event)]
+    assert items == [("passed", 7), *subject.snapshot().obstacles.items()]
+    assert subject.resources("j-2") == subject.snapshot().resources["j-2"].message
+    assert subject.statistics().evicted == 0
+
+
+def test_result_is_passed_on_for_a_second_after_its_arrival(subject):
+    subject.apply(result := inference(), 5 * S)
+    assert [len([*subject.newest(result.topic, at_ns)]) for at_ns in (6 * S - 1, 6 * S)] == [1, 0]
+
+
+def test_events_are_passed_on_until_they_expire_and_include_removals(subject):
+    short, gone = obstacle(ttl_ms=1_000), obstacle(name="o-2", state="gone", ttl_ms=9_000)
+    subject.apply_batch([short, gone], 1)
+    assert subject.obstacle_event(gone.topic)[1] == gone.made_ns + 9 * S
+    assert list(subject.obstacle_events(5 * S)) == [(gone.topic, gone.payload)]
+    assert subject.obstacle_event(short.topic) is None
+
+
+def test_withheld_label_is_restored_only_in_the_own_result_that_it_belongs_to(subject):
+    for at, (at_ms, expected) in enumerate([(WALL_MS, "cat"), (WALL_MS - 1, "")]):
+        subject.own_labels["forecaster"] = at_ms, "cat"
+        subject.apply_batch([inference("j-1", at), inference("j-2", at)], 1)
+        labels = [subject.result(each, "forecaster").message.label for each in ("j-1", "j-2")]
+        assert labels == [expected, ""]
+
+
+def test_link_that_is_up_does_not_shorten_the_timeout(subject):
+    subject.apply_batch([heartbeat("j-2"), link(neighbour="j-2", state="up")], S)
+    assert subject.snapshot().alive(5 * S) == ("j-2",)
+
+
+def test_track_report_is_ordered_like_a_reading_and_expires_like_an_obstacle(subject):
+    older, newer = scan(thing(1, 0, 0)), replace(scan(thing(2, 5, 5)), made_ns=9 * S)
+    assert subject.apply_batch([newer, older], 9 * S) == [Outcome.APPLIED, Outcome.STALE]
+    subject.expire_until(10 * S - 1)
+    assert subject.apply(newer, 10 * S) is Outcome.STALE
+    assert (len(subject.floor("hall").objects), subject.next_floor_expiry_ns) == (1, 10 * S)
+    subject.expire_until(10 * S)
+    assert (subject.apply(newer, 10 * S), subject.floor("hall").objects) == (Outcome.EXPIRED, {})
+    assert subject.apply(older, 11 * S) is Outcome.APPLIED, "the newer one is forgotten"
+    restarted = replace(older, incarnation=2, clock=clock(-5))
+    assert subject.apply(restarted, 11 * S) is Outcome.APPLIED
+
+
+def test_evicted_track_report_leaves_the_floor(monkeypatch):
+    monkeypatch.setattr(reducer, "TRACK_REPORTS_MAX", 1)
+    subject = World(SITE, "j-1")
+    subject.apply_batch([scan(device="long", ttl_ms=2_000), scan(device="short")], S)
+    assert [each.device for each in subject.floor("hall").observers] == ["long"]
+
+
+def test_deleted_landmark_and_layout_leave_the_floor(subject):
+    subject.own_pose = own = OwnPose("hall", S, (1, 0, 0))
+    kept = [landmark(), layout()]
+    assert subject.apply_batch([*kept, landmark("pallet")], S)[-1] is Outcome.INVALID
+    floor = subject.floor("hall")
+    assert (list(floor.landmarks), list(floor.zones), subject.own_pose) == (
+        ["7-k3x9"],
+        ["press"],
+        own,
+    )
+    subject.apply_batch([deletion(each, at=10**6) for each in kept], S)
+    assert not subject.floor("hall").landmarks and not subject.floor("hall").zones
+
+
+def extending(value, at):
+    """Return the message of a replica that claims to include all earlier ones of its device."""
+    return delivered("j-2", clock(at), tasks("j-2", value).topic, replicas.to_task_set(value))
+
+
+OLD, NEW = OrSet().add("j-2:1", "old"), OrSet().add("j-2:2", "new")
+
+
+@pytest.mark.parametrize(
+    ("newest", "displaced"),
+    [
+        (extending(NEW, 2), {"patrol": OLD}),
+        (extending(OLD.join(NEW), 2), {}),
+        (tasks("j-2", NEW, 2), {}),
+        (deletion(tasks("j-2", NEW), at=2), {}),
+    ],
+    ids=["lost disk", "usual", "raw replica", "deletion"],
+)
+def test_replica_is_displaced_only_by_one_that_wrongly_claims_to_include_it(newest, displaced):
+    for order in ([extending(OLD, 1), newest], [newest, extending(OLD, 1)]):
+        subject = World(SITE, "j-1")
+        subject.apply_batch(order, 1)
+        assert subject.displaced_sets == displaced
+
+
+def test_displaced_replicas_are_joined_until_their_set_is_deleted(subject):
+    third = OrSet().add("j-2:3", "third")
+    subject.apply_batch([extending(each, at) for at, each in enumerate([OLD, NEW, third])], 1)
+    assert subject.displaced_sets["patrol"].value == {"old", "new"}
+    subject.apply(deletion(tasks("j-2", NEW), at=9), 1)
+    assert not subject.displaced_sets
+
+
+def test_context_of_a_set_is_pruned_no_further_than_needed(monkeypatch):
+    monkeypatch.setattr(replicas, "REPLICAS_MAX", 4)
+    for names, expected in (
+        ("a:9 a:10 b:1", "a:9 a:10 b:1"),
+        ("a:9 a:10 a:11 b:1", "a:10 a:11 b:1"),
+    ):
+        pruned = replicas.prune_context(OrSet({}, dict.fromkeys(names.split(), 1)), ())
+        assert list(pruned.context) == expected.split()

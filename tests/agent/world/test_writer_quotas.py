@@ -6,14 +6,19 @@ from contextlib import contextmanager
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX
+from flockmq_agent.world import writer_quotas
 from flockmq_agent.world.reducer import World
+from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, KIB, ClassQuota
 from flockmq_broker.topics import topic_names
+from tests.agent.world.floor_messages import scan
 from tests.agent.world.world_inputs import (
     SITE,
     alert,
     clock,
+    deletion,
     delivered,
     hourly,
     inference,
@@ -130,3 +135,89 @@ def test_passing_phones_do_not_push_out_a_door_by_their_memory():
         subject.apply(measurement("j-2", f"phone-{number}", number, rssi=-70), 1_000_000 + number)
     assert subject.reading("j-2", "door") is not None
     assert not subject.statistics().left_out
+
+
+@pytest.fixture
+def room_for_eight(monkeypatch):
+    """Give each class a quota of eight small values. An eviction then leaves seven."""
+    for name, quota in CLASS_QUOTAS.items():
+        monkeypatch.setitem(CLASS_QUOTAS, name, quota._replace(bytes_max=8 * quota.small_cost))
+    return World(SITE, "j-1")
+
+
+SMALL = {
+    "sensor": lambda n, at: measurement("j-2", f"n-{n}", at, x=1),
+    "obstacle": lambda n, at: obstacle("j-2", f"n-{n}", at=clock(at)),
+    "tracks": lambda n, at: replace(scan(device="j-2", sensor=f"n-{n}"), clock=clock(at)),
+}
+
+
+def held(world):
+    """Return the numbers of the readings, obstacles and observers of j-2."""
+    snapshot = world.snapshot()
+    observers = ((each.device, each.sensor) for each in snapshot.floor().observers)
+    keys = (*snapshot.all_readings, *snapshot.obstacles, *observers)
+    return sorted(int(name[2:]) for device, name in keys if device == "j-2")
+
+
+@pytest.mark.parametrize("name", SMALL)
+def test_device_beyond_its_quota_loses_its_oldest_values(room_for_eight, name):
+    world, make = room_for_eight, SMALL[name]
+    world.apply_batch([make(at % 8, at) for at in range(1, 17)], 1)
+    assert (held(world), world.statistics().left_out) == (list(range(8)), {})
+    world.apply_batch([make(number, 20 + number) for number in (8, 9, 10)], 1)
+    assert held(world) == [0, 5, 6, 7, 8, 9, 10]
+    assert (world.statistics().left_out, world.statistics().evicted) == ({f"{name}/j-2": 4}, 4)
+
+
+@pytest.mark.parametrize("name", SMALL)
+@pytest.mark.parametrize("shrinks", [False, True])
+def test_value_is_charged_by_its_present_size(room_for_eight, name, shrinks):
+    world, make = room_for_eight, SMALL[name]
+    grown = replace(make(0, 1), payload=make(0, 1).payload + b" " * CLASS_QUOTAS[name].small_cost)
+    world.apply_batch([make(0, 0), grown, *([make(0, 2)] if shrinks else [])], 1)
+    world.apply_batch([make(number, 2 + number) for number in range(1, 8)], 1)
+    assert held(world) == list(range(0 if shrinks else 1, 8))
+
+
+def test_tombstones_are_evicted_first_and_active_alerts_last(room_for_eight):
+    states = ["on", "on", "off", "off", "off", "on", "on", "on", "on"]
+    alerts = [alert("j-2", f"n-{at}", 1, state, at=at) for at, state in enumerate(states)]
+    alerts[7] = deletion(alerts[7], at=7)
+    room_for_eight.apply_batch(alerts, 1)
+    assert [int(key[2][2:]) for key in room_for_eight.snapshot().alerts] == [0, 1, 3, 4, 5, 6, 8]
+
+
+def test_readings_of_another_site_have_a_quota_which_deletions_free(room_for_eight):
+    def send(numbers, payload=b'{"x": 1}'):
+        for each in numbers:
+            room_for_eight.apply_remote_reading(f"flock/v1/north/sensor/a/n-{each}", payload, 1)
+        return [int(name[2:]) for _, name in room_for_eight.snapshot().all_readings]
+
+    send(range(8))
+    send([7], b"")
+    assert send([8]) == [0, 1, 2, 3, 4, 5, 6, 8]
+    assert send([9]) == [2, 3, 4, 5, 6, 8, 9]
+    assert send([10]) == [2, 3, 4, 5, 6, 8, 9, 10]
+
+
+def test_only_the_first_devices_beyond_their_quotas_are_named(room_for_eight, monkeypatch):
+    monkeypatch.setattr(writer_quotas, "NAMED_MAX", 1)
+    for number in range(11):
+        room_for_eight.apply_batch([measurement(each, f"n-{number}", number) for each in "ab"], 1)
+    assert room_for_eight.statistics().left_out == {"sensor/a": 4}
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "expected"),
+    [
+        ({}, b"x" * 512, 2 * KIB),
+        ({}, b"{" * 513, 513 + 2 * KIB),
+        ({"is_free_form": True}, b"x" * 256, 8 * KIB),
+        ({"is_free_form": True}, b"x" * 257, 514 + 2 * KIB),
+        ({"has_tables": True}, b'{"a":[1,2,3,4]}' * 100, 100 * (30 + 456) + 2 * KIB),
+    ],
+    ids=["small", "fixed fields", "small and free", "text", "objects"],
+)
+def test_costs_stay_as_they_are_so_that_all_devices_evict_alike(kind, payload, expected):
+    assert ClassQuota(0, **kind).cost(payload) == expected

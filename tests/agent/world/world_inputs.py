@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.messages import TaskSet, encode, encode_reading
+from flockmq_agent.contract.payloads.floor import Landmark
 from flockmq_broker.topics import contract, topic_names
 from flockmq_broker.topics.delivered import Delivered
 
@@ -134,6 +135,20 @@ def alert(device, name, value, state="on", rule="gas", at=0, by="j-1"):
         rule=rule, device=device, name=name, state=state, id=f"{rule}-{at + 1}", value=value, by=by, at_ms=WALL_MS
     )  # fmt: skip
     return delivered(by, clock(at), topic, message)
+
+
+def resources(device="j-2", at=0, **more):
+    topic = topic_names.resources_topic(site=SITE, device=device)
+    message = messages.Resources(
+        cpu_percent=1.0, rss_mb=2.0, loop_lag_ms=0.0, temperature_c=None, at_ms=WALL_MS, **more
+    )
+    return delivered(device, clock(at), topic, message)
+
+
+def landmark(name="7-k3x9", at=0):
+    topic = topic_names.landmark_topic(site=SITE, object_id=name)
+    message = Landmark(frame="hall", kind="pallet", position=(20.0, 20.0), error_m=0.1)
+    return delivered("j-2", clock(at), topic, message)
 
 
 def deletion(of, at):

@@ -1,10 +1,13 @@
 """Every device shows an agent that has fallen silent without saying goodbye."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from flockmq_agent.contract.limits import AGENTS_MAX
+from flockmq_agent.core.parts.events import LinkChangedEvent
+from tests.agent.fleet.operations.one_device import OneDevice
 from tests.agent.fleet.operations.swarm import merged, problems, send, swarm
 
 pytestmark = pytest.mark.virtual_time
@@ -55,3 +58,49 @@ async def test_agents_are_limited():
         assert len(await merged(fleet, "a", "agents")) == AGENTS_MAX
         (problem,) = problems(fleet, "a")
         assert "has 32 agents, so n32 is not watched" in problem
+
+
+async def test_each_change_of_an_agents_state_is_announced_once():
+    async with OneDevice() as device:
+        for _ in range(4):
+            await device.do("agent", "driver", "heartbeat", 3)
+            await asyncio.sleep(2)
+        assert (device.announced, device.problems) == ([{"driver": "up"}], {})
+        await asyncio.sleep(4)
+        assert list(device.problems) == ["driver"]
+        for verb in "heartbeat", "goodbye", "goodbye":
+            await device.do("agent", "driver", verb)
+            await asyncio.sleep(0.01)
+    assert device.announced[1:] == [{"driver": "lost"}, {"driver": "up"}, {}]
+    assert not device.disk
+
+
+async def test_stored_agent_has_its_whole_timeout_after_a_restart():
+    before = OneDevice({"agent damaged": b"{"})
+    await before.do("agent", "driver", "heartbeat", 3)
+    await asyncio.sleep(60)
+    async with OneDevice(before.disk) as device:
+        await asyncio.sleep(2.5)
+        assert (device.announced, device.problems) == ([], {})
+        await asyncio.sleep(4)
+    assert list(OneDevice(device.disk).problems) == ["driver"]
+
+
+@pytest.mark.parametrize(
+    ("has_agent", "is_up", "has_stopped", "expected"),
+    [
+        (True, True, False, 1),
+        (True, False, False, 0),
+        (False, True, False, 0),
+        (True, True, True, 0),
+    ],
+)
+async def test_agents_are_announced_again_for_a_new_link(has_agent, is_up, has_stopped, expected):
+    async with OneDevice() as device:
+        if has_agent:
+            await device.do("agent", "driver", "heartbeat", 60)
+        device.announced.clear()
+        device.node.has_stopped = has_stopped
+        device.part.listens()[LinkChangedEvent](SimpleNamespace(up=is_up))
+        await asyncio.sleep(3)
+    assert len(device.announced) == expected

@@ -4,14 +4,19 @@ import asyncio
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq import Observation
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.limits import REPORTED_OBSTACLES_MAX
 from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.interfaces.sensor import Sighting
+from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.part import OperationsPart
+from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
+from tests.agent.fleet.operations.one_device import OneDevice
 from tests.agent.fleet.operations.swarm import merged, send, swarm
+from tests.agent.world.world_inputs import WALL_MS, obstacle
 
 pytestmark = pytest.mark.virtual_time
 
@@ -113,3 +118,70 @@ async def test_obstacles_in_another_frame_than_the_floors_are_noted(frame, notes
         )
         await asyncio.sleep(20)
         assert [each["why"] for each in fleet.device("a").report()["problems"]] == notes
+
+
+async def report(device, name="r", **more):
+    await device.do("obstacle", name, "report", {"kind": "rock", "x": 1, "y": 2, **more})
+    return device.newest
+
+
+async def test_events_have_rising_versions_and_only_a_new_obstacle_is_counted():
+    device = OneDevice()
+    first, moved = await report(device), await report(device, frame="yard")
+    assert (first.frame, moved.frame, moved.distance_m, moved.at_ms) == ("map", "yard", 0, WALL_MS)
+    await device.do("obstacle", "r", "remove")
+    removal, again = device.newest, await report(device)
+    restarted = await report(OneDevice(incarnation=2))
+    assert first.version < moved.version < removal.version < again.version < restarted.version
+    assert device.events == [CountEvent([(OBSTACLES_COUNT, 1)])] * 2
+
+
+@pytest.mark.parametrize("order", [None, 1, -1], ids=["running", "restarted", "newest first"])
+async def test_shortened_lifetime_ends_with_a_removal_that_outlasts_the_longer_one(order):
+    device = OneDevice()
+    await report(device, ttl_s=60)
+    await report(device, ttl_s=5)
+    await asyncio.sleep(3)
+    if order is not None:
+        stored, device = device.published[::order], OneDevice(incarnation=2)
+        for message in stored:
+            device.deliver(replace(message, rebuild=True))
+    device.published.clear()
+    async with device:
+        await asyncio.sleep(1.5)
+        assert not device.published
+        await asyncio.sleep(2)
+        assert (device.newest.state, len(device.published)) == ("gone", 1)
+        assert 53_500 <= device.newest.ttl_ms <= 55_001
+        await asyncio.sleep(3)
+    assert len(device.published) == 1
+
+
+@pytest.mark.parametrize("changes", [{}, {"rebuild": True, "origin": "b"}])
+async def test_only_stored_events_of_the_device_itself_are_taken_over(changes):
+    before, device = OneDevice(), OneDevice()
+    await report(before)
+    device.deliver(replace(before.published[0], **changes))
+    with pytest.raises(ValueError, match="not by this device"):
+        await device.do("obstacle", "r", "remove")
+
+
+async def test_id_of_a_sensor_is_refused_until_its_obstacle_has_gone():
+    device = OneDevice()
+    device.deliver(replace(obstacle("a", "r", version=2**40), made_ns=0, rebuild=True))
+    with pytest.raises(ValueError, match="in use by a sensor"):
+        await report(device)
+    device.deliver(replace(obstacle("a", "r", version=2**41, state="gone"), made_ns=0))
+    assert (await report(device)).version > 2**41
+
+
+async def test_full_table_takes_only_known_obstacles_until_a_lifetime_ends(monkeypatch):
+    monkeypatch.setattr("flockmq_agent.fleet.operations.obstacles.REPORTED_OBSTACLES_MAX", 1)
+    async with OneDevice() as device:
+        for _ in range(2):
+            await report(device, ttl_s=2)
+        with pytest.raises(ValueError, match="has 1 obstacles"):
+            await report(device, "more")
+        await asyncio.sleep(3.5)
+        await report(device, "more")
+    assert len(device.published) == 3

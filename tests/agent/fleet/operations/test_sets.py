@@ -1,12 +1,17 @@
 """An agent adds and removes elements, and every device has the same set."""
 
+import asyncio
 import json
 
 import pytest
 
 from flockmq_agent.contract.limits import TASKS_MAX
+from flockmq_agent.fleet.operations import sets
+from flockmq_agent.world.crdt.orset import OrSet
 from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
+from tests.agent.fleet.operations.one_device import OneDevice
 from tests.agent.fleet.operations.swarm import merged, send, swarm
+from tests.agent.world.world_inputs import deletion, tasks
 
 pytestmark = pytest.mark.virtual_time
 
@@ -122,3 +127,69 @@ async def test_sets_beyond_the_quota_are_refused_before_a_world_evicts_one():
         await device.add_to_set("more", "x")
         assert len(device.world.snapshot().tasks) == 84
         assert not device.world.statistics().evicted
+
+
+def add_now(device, element, name="patrol"):
+    device.on_message(f"local/flockmq/set/{name}/add", element.encode())
+
+
+async def test_replica_keeps_removals_of_one_turn_and_leaves_out_what_it_has_not_touched():
+    device = OneDevice()
+    for writer, element in ("b", "done"), ("c", "open"):
+        device.deliver(tasks(writer, OrSet().add(f"{writer}:1", element)))
+    device.on_message("local/flockmq/set/patrol/remove", b"done")
+    add_now(device, "first")
+    device.deliver(device.published[0])
+    add_now(device, "second")
+    await asyncio.sleep(0)
+    assert device.world.task_set("patrol").value == {"open", "first", "second"}
+    assert set(device.newest.elements) == {"first", "second"}
+    device.deliver(deletion(device.published[-1], at=10**6))
+    add_now(device, "third")
+    assert set(device.newest.elements) == {"third"}
+
+
+async def test_replica_of_a_later_start_has_a_higher_number():
+    numbers = []
+    for incarnation in range(1, 6):
+        add_now(device := OneDevice(incarnation=incarnation << 20), "x")
+        (replica,) = device.newest.context
+        numbers.append(int(replica.removeprefix("a:")))
+    assert numbers == sorted(numbers)
+    assert device.node.recall.prefixes == ("earlier/", "flock/v1/town/task/a/")
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_displaced_replica_is_restored_as_soon_as_the_mesh_has_room(is_full):
+    add_now(lost := OneDevice(), "old")
+    async with OneDevice(incarnation=2 << 20) as device:
+        add_now(device, "new")
+        await asyncio.sleep(0)
+        device.is_full = is_full
+        device.deliver(lost.published[0])
+        assert len(device.published) == (1 if is_full else 2)
+        device.is_full = False
+        await asyncio.sleep(3)
+    assert (device.world.task_set("patrol").value, len(device.published)) == ({"old", "new"}, 2)
+    assert not device.world.displaced_sets
+
+
+async def test_full_set_takes_only_elements_that_it_has(monkeypatch):
+    monkeypatch.setattr(sets, "TASKS_MAX", 1)
+    device = OneDevice()
+    for element, refused in ("x", 0), ("x", 0), ("y", 1):
+        add_now(device, element)
+        assert len(device.problems) == refused
+
+
+async def test_quota_counts_stored_and_new_sets_once_and_no_deleted_one(monkeypatch):
+    quota = sets._QUOTA
+    monkeypatch.setattr(sets, "_QUOTA", quota._replace(bytes_max=3 * quota.small_cost))
+    device, stored = OneDevice(), tasks("a", OrSet().add("a:1", "x"), name="stored")
+    device.deliver(stored)
+    for name in "new", "new", "more":
+        add_now(device, "x", name)
+    assert (len(device.published), list(device.problems)) == (2, ["local/flockmq/set/more/add"])
+    device.deliver(deletion(stored, at=1))
+    add_now(device, "x", "more")
+    assert len(device.published) == 3

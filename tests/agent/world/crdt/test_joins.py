@@ -1,7 +1,7 @@
 """Joins of the replicated types are commutative, associative, idempotent, and correct."""
 
 from collections import Counter
-from itertools import pairwise
+from itertools import pairwise, permutations
 
 import pytest
 from hypothesis import given
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from flockmq_agent.world.crdt.counters import GCounter, PnCounter
-from flockmq_agent.world.crdt.maps import JoinMap, NewestMap
+from flockmq_agent.world.crdt.maps import SPARE_ITEMS, JoinMap, NewestMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
 
@@ -96,6 +96,18 @@ def test_pn_counter_lists_its_replicas():
     counter = PnCounter().add("b:1", 3).add("a:1", -2).add("b:1", -1)
     assert list(counter.replicas()) == [("a:1", (0, 2)), ("b:1", (3, 1))]
     assert PnCounter.of(dict(counter.replicas())).value == counter.value == 0
+
+
+def test_counter_covers_another_only_if_it_has_all_its_replicas_in_both_directions():
+    up, down = PnCounter().add("a:1", 2), PnCounter().add("a:1", -1)
+    assert up.join(down).covers(up) and not up.covers(down) and not down.covers(up)
+    assert not GCounter().covers(GCounter({"a:1": 0}))
+    assert list(up.replicas()) == [("a:1", (2, 0))]
+
+
+def test_additions_of_a_replica_are_numbered_from_1_without_gaps():
+    added = OrSet().add("a:1", "x").add("a:1", "y")
+    assert added == OrSet({"x": {("a:1", 1)}, "y": {("a:1", 2)}}, {"a:1": 2})
 
 
 def test_concurrent_add_wins_over_remove():
@@ -260,6 +272,34 @@ def test_values_agree_if_weights_grow(puts, entries_max, random):
     assert _contents(_map_of(_contents(left) + _contents(right), entries_max)) == _contents(
         straight
     )
+
+
+def test_full_map_keeps_the_heaviest_keys_in_every_order():
+    """The quick case of the two tests above. Of equal stamps, the greater payload wins."""
+    writes = [("x", 1, b"old"), ("x", 4, b"a"), ("x", 4, b"b"), ("y", 2, b"y"), ("z", 3, b"z")]
+    puts = [(key, Register((0, at, ""), data, 1), (at, 0, "")) for key, at, data in writes]
+    for order in permutations(puts):
+        assert _contents(_map_of(order, 2)) == [puts[2], puts[4]]
+
+
+def test_removed_keys_neither_pile_up_nor_disturb_the_order_of_eviction():
+    entries, register = NewestMap(10), Register((1, 1, "a"), b"x", 1)
+    for key, first in (("x", 9), ("y", 8), ("z", 7)):
+        entries.put(key, register, (first, 0, ""))
+    for number in range(2 * SPARE_ITEMS):
+        entries.put(str(number), register, (10, 0, ""))
+        entries.remove([str(number)])
+    assert len(entries._by_weight) < SPARE_ITEMS + 10
+    assert list(entries.pop_until(10)) == ["z", "y", "x"]
+
+
+@pytest.mark.parametrize("writers", range(1, 8))
+def test_join_map_joins_all_other_writers_when_one_leaves(writers):
+    joined = JoinMap()
+    for number in range(writers + 1):
+        joined.put("key", str(number), GCounter({str(number): 2**number}))
+    joined.put("key", str(writers), None)
+    assert joined.get("key").value == 2**writers - 1
 
 
 def test_pop_until_respects_raised_weights():

@@ -1,0 +1,115 @@
+"""The operations of one device, with its real world and a fake node, so that a test takes milliseconds."""
+
+import asyncio
+import time
+from contextlib import suppress
+from itertools import count
+from types import SimpleNamespace
+
+from flockmq_agent.contract.messages import decode
+from flockmq_agent.contract.operations import message_for
+from flockmq_agent.core.parts.events import ResourcesChangedEvent
+from flockmq_agent.fleet.operations.part import OperationsPart
+from flockmq_agent.world.reducer import World
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.topics.contract import classify
+from tests.agent.world.world_inputs import SITE, WALL_MS, clock, delivered, resources
+
+_CLOCKS = count()
+
+
+class Disk(dict):
+    """Replaces the node's stored values."""
+
+    def restored(self, prefix):
+        return {
+            key.removeprefix(prefix): each for key, each in self.items() if key.startswith(prefix)
+        }
+
+    def set(self, name, value):
+        if value is None:
+            del self[name]
+        else:
+            self[name] = value
+
+
+class OneDevice:
+    """The device `a`, which runs within `async with`. Its world gets each effect in the next turn, as from a node."""
+
+    def __init__(self, disk=None, incarnation=1, *, is_secured=False):
+        self.world, self.disk = World(SITE, "a"), Disk(disk or {})
+        self.published, self.events, self.added, self.announced = [], [], [], []
+        self.is_full, self.commits, self._retained = False, 0, {}
+        self.node = SimpleNamespace(
+            device="a", incarnation=incarnation, has_restored=True, has_stopped=False, stored_values=self.disk,
+            recall=SimpleNamespace(prefixes=("earlier/",)), retained_value=self._retained.get,
+            committed=self._committed, serve_operations=lambda serve: setattr(self, "on_message", serve),
+        )  # fmt: skip
+        here = SimpleNamespace(
+            device="a",
+            site=SITE,
+            node=self.node,
+            now_ms=lambda: WALL_MS,
+            publish_effect=self._publish,
+        )
+        counters = SimpleNamespace(
+            add_now=lambda *added: self.added.append(added),
+            correct=lambda name, total: self.added.append((name, f"= {total}")),
+        )
+        context = SimpleNamespace(
+            here=here, world=self.world, node=self.node, config=SimpleNamespace(floor=None),
+            tls=object() if is_secured else None,
+            parts=SimpleNamespace(emit=self._emit, require=lambda _: SimpleNamespace(counters=counters)),
+            calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),
+        )  # fmt: skip
+        self.part = OperationsPart(context)
+
+    async def __aenter__(self):
+        self._checking = asyncio.create_task(self.part.runs()["operations"]())
+        return self
+
+    async def __aexit__(self, *_):
+        self._checking.cancel()
+        with suppress(asyncio.CancelledError):
+            await self._checking
+
+    async def do(self, *operation, by=""):
+        """Perform what `message_for` makes of the arguments."""
+        await self.part.perform(message_for(*operation), by)
+
+    def deliver(self, message):
+        """Apply a message to the world, and tell the part."""
+        self._retained[message.topic] = message.payload
+        outcome = self.world.apply(message, time.monotonic_ns())
+        self.part.listens()[classify(message.topic).name](message, outcome)
+
+    @property
+    def newest(self):
+        """The last message that the device has published, decoded."""
+        message = self.published[-1]
+        return decode(classify(message.topic).name, message.payload)
+
+    @property
+    def problems(self):
+        return {each.about: each for each in self.part.problems()}
+
+    async def _committed(self):
+        await asyncio.sleep(0)
+        self.commits += 1
+        self.node.has_restored = True
+
+    def _publish(self, topic, payload):
+        if self.is_full:
+            raise Refused("the mesh is full")
+        message = delivered("a", clock(next(_CLOCKS)), topic, payload, made_ns=time.monotonic_ns())
+        self.published.append(message)
+        asyncio.get_running_loop().call_soon(self.deliver, message)
+        return message.clock
+
+    def _emit(self, event):
+        if isinstance(event, ResourcesChangedEvent):
+            self.announced.append(
+                self.part.resources(decode("resources", resources().payload)).agents
+            )
+        else:
+            self.events.append(event)

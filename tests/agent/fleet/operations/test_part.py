@@ -1,0 +1,86 @@
+"""What all operations share: retries, refusals, repeated ids, and the name under which a program acts."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from flockmq_agent.contract.limits import OPERATION_S
+from flockmq_agent.contract.operations import message_for
+from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.fleet.operations.part import REFUSALS_MAX
+from flockmq_broker.api.errors import Refused
+from tests.agent.fleet.operations.one_device import OneDevice
+
+pytestmark = pytest.mark.virtual_time
+
+REPORT = "obstacle", "r", "report", {"kind": "rock", "x": 1, "y": 2}
+
+
+async def test_operation_waits_for_the_stored_state_and_returns_after_its_commit():
+    device = OneDevice()
+    device.node.has_restored = False
+    with pytest.raises(Refused, match="loading its state"):
+        device.on_message(*message_for(*REPORT))
+    await device.do(*REPORT)
+    assert (len(device.published), device.commits) == (1, 2)
+
+
+async def test_operation_is_tried_again_for_a_while_if_the_mesh_is_full():
+    device = OneDevice()
+    device.is_full = True
+    with pytest.raises(Refused):
+        await asyncio.wait_for(device.do(*REPORT), OPERATION_S + 1)
+    asyncio.get_running_loop().call_later(OPERATION_S - 1, setattr, device, "is_full", False)
+    await device.do(*REPORT)
+    assert len(device.published) == 1
+
+
+@pytest.mark.parametrize(("is_secured", "by"), [(False, "a"), (True, "laptop")])
+async def test_caller_acts_under_its_name_only_if_that_is_proven(is_secured, by):
+    device = OneDevice(is_secured=is_secured)
+
+    def call(topic, payload):
+        text = json.dumps([topic, payload.decode()])
+        return device.on_call(SimpleNamespace(sender="laptop", payload=text))
+
+    assert (await call(*message_for(*REPORT)), device.newest.reported_by) == ({}, by)
+    reason, _ = (await call("local/flockmq/nothing", b""))["refused"]
+    assert "is no operation" in reason
+
+
+async def test_latest_refusals_are_problems_and_a_flood_is_not_logged(caplog):
+    device = OneDevice()
+    topics = [f"local/flockmq/count/n{number}/add" for number in range(REFUSALS_MAX + 1)]
+    for topic in (*topics[:-1], topics[0], topics[-1]):
+        device.on_message(topic, b"many")
+    assert list(device.problems) == [*topics[2:-1], topics[0], topics[-1]]
+    assert device.problems[topics[-1]].times == REFUSALS_MAX + 2
+    assert len(caplog.records) == REFUSALS_MAX
+
+
+async def test_addition_and_correction_reach_the_counters():
+    device = OneDevice()
+    for _ in range(2):
+        await device.do("count", "rocks", "add", 2)
+    await device.do("count", "rocks", "set", 9)
+    assert device.added == [("rocks", 2), ("rocks", 2), ("rocks", "= 9")]
+    assert device.events == [CountEvent([("rocks", 2)], is_published=True)] * 2
+
+
+async def test_oldest_id_is_forgotten_first_whatever_the_restarts(monkeypatch):
+    monkeypatch.setattr("flockmq_agent.fleet.operations.applied_ids.OPERATION_IDS_MAX", 3)
+    disk = {}
+    for keys, expected in (
+        ((1, 2), [1, 2]),
+        ((3, 4, 5), [3, 4, 5]),
+        ((6,), [6]),
+        ((4, 5, 6, 3, 5, 6, 4), [3, 4]),
+    ):
+        device = OneDevice(disk)
+        for key in keys:
+            await device.do("count", "rocks", "add", {"amount": key, "id": key})
+        disk = device.disk
+        assert [amount for _, amount in device.added] == expected
+    assert len(disk) == 3

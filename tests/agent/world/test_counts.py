@@ -1,0 +1,95 @@
+"""A device's share of a counter survives a message that has forgotten its earlier starts."""
+
+from itertools import permutations
+
+import pytest
+
+from flockmq_agent.contract.messages import Count, SupersededCount
+from flockmq_agent.world import reducer
+from flockmq_agent.world.crdt.shares import Share
+from flockmq_agent.world.reducer import World
+from flockmq_agent.world.replicas import share_of, to_count
+from flockmq_broker.topics import topic_names
+from tests.agent.world.world_inputs import SITE, clock, count, deletion, delivered, status
+
+KEY = "j-2", "passed"
+
+
+def counted(at, sums):
+    """Return the message of a start that knows no earlier one."""
+    message = to_count(Share(starts={clock(at): sums}), clock(at), 1)
+    return delivered("j-2", clock(at, 1), count("j-2", {}).topic, message)
+
+
+def superseded(at, sums):
+    topic = topic_names.superseded_count_topic(site=SITE, device="j-2", name="passed", share="a")
+    message = SupersededCount(replicas={"1": sums}, starts={clock(at): sums})
+    return delivered("j-3", clock(at, 2), topic, message)
+
+
+def world_of(*messages):
+    world = World(SITE, "j-1")
+    world.apply_batch(messages, 1)
+    return world
+
+
+@pytest.mark.parametrize("earlier", [counted(1, (7, 2)), superseded(1, (7, 2))])
+def test_starts_add_up_in_any_order(earlier):
+    for order in permutations([earlier, counted(2, (1, 0)), count("j-3", {"1": (10, 0)})]):
+        world = world_of(*order)
+        assert (world.snapshot().counts, world.counts.share(KEY).sums) == ({"passed": 16}, (8, 2))
+        assert list(world.counts.unsettled) == [KEY]
+
+
+def test_share_needs_repair_until_its_newest_message_alone_is_whole():
+    world = world_of(counted(1, (7, 2)))
+    unsettled, kept = world.counts.unsettled, superseded(1, (7, 2))
+    assert not unsettled
+    world.apply(counted(2, (1, 0)), 1)
+    assert not unsettled[KEY].is_retained
+    world.apply(kept, 1)
+    assert unsettled[KEY].is_retained
+    whole = to_count(world.counts.share(KEY), clock(2), 2)
+    world.apply(delivered("j-2", clock(3), count("j-2", {}).topic, whole), 1)
+    assert KEY in unsettled, "the superseded share is still to be deleted"
+    world.apply(deletion(kept, at=4), 1)
+    assert (unsettled, world.snapshot().counts) == ({}, {"passed": 6})
+
+
+def test_deletion_ends_all_earlier_starts_even_if_they_arrive_later():
+    old, new = counted(1, (7, 0)), counted(3, (1, 0))
+    world = world_of(old, deletion(old, at=2), new, old)
+    assert world.counts.share(KEY).sums == (1, 0)
+    assert world_of(old, deletion(old, at=2), superseded(1, (7, 0))).snapshot().counts == {}
+
+
+def test_evicted_share_is_whole_when_it_returns(monkeypatch):
+    monkeypatch.setattr(reducer, "KEPT_TOPICS_MAX", 1)
+    world = world_of(counted(1, (7, 0)), status())
+    assert (world.snapshot().counts, world.counts.share(KEY)) == ({}, Share())
+    assert not world.counts._shares, "no trace of it takes memory"
+
+
+def test_number_of_counters_leaves_out_deleted_ones_and_those_of_others():
+    deleted = deletion(count("j-2", {}, name="old"), at=1)
+    world = world_of(counted(1, (1, 0)), deleted, *(count("j-3", {}, name=each) for each in "ab"))
+    assert [world.counts.number_of(each) for each in ("j-2", "j-3", "j-4")] == [1, 2, 0]
+
+
+@pytest.mark.parametrize(
+    ("share", "replicas"),
+    [
+        (Share(starts={9: (1, 2)}), {"5": (1, 2)}),
+        (Share(3, (4, 0), {8: (1, 0)}), {"4": (5, 0), "5": (0, 0)}),
+        (Share(3, (4, 3), {8: (1, 1), 9: (2, 2)}), {"4": (5, 4), "5": (2, 2)}),
+        (Share(3, (0, 1)), {"4": (0, 1), "5": (0, 0)}),
+    ],
+)
+def test_message_of_a_share_has_its_sums_in_the_form_of_earlier_releases(share, replicas):
+    message = to_count(share, start=9, incarnation=5)
+    assert (message.replicas, share_of(message, 99)) == (replicas, share)
+
+
+@pytest.mark.parametrize("starts", [{}, {8: (6, 0)}, {8: (0, 3)}])
+def test_message_without_fitting_starts_covers_all_up_to_its_clock(starts):
+    assert share_of(Count(replicas={"1": (5, 2)}, starts=starts), 99) == Share(99, (5, 2))
