@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -103,6 +104,7 @@ async def test_version_is_judged_by_its_names_until_values_have_come():
         await rig.send(1)
         assert "renamed" in describe(renamed) and describe(longer).startswith("it takes (1, 2): ")
         assert describe(model((1,))) == ""
+        assert describe(model(dtype="str", plain=False)) == "", "a number can be given as text"
 
 
 @pytest.mark.parametrize(("source", "fitting"), [(NEAREST, model()), (PICTURES, GREY)])
@@ -145,11 +147,27 @@ async def test_result_is_not_repeated_after_another_input_has_changed():
         rig.deliver(rig.reading(10))
         rig.own.inputs.take_picture(picture(1), time.monotonic_ns())
         assert await rig.results() == [14]
-        for dial in (20, 30):
+        for dial, new, expected in ((20, None, 24), (30, None, 34), (30, picture(2), 38)):
             rig.deliver(rig.reading(dial))
-            rig.own.inputs.take_picture(None, time.monotonic_ns())
-            assert await rig.results() == [dial + 4]
-        assert (await rig.send(40), await rig.send(50)) == ([44], [54])
+            rig.own.inputs.take_picture(new, time.monotonic_ns())
+            assert await rig.results() == [expected]
+        assert (await rig.send(40), await rig.send(50)) == ([48], [58])
+
+
+@pytest.mark.parametrize("has_original", [False, True])
+async def test_teacher_gets_the_picture_at_its_own_size_from_the_original_if_any(has_original):
+    rig, pictures = Rig(fields(PICTURES), GREY), []
+
+    def client(_ask, local, _describe, _features, filled_picture):
+        pictures.append(filled_picture)
+        return local
+
+    rig.own.enable_offloading(SimpleNamespace(client=client), SimpleNamespace(stages=()))
+    async with rig:
+        original = (lambda size: np.full((*size, 3), 9)) if has_original else None
+        rig.own.inputs.take_picture(picture(1), time.monotonic_ns(), original)
+        await settle()
+    assert np.array_equal(pictures[0]()((4, 4)), np.full((4, 4, 3), 9 if has_original else 1))
 
 
 async def test_model_of_objects_runs_only_for_an_object():
@@ -169,12 +187,20 @@ async def test_floor_runs_the_model_at_once_for_news_and_on_a_timer():
     assert (first, second) == (30 * MS, 0), "only a new scan is the start of a latency"
 
 
+async def test_scans_without_news_run_the_model_no_more_often_than_its_timer():
+    async with Rig(fields(NEAREST)) as rig:
+        rig.deliver(layout("pi", (0, 0, 0)))
+        for _ in range(20):
+            rig.deliver(scan(thing(1, 3, 4)))
+            await asyncio.sleep(0.01)
+    assert 2 <= len(rig.published) <= 5
+
+
 @pytest.mark.parametrize("drives", [False, True])
 async def test_only_commands_get_a_result_on_the_last_known_values(drives):
     rig, checked = Rig(fields([NEAREST, PATH]), model((1, 2))), []
     rig.own.check_basis = checked.append
-    if drives:
-        rig.own.inputs.drives_commands = True
+    rig.own.inputs.drives_commands = drives
     async with rig:
         now_ns = time.monotonic_ns()
         seen = replace(scan(thing(1, 3, 4)), made_ns=now_ns - 30 * MS)

@@ -40,6 +40,8 @@ pytestmark = pytest.mark.virtual_time
 
 STREAMING, PAIR = model(streams=True), model((1, 2))
 WINDOW = {"last": 2, "of": PATH}
+JOINED = model(inputs=(model().input, TensorInfo((1,), "float32", name="far")), joined=("far",))
+"""The last stage of this model has an input that another device fills."""
 FAR = "sensor/far/s/x"
 
 
@@ -88,6 +90,9 @@ async def test_report_names_a_refused_manifest_while_no_version_runs():
     rig.follower.refused, rig.follower.last_refused = {"unsigned": 1}, "it is unsigned"
     state = rig.own.report()["models"]["m"]
     assert (state.version, state.state, state.reason) == (None, "refused", "it is unsigned")
+    rig.follower.status = SimpleNamespace(state="failed", version="2", reason="it is slow")
+    state = rig.own.report()["models"]["m"]
+    assert (state.reason, state.last_refused) == ("it is slow", "it is unsigned")
 
 
 async def test_without_a_queue_only_the_newest_reading_of_a_burst_is_used():
@@ -318,6 +323,10 @@ async def test_worker_gets_the_configured_threads_and_edge_tpu(keys, wish):
     assert (rig.threads, rig.edge_tpu) == (3, wish)
 
 
+async def test_whole_model_needs_all_its_inputs_from_this_device():
+    assert "far" in Rig().follower.describe_misfit(JOINED)
+
+
 async def test_version_must_keep_the_outputs_that_commands_and_inputs_read():
     rig = Rig(fields("inference/far/m/outputs.y.0.0"))
     describe, renamed = rig.follower.describe_silenced, OUTPUT._replace(name="z")
@@ -392,8 +401,7 @@ async def test_learner_gets_each_input_and_labels_the_result(may_publish, monkey
 
 @pytest.mark.parametrize("stages", [(), ("first", "second")])
 async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origin(stages):
-    joined = model(inputs=(model().input, TensorInfo((1,), "float32", name="far")), joined=("far",))
-    rig, origins = Rig(running=joined), []
+    rig, origins = Rig(running=JOINED), []
     remote = type(rig.worker)()
     remote.in_use = model(sha256="1")
 
@@ -414,4 +422,4 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
         await settle()
     assert origins == [InputOrigin(now_ns, MS, now_ns / 1e9, 0)]
     assert (remote.inferences, rig.worker.inferences) == (1, 0)
-    assert rig.follower.describe_misfit(joined) == ""
+    assert rig.follower.describe_misfit(JOINED) == ""

@@ -94,6 +94,7 @@ def test_skipped_readings_are_a_problem_while_their_number_rises(queue):
 
 
 def test_two_pauses_in_a_row_are_a_problem_of_a_streaming_model(queue):
+    assert not queue.found(streams=True)
     for at_s, expected in ((0, False), (3, False), (6, True), (7, False), (10, False)):
         queue.put(at_s)
         assert ("state" in queue.found(streams=True)) == expected
