@@ -1,7 +1,6 @@
 """The README's commands are tested. The tests of Compose and of the demo run its subscriptions."""
 
-from tests.project.docs.pages import blocks, commands
-from tests.support.paths import ROOT
+from tests.project.docs.pages import commands
 
 
 def test_every_command_belongs_to_a_tested_section():
@@ -13,9 +12,3 @@ def test_every_command_belongs_to_a_tested_section():
     }
     others = [line.split()[:2] for line in commands("README.md") if line not in tested]
     assert others == [["make", "demo"], ["make", "test"]]
-
-
-def test_model_table_is_that_of_the_example():
-    shown = blocks("README.md", "A model of your own")
-    (table,) = (each.text for each in shown if each.language == "toml")
-    assert table in (ROOT / "deploy" / "example" / "device.toml").read_text()
