@@ -163,7 +163,11 @@ def test_heartbeats_obstacles_and_the_model_version_arrive_through_amqtt(fleet):
 def test_host_publishes_readings_and_obstacles_of_one_device_through_amqtt(fleet):
     reading = """mosquitto_pub -p 1884 -t flock/v1/city/sensor/j-1-1/air -m '{"ppm": 410}'"""
     obstacle = (
-        "mosquitto_pub -p 1884 -q 1 -t flock/v1/city/obstacle/j-1-1/cone -m "
+        "mosquitto_pub -p 1884 -q 1 -t local/flockmq/obstacle/cone/report -m "
+        """'{"kind": "cone", "x": 310, "y": 345}'"""
+    )
+    forged = (
+        "mosquitto_pub -p 1884 -q 1 -t flock/v1/city/obstacle/j-0-1/cone -m "
         """'{"kind": "cone", "state": "present", "approach": "", """
         """"distance_m": 0, "version": 1, "at_ms": 0, "ttl_ms": 60000}'"""
     )
@@ -172,7 +176,7 @@ def test_host_publishes_readings_and_obstacles_of_one_device_through_amqtt(fleet
         fleet.run("mosquitto_sub -p 1884 -v -C 5 -t 'flock/v1/+/heartbeat/+'").count("heartbeat")
         == 5
     )
-    fleet.run(obstacle.replace("j-1-1", "j-0-1"))
+    fleet.run(forged)
     fleet.run(obstacle)
 
     def world():
