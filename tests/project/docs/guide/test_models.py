@@ -7,7 +7,10 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.factories import call_factory
+from flockmq_agent.core.interfaces.features import INSTEAD, Features
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -21,6 +24,7 @@ from tests.project.docs.pages import (
     export,
     running_on,
     save_files,
+    section,
     wait_for,
 )
 from tests.support.networks import two_machines
@@ -127,3 +131,17 @@ def test_model_is_rolled_out_and_back(tmp_path):
         assert re.search(r'"label": ?\[\[1\]\]', shown)
         assert re.search("vibration +2 +2 +active", shown)
         assert '"X"' in (pump.folder / "inputs.jsonl").read_text()
+
+
+def test_examples_of_paths_are_valid_inputs(tmp_path):
+    def make_features(paths):
+        file = tmp_path / "device.toml"
+        file.write_text(f'device = "r1"\n[model]\nname = "m"\nunsigned = true\ninputs.x = {paths}')
+        model = load(file).model
+        return call_factory(model.features, "r1", model.options, Features, INSTEAD)
+
+    examples = re.findall(r"`(\w+/[^`]+)`", section(PAGE, "Inputs"))
+    assert len(examples) == 10
+    assert make_features(examples)
+    with pytest.raises(ConfigError, match="sets/tasks"):
+        make_features([*examples, "sets/tasks/size"])
