@@ -72,9 +72,13 @@ def pytest_collection():
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
 def pytest_collection_modifyitems(items):
-    """Mark further seeds slow or long, whichever test draws them."""
-    places = {}
+    """Mark further seeds slow or long, whichever test draws them, and further cases of `slow_cases` slow."""
+    places, first_cases = {}, {}
     for item in items:
+        if item.get_closest_marker("slow_cases"):
+            first = first_cases.setdefault(item.function, item)
+            if item is not first:
+                item.add_marker("slow")
         if hasattr(item, "callspec") and "seed" in item.callspec.params:
             seeds = places.setdefault(item.function, {})
             place = seeds.setdefault(item.callspec.params["seed"], len(seeds))

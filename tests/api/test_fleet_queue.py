@@ -222,6 +222,7 @@ async def test_robot_that_returns_from_a_cut_helps_with_what_was_published_meanw
         assert robots.done_by("b") > 10
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_jobs_that_fail_on_one_robot_go_to_another():
     async with LocalFleet("a", "b", "c") as fleet:

@@ -50,6 +50,7 @@ def test_killed_node_starts_again_with_what_it_had_stored(runner, tmp_path, monk
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("seconds", [0.5, 60])
 @pytest.mark.virtual_time
 async def test_cut_holds_messages_up_until_it_is_healed(seconds):

@@ -41,6 +41,7 @@ def release(tmp_path_factory):
     return environment("0.1.0", tmp_path_factory.mktemp("release"))
 
 
+@pytest.mark.slow
 def test_program_for_the_release_prints_the_same(tmp_path):
     done = subprocess.run(
         [sys.executable, "-P", PROGRAM],

@@ -260,6 +260,7 @@ async def test_status_of_another_broker_is_a_one_line_error(tmp_path, monkeypatc
     assert_one_line(await told(), "is mosquitto version .*not flockmq's")
 
 
+@pytest.mark.slow
 def test_status_of_a_broker_without_an_agent(kitchen):
     shown = output_of("status", "-p", kitchen)
     assert "kitchen, only a broker" in shown

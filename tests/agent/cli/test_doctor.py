@@ -116,6 +116,7 @@ def test_privacy_budget_that_is_too_small_is_shown(tmp_path):
     assert (found.state, found.what) == ("warn", "no other device will help with inference")
 
 
+@pytest.mark.slow
 def test_operator_of_the_page_is_checked(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
     fleet.join("lot-1").rename(tmp_path / "identity-lot-1")

@@ -54,6 +54,7 @@ def test_message_is_published_and_shown(target):
     assert told == {"topic": "a/text", "payload": "größe", "qos": 0, "retained": True}
 
 
+@pytest.mark.slow
 def test_topics_and_message_may_be_options_as_in_mosquitto(target):
     assert output_of("pub", "-p", target.port, "-t", "a/option", "-m", "-1", "-r") == ""
     line = output_of("sub", "-p", target.port, "-t", "a/option", "-t", "b/option", "-C", "1")

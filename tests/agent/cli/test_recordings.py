@@ -107,6 +107,7 @@ def test_ctrl_c_ends_a_recording(target, tmp_path):
     assert payloads(path) == ([b"x"], False)
 
 
+@pytest.mark.slow
 def test_refused_messages_are_reported_and_left_out(target, tmp_path):
     refused = LINE.replace(b'"a"', f'"{FORBIDDEN}"'.encode()).replace(b'"qos":1', b'"qos":0')
     about_a_device = LINE.replace(b'"a"', b'"local/flockmq/device"')

@@ -120,6 +120,7 @@ def test_tab_key_completes_commands_and_options(monkeypatch, typed, completed):
     assert output_of() == f"{completed}\n"
 
 
+@pytest.mark.slow
 def test_shell_completion_can_be_installed(tmp_path):
     command = (
         f"{shlex.join(PROGRAM)} --install-completion; true"  # typer finds the shell that runs it

@@ -94,6 +94,7 @@ def assert_one_world(fleet):
     assert others == [first] * len(others)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("is_replaced", [False, True])
@@ -133,6 +134,7 @@ def test_status_that_nobody_could_refute_does_not_silence_a_successor():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter():
     async def story(fleet):
@@ -155,6 +157,7 @@ def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter()
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_report_made_after_the_revocation_is_never_deleted():
     async def story(fleet):
@@ -180,6 +183,7 @@ def test_report_made_after_the_revocation_is_never_deleted():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("end", ["kill", "stop"])
@@ -201,6 +205,7 @@ def test_clients_learn_that_a_revoked_device_is_lost_and_get_no_empty_message(ta
     run_fleet(story, 1, [release(PRESENT)], tags=tags)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_stopped_device_never_shows_as_lost_in_the_world_when_it_is_revoked():
     async def story(fleet):
@@ -217,6 +222,7 @@ def test_stopped_device_never_shows_as_lost_in_the_world_when_it_is_revoked():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch):
     link_up = Mesh.link_up
@@ -239,6 +245,7 @@ def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_farewell_of_a_revoked_board_does_not_hide_that_its_successor_is_lost():
     async def story(fleet):

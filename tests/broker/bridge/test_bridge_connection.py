@@ -34,6 +34,7 @@ async def pings_in_a_minute(broker):
     return broker.pings - before
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("keys", "demanded_s", "pings"),
     [({}, 0, {2}), ({"keep_alive_s": 600}, 0, {0}), ({"keep_alive_s": 600}, 14, {4, 5})],

@@ -153,6 +153,7 @@ def skip_time(seconds):
     asyncio.get_running_loop()._virtual.passed_ns += seconds * 10**9
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_connected", [True, False])
 @pytest.mark.virtual_time
 async def test_readings_that_the_mesh_no_longer_has_arrive_once_and_in_order(

@@ -48,6 +48,7 @@ REFUSALS = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("habits", REFUSALS.values(), ids=REFUSALS)
 async def test_backlog_slows_down_to_the_brokers_rate_and_loses_nothing(tmp_path, habits):
     async with bridged(tmp_path, replace(habits, messages_s=100)) as (broker, _, node):

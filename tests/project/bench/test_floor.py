@@ -62,6 +62,7 @@ def record_robots(folder):
     write(folder / "poses.csv.gz", "time camera x y heading_rad", poses)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [record_cameras, record_robots])
 async def test_two_walkers_are_followed_and_written(tmp_path, make):
     make(tmp_path)

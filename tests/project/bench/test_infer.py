@@ -53,6 +53,7 @@ def test_onnx_network_distinguishes_inputs():
     assert np.abs(outputs[0] - outputs[1]).min() > 0.01
 
 
+@pytest.mark.slow
 def test_network_depends_only_on_its_seed():
     model = convolutions(1)
     assert 4_000_000 < len(model) < 4_200_000

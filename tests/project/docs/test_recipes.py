@@ -205,6 +205,7 @@ async def test_tag_without_a_fix_holds_the_robot_until_it_is_found_elsewhere():
         assert values[-1] == 1.5
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_person_whom_the_radar_has_lost_counts_until_it_sees_the_zone_empty():
     command = {

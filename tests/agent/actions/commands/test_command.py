@@ -91,6 +91,7 @@ async def test_no_result_is_published_after_the_stop():
         assert set(motor.got) == {0.2}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("name", ["camera", "camera/door"])
 @pytest.mark.parametrize("fault", ["hangs", "is cut off", "is killed"])
 async def test_lost_observer_gives_the_fallback_within_the_age_although_results_go_on(name, fault):

@@ -109,6 +109,7 @@ async def test_nan_bad_input_and_a_hung_worker_give_the_fallback_and_others_lear
             assert status(robot)["fallbacks"] == 3
 
 
+@pytest.mark.slow
 async def test_version_whose_outputs_do_not_fit_fails_and_the_running_one_stays(tmp_path):
     async with LocalFleet() as fleet:
         renamed = version(tmp_path, 2, output="steering")
@@ -135,6 +136,7 @@ async def test_first_version_that_does_not_fit_is_refused_and_the_fallback_stays
         assert status(robot)["value"] == 0.2
 
 
+@pytest.mark.slow
 async def test_lasting_fallback_is_a_problem_that_names_the_missing_observer(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.commands.problems.START_S", 0)
 
@@ -178,6 +180,7 @@ async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the
         assert robot.node.lease_end_ns(TOPIC) < made_ns + (LONG_MS + 500) * 10**6
 
 
+@pytest.mark.slow
 async def test_fifth_lapse_is_a_problem_although_the_command_has_its_result(tmp_path):
     async with LocalFleet() as fleet:
         robot = await start_robot(fleet, tmp_path)
@@ -192,6 +195,7 @@ async def test_fifth_lapse_is_a_problem_although_the_command_has_its_result(tmp_
         assert "is text" in problem["why"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("guard", [{}, {"safe": "low", "min": 0}])
 async def test_second_writer_is_named_and_with_safe_does_not_reach_the_motor(tmp_path, guard):
     async with LocalFleet() as fleet:

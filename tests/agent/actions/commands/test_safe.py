@@ -230,6 +230,7 @@ async def test_directions(safe, safest, values):
         assert drive.sent[-1] == (result, 500, value)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("safe", ["low", None])
 async def test_chatter_is_described_and_the_command_waits_for_steady_evidence(safe):
     drive = Drive(safe=safe)

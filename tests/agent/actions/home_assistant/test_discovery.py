@@ -150,6 +150,7 @@ async def test_rule_is_on_as_long_as_one_of_its_alerts(tmp_path):
             await until(lambda: shown.state(state) == "OFF", "none")
 
 
+@pytest.mark.slow
 async def test_no_obstacle_is_only_claimed_while_the_sensors_work(tmp_path):
     shown = HomeAssistant()
     camera = SensorConfig(factory="tests.agent.actions.home_assistant.test_discovery:Blind")
@@ -430,6 +431,7 @@ async def test_next_start_deletes_what_earlier_settings_published(tmp_path):
             await until(lambda own=own: published(shown) == {other, *own}, own)
 
 
+@pytest.mark.slow
 async def test_device_with_a_new_disk_deletes_what_it_had_published(tmp_path):
     shown = HomeAssistant()
     async with (

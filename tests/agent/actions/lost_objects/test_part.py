@@ -44,6 +44,7 @@ async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
         assert not problems(vehicle, "lost_object")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead_s", [0, 3, 4])
 async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return(dead_s):
     async with LocalFleet() as fleet:
@@ -67,6 +68,7 @@ async def test_observer_is_named_until_it_has_reported_a_used_kind():
         assert not problems(vehicle, "unused_kinds")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("content", [b'[{"frame": "ma', b'[{"frame": "\xff"}]', b"[{}]"])
 async def test_damaged_file_is_kept_and_named_and_later_objects_are_stored(content, caplog):
     async with LocalFleet() as fleet:
@@ -81,6 +83,7 @@ async def test_damaged_file_is_kept_and_named_and_later_objects_are_stored(conte
         assert await is_paused_after(12, fleet.device("vehicle"))
 
 
+@pytest.mark.slow
 async def test_each_place_of_an_object_that_was_lost_twice_is_named():
     async with LocalFleet() as fleet:
         vehicle = await fleet.add_device(VEHICLE)

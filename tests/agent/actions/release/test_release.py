@@ -57,6 +57,7 @@ async def test_switch_at_rest_is_logged_once_and_leaves_the_robot_held(caplog):
         await until(lambda: speed_of(robot) == 0.2, "the fallback")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_advice_names_the_robot_and_a_late_request_releases_nothing():
     async with LocalFleet("plain") as fleet:

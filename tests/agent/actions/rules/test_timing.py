@@ -80,6 +80,7 @@ async def test_silence_begins_and_ends_on_time(hall):
     assert await hall.time_of(2, "OFF") == exactly(again_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("values", [(1, 2), (1, 11)])
 async def test_flood_causes_few_evaluations_and_its_last_value_counts(hall, monkeypatch, values):
     await hall.start(GAS | {"for_s": 1})

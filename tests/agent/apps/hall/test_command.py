@@ -1,4 +1,4 @@
-"""The options of `flockmq demo hall`. tests/project/docs/test_demo_doc.py runs the whole demo."""
+"""The options of `flockmq demo hall`. tests/project/docs/guide/test_demo.py runs the whole demo."""
 
 import json
 import os
@@ -82,6 +82,7 @@ async def test_violation_fails_the_check_although_every_step_has_happened(monkey
     assert await _Demo(HallOptions(headless=True), 0, steps, {}, [referee]).run() == violations
 
 
+@pytest.mark.slow
 def test_demo_without_a_terminal_ends_with_its_figures(tmp_path):
     port = free_ports(10, beside=TLS_PORT_OFFSET)
     ended = subprocess.run(

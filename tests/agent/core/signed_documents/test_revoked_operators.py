@@ -140,6 +140,7 @@ async def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet
         assert a.setting("speed") is None
 
 
+@pytest.mark.slow
 async def test_saved_hall_stays_unconfirmed_until_a_successor_is_signed(fleet):
     topic = SPEED.replace("speed", "flockmq-hall-map")
     draft, real = ({"zones": {"press": [[0, 0], [side, 0], [0, side]]}} for side in (1, 4))

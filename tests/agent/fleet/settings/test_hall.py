@@ -113,6 +113,7 @@ async def test_one_change_moves_a_shelf_for_all_even_for_a_device_that_was_off()
         await until_watched(True, True, True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_devices_that_disagree_are_named_until_the_site_has_a_hall():
     async with LocalFleet() as fleet:
@@ -127,6 +128,7 @@ async def test_devices_that_disagree_are_named_until_the_site_has_a_hall():
         await until(lambda: not problems(a, "hall"), "its end", timeout=30)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_hall_with_a_mistyped_frame_is_named():
     async with LocalFleet() as fleet:
@@ -204,6 +206,7 @@ async def test_zone_that_touches_shelves_is_watched_unless_they_hide_it():
         assert [name for name in zones if floor.zone(name).is_watched()] == ["aisle", "front"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("ends_with_a_flaw", [False, True])
 async def test_device_that_catches_up_uses_only_its_newest_calibration_and_with_the_newest_hall(

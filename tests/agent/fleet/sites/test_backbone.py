@@ -53,6 +53,7 @@ def fleet(tmp_path, monkeypatch, call):
     return tmp_path
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
     port = free_ports(1)

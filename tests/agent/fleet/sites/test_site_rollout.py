@@ -93,6 +93,7 @@ def test_next_command_completes_an_interrupted_upload(broker):
     assert broker.file(NEW) == NEW
 
 
+@pytest.mark.slow
 def test_file_that_was_half_deleted_is_put_there_again(broker):
     broker.version(OLD)
     broker.parts_left = content_of(NEW).count + 1

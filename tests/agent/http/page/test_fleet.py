@@ -83,6 +83,7 @@ def test_only_a_whole_fleet_agrees(tmp_path, agreement, lost, level, text):
     assert found == {"level": level, "text": text}
 
 
+@pytest.mark.slow
 def test_walker_is_predicted_for_a_second_and_a_correction_causes_no_jump(tmp_path):
     program = """
     import { Glide } from "./glide.js";
@@ -95,6 +96,7 @@ def test_walker_is_predicted_for_a_second_and_a_correction_causes_no_jump(tmp_pa
     assert run_script(tmp_path, program) == [1, 1, 4, 5]
 
 
+@pytest.mark.slow
 def test_device_whose_sensor_has_no_readings_senses(tmp_path):
     resources = {"a": {"sensors": {"camera": "delivering"}}, "b": {}}
     devices = ask(tmp_path, "devices", states={"a": "up", "b": "up"}, resources=resources)

@@ -160,6 +160,7 @@ def foreign(here):
     FleetIdentities(other, now_ms=wall_ms()).join("desk", Role.OPERATOR).rename(here.desk)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("spoil", "reason"),
     [
@@ -183,6 +184,7 @@ async def test_unusable_operator_is_reported_in_one_line(tmp_path, spoil, reason
     await run(story, tmp_path)
 
 
+@pytest.mark.slow
 async def test_read_only_identity_folder_is_reported_before_the_version_is_published(
     tmp_path, monkeypatch
 ):
@@ -231,6 +233,7 @@ async def test_older_version_than_the_previous_one_is_not_published(tmp_path):
     await run(story, tmp_path)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("publishes", [False, True])
 async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monkeypatch, publishes):
     monkeypatch.setattr(
@@ -266,6 +269,7 @@ async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monk
     await run(story, tmp_path)
 
 
+@pytest.mark.slow
 async def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, monkeypatch):
     reached, disconnected = asyncio.Event(), asyncio.Event()
 

@@ -97,6 +97,7 @@ def test_largest_model_is_fetched_in_20_s():
     assert run(fleet([("d0", "d1")], NAMES[:2], data=data, bandwidth=100 * MB))["d1"] <= 21
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("edges", [RING, FULL], ids=["ring", "full"])
 @pytest.mark.parametrize("killed", ["d1", "d5"])
 def test_device_restarted_half_way_fetches_no_chunk_twice(edges, killed):
@@ -111,6 +112,7 @@ def test_device_restarted_half_way_fetches_no_chunk_twice(edges, killed):
     assert counted(flock, "twice") == 0
 
 
+@pytest.mark.slow
 def test_publisher_may_stop_once_the_others_have_all_chunks_together():
     flock = fleet(FULL)
 

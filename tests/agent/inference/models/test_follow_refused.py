@@ -257,6 +257,7 @@ async def test_last_good_version_runs_while_a_newer_one_waits_for_canaries(
         await until(lambda: it.decided, "a decision")
 
 
+@pytest.mark.slow
 async def test_last_good_version_runs_after_a_newer_one_was_rolled_back(
     tmp_path, models, faults, monkeypatch
 ):
@@ -273,6 +274,7 @@ async def test_last_good_version_runs_after_a_newer_one_was_rolled_back(
         await until(lambda: len(it.decided) > decided, "a decision")
 
 
+@pytest.mark.slow
 async def test_last_good_version_does_not_replace_one_that_was_faster(
     tmp_path, models, monkeypatch
 ):
@@ -298,6 +300,7 @@ async def test_last_good_version_does_not_replace_one_that_was_faster(
         assert it.follower.active.manifest.version == "3"
 
 
+@pytest.mark.slow
 async def test_last_good_version_that_does_not_load_is_tried_once(tmp_path, models, monkeypatch):
     third = good(models, "3", DENSE + b"-")
 

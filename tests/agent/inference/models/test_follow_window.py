@@ -230,6 +230,7 @@ async def test_version_is_rejected_after_repeated_crashes_of_the_device(tmp_path
             )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("known", [True, False], ids=["before loading", "while loading"])
 async def test_power_cut_while_a_version_waits_for_memory_does_not_count(
     tmp_path, models, monkeypatch, known

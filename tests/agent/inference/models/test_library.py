@@ -138,6 +138,7 @@ async def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
     assert threading.current_thread() not in scanned
 
 
+@pytest.mark.slow
 async def test_deltas_and_bases_in_package_folders_are_used_between_neighbours(tmp_path):
     """One device has the version and its delta in its folder, the other only the previous version."""
 

@@ -88,6 +88,7 @@ def test_rollback_skips_a_version_that_was_rejected_the_next_time(tmp_path, monk
     assert desk.roll_back() == "1"
 
 
+@pytest.mark.slow
 def test_rollback_skips_a_failed_version_that_another_operator_has_replaced(tmp_path, monkeypatch):
     desk = Desk(tmp_path, monkeypatch)
     desk.publish("1", "active")
@@ -116,6 +117,7 @@ def test_rollback_to_a_version_that_no_device_has_seen_is_possible(tmp_path, mon
     assert desk.roll_back() == "1"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("state", "to", "policy"),
     [("active", "1", rollback.AT_ONCE), ("missing", "1", CAREFUL), ("active", "2", CAREFUL)],
@@ -156,6 +158,7 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
     )
 
 
+@pytest.mark.slow
 def test_operator_overrules_the_readers_for_one_rollback(tmp_path, monkeypatch):
     desk = Desk(tmp_path, monkeypatch)
     desk.publish("1", "active")
@@ -165,6 +168,7 @@ def test_operator_overrules_the_readers_for_one_rollback(tmp_path, monkeypatch):
     assert rollout.ignores_readers and rollout.is_urgent
 
 
+@pytest.mark.slow
 def test_rollback_undoes_a_version_that_has_only_another_usage(tmp_path, monkeypatch):
     desk = Desk(tmp_path, monkeypatch)
     for version, rate in (("1", 16_000), ("2", 8_000)):

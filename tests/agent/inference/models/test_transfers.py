@@ -297,6 +297,7 @@ async def test_file_is_fetched_from_a_distant_device_across_a_relay(tmp_path, mo
         assert set(asked) == {CONTENT.sha256}
 
 
+@pytest.mark.slow
 async def test_every_distant_device_is_asked_in_a_large_fleet(tmp_path):
     """Only one of them may have a stage. Neighbours that link meanwhile are asked, too."""
     distant = {f"d{number}" for number in range(200)}

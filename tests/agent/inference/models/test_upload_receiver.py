@@ -101,6 +101,7 @@ async def test_new_package_is_uploaded_to_one_device_and_then_used(tmp_path):
         await until(running(a, "1"), "version 1")
 
 
+@pytest.mark.slow
 async def test_only_missing_files_and_deltas_are_uploaded(tmp_path):
     first = on_the_desk(tmp_path / "desk", big=True)
     changed = bytearray(BIG)

@@ -159,6 +159,7 @@ async def test_equally_good_version_is_kept(tmp_path):
         assert it.error_of("2") == it.error_of("1")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     "truth", [2.5, "much", [1.0, None, 2.0], [[1.0, 2.0, 3.0]], [1.7e308] * 3, None]
 )

@@ -137,6 +137,7 @@ async def test_model_rests_while_nothing_moves_and_nobody_is_forgotten():
     await watch(sensor, story)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("things", [(), ((1, 0, RED),)], ids=["ghost", "miss"])
 async def test_one_wrong_result_is_not_repeated_while_nothing_moves(monkeypatch, things):
     yard = Yard(*things)
@@ -207,6 +208,7 @@ async def test_things_keep_their_id_after_the_camera_was_unplugged():
     await watch(sensor, story)
 
 
+@pytest.mark.slow
 async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monkeypatch):
     """The thing in the picture keeps its id all the time."""
     monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))

@@ -114,6 +114,7 @@ def test_coverage_ends_where_people_are_too_small_for_the_detector():
     assert contains(view_of(pixels=sizes[1], pixels_min=10).scan((), (), ()).covers, 9, 0)
 
 
+@pytest.mark.slow
 def test_typo_and_mirrored_floor_are_refused_in_a_setting():
     mistyped = PAIRS.copy()
     mistyped[2, 3] += 2
@@ -123,6 +124,7 @@ def test_typo_and_mirrored_floor_are_refused_in_a_setting():
         overridden(options_of(), {"floor": (PAIRS * (1, 1, 1, -1)).tolist()})
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("pairs", "warning", "has_coverage"),
     [

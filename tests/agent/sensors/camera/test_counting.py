@@ -73,6 +73,7 @@ async def test_film_of_two_crossings_is_counted(shop, tmp_path):
     assert any(sighting.zones == ("till",) for each in seen for sighting in each.sightings)
 
 
+@pytest.mark.slow
 async def test_camera_without_a_name_also_counts_for_programs_that_know_junctions(shop, tmp_path):
     film(tmp_path / "door.avi", [(0.7, 0.8)] * 20, fps=40)
     seen = await observe(shop | {"frames_per_s": 240.0}, "", lambda each: each.name == "junction")
@@ -81,6 +82,7 @@ async def test_camera_without_a_name_also_counts_for_programs_that_know_junction
     assert seen[-1].reading.speed_mps == ()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("degrees", [90, 180, 270])
 async def test_turned_camera_sees_the_figure_upright(shop, tmp_path, degrees):
     mounted = np.ascontiguousarray(np.rot90(picture((0.7, 0.8)), degrees // 90))
@@ -102,6 +104,7 @@ async def test_device_with_a_line_and_too_few_frames_has_a_problem(shop, tmp_pat
         await until(lambda: "door examines too few frames" in str(device.report()), "the problem")
 
 
+@pytest.mark.slow
 async def test_masked_figure_is_not_seen(shop, tmp_path):
     film(tmp_path / "door.avi", [(0.7, 0.8)] * 20, fps=40)
     options = shop | {"masks": [TILL], "frames_per_s": 240.0, "frames_min": 1}
@@ -138,6 +141,7 @@ def test_detect_shows_boxes_scores_labels_and_zones(shop, tmp_path):
     assert found["objects"][0]["box"] == pytest.approx([0.65, 0.4, 0.75, 0.8], abs=0.01)
 
 
+@pytest.mark.slow
 def test_detect_draws_an_arrow_to_the_right_of_a_line(shop, tmp_path):
     """The line runs from left to right, so its right side is below it."""
     out = tmp_path / "seen.png"
@@ -148,6 +152,7 @@ def test_detect_draws_an_arrow_to_the_right_of_a_line(shop, tmp_path):
     assert not middle[328:345].any()
 
 
+@pytest.mark.slow
 def test_detect_turns_the_photo_like_the_camera(shop, tmp_path):
     cv2.imwrite(str(tmp_path / "photo.png"), np.rot90(picture((0.7, 0.8))))
     assert "x 0.65 to 0.75, y 0.40 to 0.80" in detect(tmp_path, shop | {"rotate": 90})
@@ -161,6 +166,7 @@ def test_detect_reports_small_boxes_exactly(shop, tmp_path):
     assert found["box"] == pytest.approx(box, abs=2e-6)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("name", "graph", "score"), [("yolo", brightest(), 1), ("rfdetr", brightest_rfdetr(), 0.93)]
 )

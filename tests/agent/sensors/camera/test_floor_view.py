@@ -118,6 +118,7 @@ class Film:
             await asyncio.sleep(0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_two_cameras_give_one_object_and_events_with_box_score_and_velocity():
     start_s, opposite = time.monotonic(), Pinhole(14, 0, math.pi)
@@ -141,6 +142,7 @@ async def test_two_cameras_give_one_object_and_events_with_box_score_and_velocit
         assert [each.device for each in snapshot.unplaced()] == ["plain"]
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_camera_that_is_calibrated_in_millimetres_is_told_so():
     film = Film(

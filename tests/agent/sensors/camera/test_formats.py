@@ -98,6 +98,7 @@ async def test_known_objects_are_found_in_files_with_other_outputs(
     check_known(await look(camera_model(data, format_), np.zeros((80, 160, 3), np.uint8)), things)
 
 
+@pytest.mark.slow
 async def test_rtdetr_that_is_taken_for_a_yolo_is_reported(camera_model, caplog):
     """Both may have an output (1, boxes, 6)."""
     picture = np.zeros((80, 160, 3), np.uint8)
@@ -125,6 +126,7 @@ async def test_coco_names_that_begin_with_a_person_fit_a_pretrained_rfdetr(camer
     ]
 
 
+@pytest.mark.slow
 async def test_names_that_are_off_by_one_in_a_trained_rfdetr_are_reported(camera_model, caplog):
     """Models trained with rfdetr up to 1.4.3 count from 1."""
     things = [THINGS[0]._replace(kind=1), THINGS[1]._replace(kind=3)]

@@ -155,6 +155,7 @@ def test_ground_behind_somebody_is_learnt_when_they_leave():
     assert camera.sees(left(0.4, hall(2))) == "partly covered"
 
 
+@pytest.mark.slow
 def test_mount_may_not_sag(camera, monkeypatch):
     monkeypatch.setattr("flockmq_agent.sensors.camera.sight.known_view.FOLLOW_S", 2)
     for share in np.linspace(0, 1, 8):

@@ -125,6 +125,7 @@ async def test_known_objects_are_found_under_the_names_in_the_file(detector_for,
     await check_known_objects(detector_for(yolo_file(format_, **export), format_))
 
 
+@pytest.mark.slow
 async def test_compiled_int8_file_runs_beside_a_float_file(
     detector_for, tpu, tmp_path, monkeypatch
 ):

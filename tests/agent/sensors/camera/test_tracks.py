@@ -113,6 +113,7 @@ def test_separate_boxes_are_two_things():
     assert see(camera, GONE_NS + 1, BIKE) == ["seen-2"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("frames_min", [1, 3])
 def test_number_of_tracks_is_limited(frames_min):
     random, camera = Random(2), tracker(frames_min)

@@ -137,6 +137,7 @@ async def test_program_that_signs_off_leaves_nothing_and_may_come_back():
         assert places(device) == [("person", 1, 1)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("scan", "cause"),
     [
@@ -156,6 +157,7 @@ async def test_observer_whose_scans_are_all_refused_is_a_problem_until_one_is_go
         await until(lambda: "blind" not in problems(device))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("sightings", [(), (Sighting("p", "person", "", 1.0, 1.0, 1.0),)])
 async def test_sensor_that_hangs_is_a_problem_and_its_zone_has_no_count(sightings):
     eyes = Eyes(lambda: {"sightings": sightings})
@@ -178,6 +180,7 @@ async def test_scan_topics_beyond_the_limit_are_a_problem():
         await until(lambda: "publish under fewer names" in problems(device))
 
 
+@pytest.mark.slow
 async def test_frame_that_nobody_else_uses_is_pointed_out():
     async with LocalFleet() as fleet:
         for name, frame in (("a", "hall"), ("b", "Hall")):

@@ -298,6 +298,7 @@ async def test_invariants_hold_under_delay_loss_partitions_deaths_and_wrong_cloc
         assert check_agreement() == ids
 
 
+@pytest.mark.slow
 async def test_reports_of_four_cameras_on_ten_walkers_stay_below_half_a_megabit_a_second():
     simulation = Simulation(noise_m=0.05)
     simulation.things = {n: circler(7 * (n % 5) - 14, 7 * (n // 5), n) for n in range(10)}

@@ -71,6 +71,7 @@ async def test_vehicle_that_loads_another_map_leaves_the_floor_at_once():
         await until(lambda: "the pose is in the frame 'level-2'" in problems(robot))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(("scans_per_pose", "turn_deg"), [(10, 30), (2, 90)])
 async def test_turn_that_begins_and_ends_between_poses_makes_no_ghost(scans_per_pose, turn_deg):
     async with LocalFleet() as fleet:

@@ -85,6 +85,7 @@ async def watch(device, headers=None, **question):
         return answer.status, await (answer.json() if answer.status == 200 else answer.text())
 
 
+@pytest.mark.slow
 async def test_live_view_of_another_device_costs_nothing_until_somebody_looks(
     tmp_path, monkeypatch
 ):
@@ -113,6 +114,7 @@ async def test_live_view_of_another_device_costs_nothing_until_somebody_looks(
         assert (await watch(shop, sensor=7))[0] == 400
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
@@ -145,6 +147,7 @@ async def test_live_view_stays_on_the_device_unless_pictures_may_leave_it(tmp_pa
         assert not heard
 
 
+@pytest.mark.slow
 async def test_page_gets_the_lines_for_a_drawing(tmp_path):
     async with fleet(tmp_path, "device") as (shop, _, _), aiohttp.ClientSession() as browser:
         url = f"{address_of(shop)}/page/camera-settings"

@@ -417,6 +417,7 @@ def to_der(pem):
     return base64.b64decode(b"".join(pem.splitlines()[1:-1]))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.filterwarnings("ignore:Parsed a serial number")
 @pytest.mark.parametrize("what", ["certificate", "request", "list"])
 def test_any_altered_byte_raises_certificate_invalid(fleet, what):

@@ -39,6 +39,7 @@ async def run_status(fleet, tmp_path, *, expected=None, reports="a", tls=None):
         return a.statistics().broker.counters.messages_out
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("expected", [None, "a"])
 async def test_expected_device_is_accepted(fleet, tmp_path, capsys, expected):
     assert (
@@ -66,6 +67,7 @@ async def test_revoked_device_is_refused(fleet, tmp_path):
         await run_status(fleet, tmp_path, tls=tls)
 
 
+@pytest.mark.slow
 async def test_client_with_a_revoked_certificate_is_told_how_to_renew_it(fleet, tmp_path):
     tls = fleet.tls("a")
     tls.trust.adopt_revocations(fleet.revoke("desk"))
@@ -109,6 +111,7 @@ def test_identity_decides_who_may_publish(fleet, tmp_path, role):
             run(story(), asyncio.new_event_loop)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("expected", ["a", "b"])
 async def test_commands_that_listen_check_the_device_too(fleet, tmp_path, expected):
     """They connect with paho, which does its handshake on a blocking socket."""

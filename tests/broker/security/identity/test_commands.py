@@ -81,6 +81,7 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
     assert output_of("ca", "list", cwd=here).splitlines()[0] == "fleet town: 2 members"
 
 
+@pytest.mark.slow
 def test_doctor_says_that_a_revoked_device_must_join_again(here, call):
     """Its certificate cannot be renewed."""
     config = member_toml(here, "lot-1")
@@ -163,6 +164,7 @@ def test_publication_without_a_device_is_a_one_line_error(here, call):
     assert_one_line(told, f"nothing was published through {via}: ")
 
 
+@pytest.mark.slow
 def test_identity_folder_is_renewed_although_the_authority_has_a_newer_certificate(here, call):
     call("ca", "issue", "desk", "--role", "operator", "--days", "5")
     shown = call("ca", "renew", "desk")[1]

@@ -122,6 +122,7 @@ async def test_invalid_certificate_changes_nothing(fleet, tmp_path):
     assert fleet.trust("a").certificate == before
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("function", "error"),
     [
@@ -191,6 +192,7 @@ async def test_revoked_device_is_disconnected_by_all_neighbours(fleet, tmp_path)
         assert established(b.node) == {"a"}
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_that_was_offline_receives_revocations(fleet, tmp_path):
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)
@@ -207,6 +209,7 @@ async def test_device_that_was_offline_receives_revocations(fleet, tmp_path):
     assert fleet.trust("b").statistics().revocations == 1  # after a restart
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_newest_revocation_list_is_published_again(fleet, tmp_path, monkeypatch):
     """Anything else on the topic is replaced by the newest list."""

@@ -29,6 +29,7 @@ def clock_after(days):
     return lambda: Moment(T_MS + int(days * DAY_MS), synchronised=True)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("strength", ["mac", "signed"])
 @pytest.mark.event_loop("uvloop")
 async def test_fleet_that_was_left_alone_for_five_years_goes_on(fleet, tmp_path, strength):

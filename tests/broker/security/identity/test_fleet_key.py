@@ -90,6 +90,7 @@ def test_malformed_notice_is_refused(bad):
         read_notice(bad, key.public_key(), "town", "a", key)
 
 
+@pytest.mark.slow
 def test_notice_for_a_thousand_devices_fits_in_one_message():
     authority = certificates.make_key()
     public_key = authority.public_key()
@@ -339,6 +340,7 @@ async def test_relay_forwards_tagged_bundles_and_a_new_key(fleet, tmp_path):
             assert not member.counters().get("bad_frames")
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_newest_key_notice_is_published_again(fleet, tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.credentials.CHECK_S", 0.01)

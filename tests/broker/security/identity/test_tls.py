@@ -48,6 +48,7 @@ def clock_at(now_ms, *, synchronised=True):
     return lambda: Moment(now_ms, synchronised)
 
 
+@pytest.mark.slow_cases
 @LOOPS
 async def test_devices_of_a_fleet_link(fleet, tmp_path):
     a_tls, b_tls = fleet.tls("a"), fleet.tls("b")
@@ -193,6 +194,7 @@ async def test_revoked_device_is_refused(fleet, tmp_path):
     assert mine == {"revoked"}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("dialler", [0, 1])
 @pytest.mark.event_loop("uvloop")
 async def test_links_of_a_revoked_device_are_closed(fleet, tmp_path, dialler):
@@ -220,6 +222,7 @@ async def test_device_with_an_identity_refuses_links_without_tls(fleet, tmp_path
     assert set(a_tls.trust.statistics().refused) == {"a link without TLS"}
 
 
+@pytest.mark.slow_cases
 @LOOPS
 @pytest.mark.parametrize("secured", [True, False], ids=["to the plain port", "to the TLS port"])
 async def test_dialler_says_that_ports_may_be_confused(fleet, tmp_path, secured, caplog):
@@ -243,6 +246,7 @@ async def test_question_at_the_wrong_port_says_that_ports_may_be_confused(fleet,
             await identify_device(HostLookup("127.0.0.1", port), "s", trust)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_revoked_device_is_told_to_check_its_certificate(fleet, tmp_path):
     """It may not know, since the others no longer tell it anything."""
@@ -321,6 +325,7 @@ def by_tls_1_2(fleet, name, ciphers="DEFAULT"):
     return made
 
 
+@pytest.mark.slow_cases
 @LOOPS
 async def test_clients_may_use_tls_1_2_if_allowed_but_links_may_not(fleet, tmp_path):
     a_tls = fleet.tls("a")
@@ -346,6 +351,7 @@ async def test_clients_may_use_tls_1_2_if_allowed_but_links_may_not(fleet, tmp_p
     }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("allowed", [True, False])
 @pytest.mark.event_loop("uvloop")
 async def test_tls_1_2_is_allowed_in_device_toml(tmp_path, allowed):
@@ -407,6 +413,7 @@ async def test_members_with_the_same_client_id_have_their_own_sessions(fleet, tm
         assert (first, second, third) == (0, 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_mosquitto_sub_can_connect(fleet, tmp_path):
     """It checks dates by the system clock, so this fleet has the current time."""

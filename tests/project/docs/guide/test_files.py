@@ -42,6 +42,7 @@ def test_tables_are_valid(tmp_path):
             load(path)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(("person_m", "speed"), [(6, 1.5), (2.5, 0.75)])
 async def test_robot_stands_until_it_has_evidence_and_then_follows_its_curve(
@@ -67,6 +68,7 @@ async def test_robot_stands_until_it_has_evidence_and_then_follows_its_curve(
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.slow
 def test_cameras_cover_what_the_plan_says():
     text = section("docs/features/cameras.md", "Work out what one camera covers")
     rows = re.findall(r"(?m)^\| \d.*", text)

@@ -92,6 +92,7 @@ async def test_device_fills_a_model_with_text(tmp_path):
         assert outputs(each, "gateway", "heating") == {"cold": [[33.5]]}
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("shape", [(None, 64, 3), (1, 3, 64), (None, 192), (None, 3)])
 async def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
     draft = packed(tmp_path, "echo", *shape)
