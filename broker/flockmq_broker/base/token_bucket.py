@@ -51,15 +51,20 @@ class TokenBuckets:
 
     def take(self, address: str, now_s: float) -> bool:
         """Take a token, if the address has one."""
+        return self.reserve(address, now_s, 0) is not None
+
+    def reserve(self, address: str, now_s: float, wait_s_max: float) -> float | None:
+        """Take the address's next token, and return how long until it is due. If that is too long, return None."""
         bucket = self._buckets.pop(address, None) or TokenBucket(self._burst, self._per_s)
         self._buckets[address] = bucket
         if len(self._buckets) > self._addresses_max:
             del self._buckets[next(iter(self._buckets))]
         bucket.refill(now_s)
-        if bucket.tokens < 1:
-            return False
+        wait_s = (1 - bucket.tokens) / self._per_s if bucket.tokens < 1 else 0.0
+        if wait_s > wait_s_max:
+            return None
         bucket.spend(1)
-        return True
+        return wait_s
 
     def refund(self, address: str) -> None:
         """Give back a token that was taken for a harmless action."""

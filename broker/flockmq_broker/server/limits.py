@@ -50,11 +50,13 @@ class Limits:
     connections_max: int = 512
     # Token bucket for new connections from one address, or one IPv6 network (`transport/addresses.py`). The burst
     # allows all clients to reconnect at once after a restart, since containers and NAT hide many behind one address.
-    # The rate costs a Pi a fifth of a core, at an estimated 4 ms per TLS handshake. Programs on the device
-    # itself are exempt, since a script may connect once for each message. A proxy on the device is exempt too, unless
-    # it names its clients.
+    # The rate costs a Pi a fifth of a core, at an estimated 4 ms per TLS handshake.
     connections_burst_per_address: int = 512
     connections_per_address_per_s: float = 50.0
+    # A connection beyond that rate waits for its token, so a script that connects for each message is slowed down and
+    # loses nothing. This wait admits 100 such scripts at once, which is within `unauthenticated_max`, and is below the
+    # time-outs of clients.
+    connection_wait_s_max: float = 2.0
     # Addresses and networks that have a token bucket; LRU eviction.
     addresses_max: int = 1024
     # The largest payload that a client of MQTT 3 may publish. Only amqtt's port accepts more than the fleet carries.

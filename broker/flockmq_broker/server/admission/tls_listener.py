@@ -1,9 +1,9 @@
 """The TLS listener: rate-limits handshakes, and completes each one before the connection is served.
 
-Decides: how long a handshake may take, how many run at once, and how fast they start. An address that connects too
-often is refused before its handshake. A handshake starts once the client has sent its first bytes and reached the front
-of the queue (`handshake_queue.py`). When too many are running, the oldest one from an unknown address is dropped, since
-an honest client's handshake takes milliseconds.
+Decides: how long a handshake may take, how many run at once, and how fast they start. An address that is far beyond
+its rate is refused before its handshake. A handshake starts once the client has sent its first bytes and reached the
+front of the queue (`handshake_queue.py`). When too many are running, the oldest one from an unknown address is dropped,
+since an honest client's handshake takes milliseconds.
 
 Assumes: a `Trust`, which has the certificates and knows the addresses of neighbours. Whether a client's certificate is
 accepted is decided at CONNECT (`authentication.py`). On failure: the connection is closed, and counted with the reason,
@@ -52,6 +52,8 @@ class _WaitingConnection(NamedTuple):
     deadline: Deadline
     peer: Peer | None
     """The client that a proxy has named."""
+    served_from_s: float
+    """The result of `ConnectionTable.reserve`."""
 
 
 class TlsListener:
@@ -152,9 +154,8 @@ class TlsListener:
     def _add(self, connection: socket.socket, address: str, peer: Peer | None) -> None:
         address = address if peer is None else peer[0]
         neighbour = self._trust.knows_neighbour_at(address)
-        if not self._connections.has_room(
-            address, connection.getsockname()[0], neighbour=neighbour
-        ):
+        served_from_s = self._connections.reserve(address, neighbour=neighbour)
+        if served_from_s is None:
             connection.close()
             return
         connection.setblocking(False)  # noqa: FBT003 - `setblocking` takes no keyword
@@ -163,7 +164,7 @@ class TlsListener:
             self._loop, self._limits.handshake_s, partial(self._on_timeout, descriptor)
         )
         self._waiting[descriptor] = _WaitingConnection(
-            connection, address, neighbour, deadline, peer
+            connection, address, neighbour, deadline, peer, served_from_s
         )
         dropped = self._queue.add(descriptor, address, neighbour=neighbour)
         if dropped is not None:
@@ -223,6 +224,15 @@ class TlsListener:
         for connection in unclaimed:  # the task was cancelled before it began
             connection.close()
 
+    def _protocol_for(
+        self, waiting: _WaitingConnection, name: str | None
+    ) -> asyncio.Protocol | ByteStream:
+        """Create the protocol that a client has named in its handshake."""
+        protocol = self._named.get(name, self._make_protocol)()
+        if isinstance(protocol, ByteStream):
+            protocol.served_from_s = waiting.served_from_s
+        return protocol
+
     async def _shake_hands(
         self, unclaimed: list[socket.socket], waiting: _WaitingConnection
     ) -> None:
@@ -232,7 +242,7 @@ class TlsListener:
                 unclaimed.pop(),
                 self._context,
                 self._limits.handshake_s,
-                lambda name: self._named.get(name, self._make_protocol)(),
+                partial(self._protocol_for, waiting),
                 waiting.peer,
             )
         except (OSError, EOFError) as error:

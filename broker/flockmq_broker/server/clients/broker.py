@@ -501,7 +501,7 @@ class EmbeddedBroker:
 
     def _new_tls_connection(self) -> Connection:
         connection = self._new_connection()
-        connection.counted = connection.is_tls = True
+        connection.is_tls = True
         return connection
 
     def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback

@@ -9,7 +9,6 @@ from ipaddress import IPv6Address, IPv6Network
 from typing import Final
 
 _PREFIX_BITS: Final = 64
-_LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "::ffff:127.0.0.1"})
 
 
 def network_of(address: str) -> str:
@@ -21,11 +20,3 @@ def network_of(address: str) -> str:
         # A dual-stack listener maps all of IPv4 into one /64, so use the IPv4 address.
         return str(parsed.ipv4_mapped)
     return str(IPv6Network((int(parsed), _PREFIX_BITS), strict=False))
-
-
-def is_own_host(address: str, own_address: str) -> bool:
-    """Return whether a connection from `address` to `own_address` was made by a program on this machine.
-
-    The kernel gives such a connection the address that the program has dialled, or else the loopback address.
-    """
-    return address == own_address or address in _LOOPBACK

@@ -24,7 +24,7 @@ from flockmq_broker.mqtt.packets import PacketParser
 from flockmq_broker.mqtt.reason_codes import QUOTA_EXCEEDED, UNSPECIFIED_ERROR
 from flockmq_broker.server.limits import LINK_SLICE_S, READ_BYTES, Limits
 from flockmq_broker.server.statistics import Counters
-from flockmq_broker.server.transport.addresses import is_own_host, network_of
+from flockmq_broker.server.transport.addresses import network_of
 from flockmq_broker.server.transport.connection_slots import ConnectionSlots, SlotKind
 from flockmq_broker.server.transport.deadlines import READ_GRACE_S, Deadline
 from flockmq_broker.server.transport.lost_transport import LostTransport
@@ -33,7 +33,6 @@ from flockmq_broker.server.transport.sockets import (
     acknowledged_ago_s,
     enable_keepalive,
     has_closed,
-    own_address,
     peer_address,
     probe,
     read_rest,
@@ -79,29 +78,30 @@ class ConnectionTable:
         # WebSocket handshakes, the oldest first.
         self.upgrades: dict[object, asyncio.Transport] = {}
         self._one_removed = asyncio.Event()
-        self._closed = False
+        self.is_closed = False
         # Connections that have not sent CONNECT, the oldest first, by whether they use TLS.
         self._unauthenticated: dict[bool, dict[ByteStream, None]] = {False: {}, True: {}}
 
-    def has_room(
-        self, address: str, dialled: str, *, counted: bool = False, neighbour: bool = False
-    ) -> bool:
-        """Return whether the rate limit admits a new connection. Whether the client may stay is decided at CONNECT.
+    def reserve(self, address: str, *, neighbour: bool = False) -> float | None:
+        """Count a new connection towards its address's rate. Whether the client may stay is decided at CONNECT.
 
         Args:
             address: The peer's address.
-            dialled: The address of this device that the peer has dialled.
-            counted: Whether the connection has already been counted towards its address's rate.
             neighbour: Whether the address is a neighbour's, which has a token bucket apart from the rest of its
                 network.
+
+        Returns:
+            The loop time from which the connection's packets are handled; None if it is refused.
         """
-        if self._closed or counted or is_own_host(address, dialled):
-            return not self._closed
+        if self.is_closed:
+            return None
         source = address if neighbour else network_of(address)
-        if self._admissions.take(source, asyncio.get_running_loop().time()):
-            return True
-        self.count_refused(f"a connection from {source}: too many came in a short time")
-        return False
+        now_s = asyncio.get_running_loop().time()
+        wait_s = self._admissions.reserve(source, now_s, self.limits.connection_wait_s_max)
+        if wait_s is None:
+            self.count_refused(f"a connection from {source}: too many came in a short time")
+            return None
+        return now_s + wait_s
 
     def count_refused(self, what: str) -> None:
         """Count a client or connection that a limit refuses, and log it unless it repeats the last one."""
@@ -150,7 +150,7 @@ class ConnectionTable:
         New ones are refused: asyncio may report a connection that it has just accepted in the next turn. WebSocket
         handshakes are aborted, since the library would wait for their time-out.
         """
-        self._closed = True
+        self.is_closed = True
         for transport in self.upgrades.values():
             transport.abort()
         while self.open:
@@ -169,7 +169,8 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
 
     def __init__(self, connections: ConnectionTable) -> None:
         self.name = "a client without a name"
-        self.counted = False  # whether it was counted towards its address's rate before
+        self.served_from_s: float | None = None
+        """The result of `ConnectionTable.reserve`. A listener sets it if a handshake precedes the connection."""
         self.is_tls = False
         self.slot: SlotKind | None = None  # once the client was admitted
         self.on_admitted: Callable[[], object] = lambda: None  # set by the transport
@@ -226,10 +227,9 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """Wait for CONNECT, or close the connection if there are too many."""
         # uvloop's transports have the same methods without inheriting from asyncio's.
         transport = self._transport = cast("asyncio.Transport", transport)
-        address, dialled = peer_address(transport), own_address(transport)
-        if not self._connections.has_room(
-            address, dialled, counted=self.counted, neighbour=self.is_tls
-        ):
+        if self.served_from_s is None:
+            self.served_from_s = self._connections.reserve(peer_address(transport))
+        if self.served_from_s is None or self._connections.is_closed:
             self._is_closed = True
             transport.abort()
             return
@@ -257,9 +257,11 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """Handle what was read, from any transport."""
         if self._is_closed:
             return
-        if not self._last_received_s and data.startswith(SIGNATURES):
-            self._refuse_proxy()
-            return
+        if not self._last_received_s:
+            if data.startswith(SIGNATURES):
+                self._refuse_proxy()
+                return
+            self._wait_for_rate()
         self._last_received_s = self._loop.time()
         self._counters.bytes_in += len(data)
         if not self._is_neighbour:  # the mesh dates a neighbour's bundles itself
@@ -275,6 +277,20 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         if self._acks_are_delayed and len(data) <= _NAGLE_BYTES and not self._is_neighbour:
             self._has_written = False
             self._loop.call_soon(self._acknowledge_unless_written)
+
+    def _wait_for_rate(self) -> None:
+        """Leave the first bytes unhandled until `served_from_s`, if the address has exceeded its rate."""
+        assert self.served_from_s is not None, "the connection was made"
+        wait_s = self.served_from_s - self._loop.time()
+        if wait_s > 0:
+            assert self._timer is not None, "CONNECT has a deadline"
+            self._pause_reading()
+            self._timer.cancel()
+            self._timer = self._loop.call_later(wait_s, self._end_wait_for_rate)
+
+    def _end_wait_for_rate(self) -> None:
+        self._set_deadline(self._limits.connect_timeout_s, self._on_connect_timeout)
+        self._resume_reading()
 
     def _refuse_proxy(self) -> None:
         assert self._transport is not None, "data has arrived"

@@ -107,9 +107,9 @@ async def listen_for_websockets(
     async def connected(websocket: ServerConnection) -> None:
         connections.upgrades.pop(websocket, None)
         stream = make_stream()
-        stream.counted = True
         stream.on_admitted = partial(_allow_long_messages, websocket)
         assert isinstance(websocket, WebSocketConnection)
+        stream.served_from_s = websocket.served_from_s
         stream.connection_made(WebSocketTransport(websocket))
         websocket.attach(stream)
         try:

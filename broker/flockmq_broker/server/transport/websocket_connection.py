@@ -17,7 +17,7 @@ from websockets.protocol import Event
 
 from flockmq_broker.server.limits import REQUEST_BYTES_MAX
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
-from flockmq_broker.server.transport.sockets import own_address, peer_address, read_rest
+from flockmq_broker.server.transport.sockets import peer_address, read_rest
 
 
 class WebSocketConnection(ServerConnection):
@@ -29,7 +29,8 @@ class WebSocketConnection(ServerConnection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._request_bytes = 0
-        self._is_refused = False
+        self.served_from_s: float | None = None
+        """The result of `ConnectionTable.reserve`."""
         self._stream: ByteStream | None = None
         self._received: list[bytes] = []  # data of the current read, or from before `attach`
         self._has_text = False
@@ -38,8 +39,8 @@ class WebSocketConnection(ServerConnection):
         """Refuse the connection if there are too many, and drop the oldest handshake if too many are running."""
         connections, handshakes = self.connections, self.connections.upgrades
         transport = cast("asyncio.Transport", transport)
-        if not connections.has_room(peer_address(transport), own_address(transport)):
-            self._is_refused = True
+        self.served_from_s = connections.reserve(peer_address(transport))
+        if self.served_from_s is None:
             transport.abort()
             return
         if len(handshakes) >= connections.limits.handshakes_max:
@@ -97,7 +98,7 @@ class WebSocketConnection(ServerConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         """Remove the handshake from the table, and handle the remaining data if a write has failed."""
         self.connections.upgrades.pop(self, None)
-        if self._is_refused:
+        if self.served_from_s is None:
             return
         try:
             is_plain = self.transport.get_extra_info("sslcontext") is None

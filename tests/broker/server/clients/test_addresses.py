@@ -9,8 +9,6 @@ from flockmq_broker.server.transport.addresses import network_of
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.time_slices import TimeSlices
 
-OWN = "198.51.100.1"
-
 
 @pytest.mark.parametrize(
     ("address", "counted"),
@@ -32,12 +30,12 @@ async def test_connections_of_one_network_share_a_rate_and_neighbours_have_their
     limits = Limits(connections_burst_per_address=3, connections_per_address_per_s=0.001)
     connections = ConnectionTable(limits, Counters(), TimeSlices(1.0))
     same = [f"2001:db8:1:2::{number:x}" for number in range(1, 6)]
-    assert [connections.has_room(address, OWN) for address in same] == [True] * 3 + [False] * 2
-    assert connections.has_room("2001:db8:1:3::1", OWN)
-    assert connections.has_room("2001:db8:1:2::1", OWN, neighbour=True)
+    assert [connections.reserve(address) is None for address in same] == [False] * 3 + [True] * 2
+    assert connections.reserve("2001:db8:1:3::1") is not None
+    assert connections.reserve("2001:db8:1:2::1", neighbour=True) is not None
     for number in range(3):
-        assert connections.has_room(f"::ffff:192.0.2.{number}", OWN)
-    assert [connections.has_room("192.0.2.0", OWN) for _ in range(3)] == [True, True, False]
+        assert connections.reserve(f"::ffff:192.0.2.{number}") is not None
+    assert [connections.reserve("192.0.2.0") is None for _ in range(3)] == [False, False, True]
 
 
 def test_neighbours_of_one_network_share_their_priority_for_handshakes():
@@ -49,18 +47,3 @@ def test_neighbours_of_one_network_share_their_priority_for_handshakes():
         queue.mark_ready(guest)
     turns = [queue.pop() for _ in range(8)]
     assert turns == [*guests[:4], "2001:db8:1:3::1", "2001:db8:9::1", *guests[4:]]
-
-
-@pytest.mark.parametrize(
-    ("address", "dialled"),
-    [
-        ("127.0.0.1", "127.0.1.1"),
-        ("::1", "::1"),
-        ("::ffff:127.0.0.1", "::ffff:127.0.1.1"),
-        (OWN, OWN),
-    ],
-)
-async def test_programs_on_the_device_have_no_rate_whichever_address_they_dial(address, dialled):
-    limits = Limits(connections_burst_per_address=1, connections_per_address_per_s=0.001)
-    connections = ConnectionTable(limits, Counters(), TimeSlices(1.0))
-    assert all(connections.has_room(address, dialled) for _ in range(3))

@@ -66,14 +66,48 @@ async def test_connections_over_the_rate_are_closed_and_others_are_served() -> N
         assert node.broker.statistics().counters.connections_refused == 3
 
 
-async def test_script_on_the_device_may_connect_for_each_message() -> None:
-    limits = Limits(connections_burst_per_address=3, connections_per_address_per_s=0.001)
-    async with running(limits=limits) as node:
-        for _ in range(10):
-            async with client(node) as raw:
+def test_tokens_beyond_the_rate_are_due_one_after_the_other() -> None:
+    buckets = TokenBuckets(burst=2, per_s=2.0, addresses_max=2)
+    assert [buckets.reserve("a", 10.0, 1.0) for _ in range(5)] == [0, 0, 0.5, 1.0, None]
+    assert [buckets.reserve("a", 10.5, 1.0) for _ in range(2)] == [1.0, None]
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.2"])
+async def test_script_that_connects_for_each_message_loses_none(address) -> None:
+    async with running(limits=Limits(connections_burst_per_address=1)) as node:
+        for _ in range(5):
+            async with socket_to(node, address) as raw:
+                raw.send(connect_packet("script"))
+                await raw.expect(packets.CONNACK, b"\0\0")
                 raw.send(publish("line", b"x", 1, packet_id=1))
                 await raw.expect(packets.PUBACK)
-        assert len(node.published) == 10
+        assert len(node.published) == 5
+
+
+async def test_messages_of_a_client_that_closes_while_it_waits_are_handled() -> None:
+    async with running(limits=Limits(connections_burst_per_address=0)) as node:
+        async with socket_to(node) as raw:
+            raw.send(connect_packet("hasty") + publish("line", b"x", 0))
+        await until(lambda: node.published, "the message")
+
+
+async def test_connection_beyond_the_rate_waits_and_one_far_beyond_it_is_closed() -> None:
+    limits = Limits(
+        connections_burst_per_address=1,
+        connections_per_address_per_s=0.001,
+        connection_wait_s_max=1_500,
+    )
+    async with running(limits=limits) as node, client(node) as one, socket_to(node) as waiting:
+        counters, connect = node.broker.counters, connect_packet("waiting")
+        read_bytes, handled = counters.bytes_in, counters.packets_in
+        waiting.send(connect)
+        await until(lambda: counters.bytes_in == read_bytes + len(connect), "CONNECT")
+        async with socket_to(node) as refused:
+            assert await refused.closed() == []
+        assert (counters.packets_in, counters.connections_refused) == (handled, 1)
+        await one.quiet()
+        await node.broker.shutdown()
+        assert await waiting.closed() == []
 
 
 async def test_slow_bytes_do_not_extend_the_time_for_connect() -> None:

@@ -214,12 +214,10 @@ async def test_address_that_connects_too_often_gets_no_handshake(fleet):
     """Each connection counts once, not again after its handshake."""
     limits = Limits(connections_burst_per_address=2, connections_per_address_per_s=0.001)
     async with running(limits=limits, tls=fleet.tls("self")) as node:
-        assert await served(fleet, node, address="127.0.0.2")
-        assert await served(fleet, node, address="127.0.0.2")
-        async with half_open(node, 1, "127.0.0.2") as ((reader, _),):
+        assert await served(fleet, node)
+        assert await served(fleet, node)
+        async with half_open(node, 1) as ((reader, _),):
             await closed(reader)
-        for _ in range(3):
-            assert await served(fleet, node)  # a program on the device
         assert node.broker.statistics().counters.connections_refused == 1
 
 
@@ -247,10 +245,8 @@ async def test_broker_shuts_down_despite_half_open_handshakes(fleet):
 
 
 @contextlib.asynccontextmanager
-async def open_raw_websocket(node, address="127.0.0.1"):
-    reader, writer = await asyncio.open_connection(
-        "127.0.0.1", node.broker.websocket_port, local_addr=(address, 0)
-    )
+async def open_raw_websocket(node):
+    reader, writer = await asyncio.open_connection("127.0.0.1", node.broker.websocket_port)
     try:
         yield reader, writer
     finally:
@@ -376,13 +372,8 @@ async def test_address_that_connects_too_often_gets_no_websocket():
         await websocket.send(connect_packet("one"))
         async with asyncio.timeout(DEADLINE_S):
             assert (await websocket.recv())[0] >> 4 == packets.CONNACK
-        async with (
-            open_raw_websocket(node, "127.0.0.2"),
-            open_raw_websocket(node, "127.0.0.2") as (reader, _),
-        ):
+        async with open_raw_websocket(node) as (reader, _):
             await closed(reader)
-        async with browser(node):  # a program on the device
-            pass
         assert node.broker.statistics().counters.connections_refused == 1
 
 
@@ -443,3 +434,39 @@ async def test_handshake_leaves_nothing_to_the_garbage_collector(fleet, monkeypa
             await until(lambda: not connections, "the release of the connection")
         finally:
             gc.enable()
+
+
+WAITS_LONG = Limits(
+    connections_burst_per_address=0,
+    connections_per_address_per_s=0.001,
+    connection_wait_s_max=1_500,
+)
+
+
+@pytest.mark.slow
+async def test_tls_client_beyond_the_rate_waits_after_its_handshake(fleet):
+    async with running(limits=WAITS_LONG, tls=fleet.tls("self")) as node:
+        waiting = asyncio.ensure_future(served(fleet, node))
+        await until(lambda: node.broker.counters.bytes_in, "CONNECT")
+        assert not node.broker.counters.packets_in
+        waiting.cancel()
+        await asyncio.wait([waiting])
+
+
+@pytest.mark.slow
+async def test_websocket_client_beyond_the_rate_waits_after_its_handshake():
+    async with running(limits=WAITS_LONG, websocket=True) as node, browser(node) as websocket:
+        await websocket.send(connect_packet("one"))
+        await until(lambda: node.broker.counters.bytes_in, "CONNECT")
+        assert not node.broker.counters.packets_in
+        await node.broker.shutdown()
+
+
+@pytest.mark.slow
+async def test_tls_and_websocket_clients_are_served_after_their_wait(fleet):
+    limits = Limits(connections_burst_per_address=0, connections_per_address_per_s=10)
+    async with running(limits=limits, tls=fleet.tls("self"), websocket=True) as node:
+        assert await served(fleet, node)
+        async with browser(node) as websocket, asyncio.timeout(DEADLINE_S):
+            await websocket.send(connect_packet("one"))
+            assert (await websocket.recv())[0] >> 4 == packets.CONNACK

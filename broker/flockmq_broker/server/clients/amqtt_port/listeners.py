@@ -134,7 +134,7 @@ class Listeners:
 
         def connect_with_tls() -> Connection:
             connection = connect()
-            connection.counted = connection.is_tls = True
+            connection.is_tls = True
             return connection
 
         listener = TlsListener(self, bound.tls, self.connections, connect_with_tls, self._proxies)
