@@ -349,17 +349,6 @@ async def client(
         yield raw
 
 
-async def pings_during_login(other: RawClient, raw: RawClient, connack: bytes) -> int:
-    """Return how many pings of another client are answered before a login is, with this CONNACK."""
-    answer = asyncio.ensure_future(raw.expect(packets.CONNACK, connack))
-    pings = 0
-    while not answer.done():
-        await other.quiet()
-        pings += 1
-    await answer
-    return pings
-
-
 def program(name: str) -> str:
     """Return where a program is. Without it the test is skipped, so that `make test` needs no package of the system."""
     path = shutil.which(name)

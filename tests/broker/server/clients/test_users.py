@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import hashlib
 import shutil
+import threading
 from asyncio.subprocess import PIPE
 from functools import cache
 from pathlib import Path
@@ -25,7 +27,6 @@ from tests.broker.server.clients.harness import (
     FakeNode,
     client,
     connect_packet,
-    pings_during_login,
     running,
     socket_to,
 )
@@ -93,9 +94,16 @@ def test_user_names_with_separators_lead_to_no_other_session() -> None:
     assert AdmittedClient(user=User("a%40b", Role.VIEWER)).session_name("x") != session
 
 
-@pytest.mark.slow
-async def test_other_clients_are_served_during_a_password_check(tmp_path) -> None:
-    """Many pings are answered during one check."""
+async def test_other_clients_are_served_during_a_password_check(tmp_path, monkeypatch) -> None:
+    """The check lasts until six pings have been answered."""
+    begun, answered, waits = threading.Event(), threading.Event(), []
+
+    def scrypt(*_, dklen, **__):
+        begun.set()
+        waits.append(answered.wait(DEADLINE_S))
+        return bytes(dklen)
+
+    monkeypatch.setattr(hashlib, "scrypt", scrypt)
     path = written(tmp_path / "users", f"bob device {STORED}")
     async with (
         running(users=at(path, Anonymous.VIEWER)) as node,
@@ -103,7 +111,12 @@ async def test_other_clients_are_served_during_a_password_check(tmp_path) -> Non
         socket_to(node) as raw,
     ):
         raw.send(connect_packet("two", username="bob", password=b"wrong"))
-        assert await pings_during_login(one, raw, b"\0\4") > 5
+        await until(begun.is_set, "the check")
+        for _ in range(6):
+            await one.quiet()
+        answered.set()
+        await raw.expect(packets.CONNACK, b"\0\4")
+    assert waits == [True]
 
 
 async def published(node: FakeNode, *topics: str, **options: object) -> set[str]:
