@@ -78,12 +78,12 @@ async def test_object_changes_when_it_comes_moves_or_expires_but_not_with_each_s
 
 
 async def test_zone_changes_with_its_objects_but_not_with_their_places():
-    async with Watched("zone") as watched:
+    async with Watched("object", "zone") as watched:
         (zone,) = await watched.after(layout(), scan())
         assert (zone.key, len(zone.value.objects)) == (("hall", "press"), 0)
-        (zone,) = await watched.after(scan(thing(1, 4, 2)))
+        _, zone = await watched.after(scan(thing(1, 4, 2)))
         assert len(zone.value.objects) == 1
-        assert await watched.after(scan(thing(1, 4.1, 2))) == []
+        assert [each.kind for each in await watched.after(scan(thing(1, 4.1, 2)))] == ["object"]
 
 
 async def test_stream_ends_with_its_block_and_with_the_device():
@@ -91,9 +91,9 @@ async def test_stream_ends_with_its_block_and_with_the_device():
     watched.deliver(measurement(x=1))
     async with watched.stream:
         pass
+    assert await anext(watched.stream, None) is None
     watched.changes.close()
-    for stream in (watched.stream, watched.changes.stream(())):
-        assert await asyncio.wait_for(anext(stream, None), 0.01) is None
+    assert await anext(watched.changes.stream(()), None) is None
 
 
 async def test_unknown_kind_is_refused():

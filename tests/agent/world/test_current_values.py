@@ -28,6 +28,7 @@ from tests.agent.world.world_inputs import (
     inference,
     link,
     measurement,
+    model_status,
     obstacle,
     reading,
     resources,
@@ -104,7 +105,7 @@ def test_removed_device_disappears():
     retained = [status("j-2"), link("j-2", "j-1")]
     world.apply_batch([*retained, heartbeat("j-2"), reading("j-2"), measurement("j-2", x_m=1.5)], S)
     world.apply_batch([deletion(each, at=9) for each in retained], 2 * S)
-    assert world_report(world.snapshot(), 3 * S)["devices"].keys() == {"j-1"}
+    assert world_report(world.snapshot(), 3 * S + 1)["devices"].keys() == {"j-1"}
     world.apply(heartbeat("j-2", sequence=9), 4 * S)
     assert world.snapshot().alive(5 * S) == ("j-2",)
 
@@ -173,7 +174,9 @@ def test_values_are_sent_with_qos_1(world):
 def test_report_lists_a_device_that_is_known_only_by_a_value_as_not_alive():
     world = World(SITE, "j-1")
     messages = [status("a"), resources("b"), link("c"), inference("d"), measurement("e", x=1)]
-    world.apply_batch(messages, S)
-    devices = world_report(world.snapshot(), 3 * S)["devices"]
+    world.apply_batch([*messages, model_status("f")], S)
+    devices = world_report(world.snapshot(), 3 * S + 1)["devices"]
     assert [name for name, each in devices.items() if each["alive"]] == ["j-1"]
-    assert (devices["a"]["status"]["state"], devices["c"]["links"]["j-2"]["age_ms"]) == ("up", 2000)
+    assert (devices["a"]["status"]["state"], devices["b"]["resources"]["rss_mb"]) == ("up", 2)
+    assert devices["c"]["links"]["j-2"]["age_ms"] == 2000
+    assert devices["f"]["models"]["forecast"]["state"] == "active"

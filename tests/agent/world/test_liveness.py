@@ -141,6 +141,13 @@ def test_heartbeats_sent_before_status_down_are_ignored():
     assert detector.alive(last_ns + 2) == ("j-2",)
 
 
+def test_status_down_of_the_first_incarnation_does_not_silence_the_next():
+    detector = Liveness()
+    detector.left("j-2", 0)
+    detector.heartbeat("j-2", 1, 0)
+    assert detector.alive(0) == ("j-2",)
+
+
 def test_own_lag_lengthens_every_timeout():
     detector = Liveness()
     last_ns = _regular(detector)

@@ -493,11 +493,26 @@ def test_tombstone_has_its_clock_until_it_is_forgotten_for_a_lower_rank(subject)
 def test_single_values_are_those_of_the_snapshot(subject):
     counted, event, used = count("j-2", {"1": (7, 0)}), obstacle(), resources()
     assert (subject.resources("j-2"), subject.newest_clock(used.topic)) == (None, 0)
+    assert subject.view_item(counted.topic) == ("passed", None)
     subject.apply_batch([counted, event, used], 1)
     items = [subject.view_item(each.topic) for each in (counted, event)]
     assert items == [("passed", 7), *subject.snapshot().obstacles.items()]
     assert subject.resources("j-2") == subject.snapshot().resources["j-2"].message
     assert subject.statistics().evicted == 0
+
+
+def test_obstacle_that_has_moved_on_a_floor_is_shown_at_its_new_place(subject):
+    def move(version):
+        event = messages.Obstacle(
+            "rock", "present", "", 0, version, WALL_MS, 60_000, x_m=version, y_m=0, frame="hall"
+        )
+        subject.apply(delivered("j-1", clock(version), obstacle().topic, event), 1)
+
+    for version in (1, 2):
+        move(version)
+    assert subject.view_item(obstacle().topic)[1].event.x_m == 2
+    move(3)
+    assert subject.snapshot().obstacles["j-1", "o-1"].event.x_m == 3
 
 
 def test_result_is_passed_on_for_a_second_after_its_arrival(subject):
@@ -543,7 +558,9 @@ def test_evicted_track_report_leaves_the_floor(monkeypatch):
     monkeypatch.setattr(reducer, "TRACK_REPORTS_MAX", 1)
     subject = World(SITE, "j-1")
     subject.apply_batch([scan(device="long", ttl_ms=2_000), scan(device="short")], S)
+    subject.apply(scan(device="other"), S)
     assert [each.device for each in subject.floor("hall").observers] == ["long"]
+    assert subject.statistics().evicted == 2
 
 
 def test_deleted_landmark_and_layout_leave_the_floor(subject):

@@ -10,6 +10,7 @@ from tests.agent.world.world_inputs import (
     S,
     at_ns,
     clock,
+    count,
     deletion,
     heartbeat,
     hourly,
@@ -80,6 +81,7 @@ def test_obstacles_of_a_revoked_device_are_neither_passed_on_nor_compared():
     world = World(SITE, "j-1")
     world.apply_batch([obstacle("j-2"), obstacle("j-3")], S)
     world.hide_revoked(REVOKED)
+    world._routes.clear()  # as when many topics have passed
     assert list(world.obstacle_events(S)) == [(obstacle("j-3").topic, obstacle("j-3").payload)]
     assert world.digest(clock()) == other.digest(clock())
 
@@ -88,6 +90,7 @@ def test_obstacles_of_a_revoked_device_are_neither_passed_on_nor_compared():
 def test_new_certificate_shows_retained_values_again_and_obstacles_unless_signed(world, are_signed):
     world.apply(obstacle("j-2", "o-2", state="gone"), S)
     world.apply_batch([status(each, "down", at=1) for each in ("j-2", "j-3")], S)
+    world.apply(count("j-2", {"1": (7, 0)}), S)
     before = world.snapshot()
     world.hide_revoked(REVOKED | {"j-3"}, are_events_signed=are_signed)
     world.hide_revoked(frozenset({"j-3"}), are_events_signed=are_signed)
@@ -96,6 +99,7 @@ def test_new_certificate_shows_retained_values_again_and_obstacles_unless_signed
     key = "j-2", "o-1"
     assert world.snapshot().obstacles == ({} if are_signed else {key: before.obstacles[key]})
     assert world.statistics().obstacles == (0 if are_signed else 3)
+    assert world.snapshot().counts == {"passed": 7}
 
 
 def test_obstacle_that_returns_keeps_its_age(monkeypatch):

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX
 from flockmq_agent.world import writer_quotas
-from flockmq_agent.world.reducer import World
+from flockmq_agent.world.reducer import Outcome, World
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, KIB, ClassQuota
 from flockmq_broker.topics import topic_names
 from tests.agent.world.floor_messages import scan
@@ -163,11 +163,12 @@ def held(world):
 @pytest.mark.parametrize("name", SMALL)
 def test_device_beyond_its_quota_loses_its_oldest_values(room_for_eight, name):
     world, make = room_for_eight, SMALL[name]
-    world.apply_batch([make(at % 8, at) for at in range(1, 17)], 1)
+    world.apply_batch([make(at % 8, at) for at in (*range(1, 9), *range(16, 8, -1))], 1)
     assert (held(world), world.statistics().left_out) == (list(range(8)), {})
     world.apply_batch([make(number, 20 + number) for number in (8, 9, 10)], 1)
     assert held(world) == [0, 5, 6, 7, 8, 9, 10]
     assert (world.statistics().left_out, world.statistics().evicted) == ({f"{name}/j-2": 4}, 4)
+    assert world.apply(make(1, 9), 1) is Outcome.APPLIED, "nothing is left of an evicted value"
 
 
 @pytest.mark.parametrize("name", SMALL)

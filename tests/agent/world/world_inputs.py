@@ -145,6 +145,15 @@ def resources(device="j-2", at=0, **more):
     return delivered(device, clock(at), topic, message)
 
 
+def model_status(device="j-2"):
+    topic = topic_names.model_status_topic(site=SITE, device=device, name="forecast")
+    message = messages.ModelStatus(
+        name="forecast", version="1", manifest=64 * "b", sha256=64 * "a", state="active", reason="", running="1",
+        refused={}, at_ms=WALL_MS,
+    )  # fmt: skip
+    return delivered(device, clock(), topic, message)
+
+
 def landmark(name="7-k3x9", at=0):
     topic = topic_names.landmark_topic(site=SITE, object_id=name)
     message = Landmark(frame="hall", kind="pallet", position=(20.0, 20.0), error_m=0.1)

@@ -129,6 +129,7 @@ async def test_events_have_rising_versions_and_only_a_new_obstacle_is_counted():
     device = OneDevice()
     first, moved = await report(device), await report(device, frame="yard")
     assert (first.frame, moved.frame, moved.distance_m, moved.at_ms) == ("map", "yard", 0, WALL_MS)
+    assert len(device.events) == 1
     await device.do("obstacle", "r", "remove")
     removal, again = device.newest, await report(device)
     restarted = await report(OneDevice(incarnation=2))
@@ -164,6 +165,16 @@ async def test_only_stored_events_of_the_device_itself_are_taken_over(changes):
     device.deliver(replace(before.published[0], **changes))
     with pytest.raises(ValueError, match="not by this device"):
         await device.do("obstacle", "r", "remove")
+
+
+async def test_stored_event_that_has_expired_is_not_taken_over():
+    before, device = OneDevice(), OneDevice()
+    await report(before, ttl_s=1)
+    await asyncio.sleep(2)
+    device.world.expire_until(time.monotonic_ns())
+    device.deliver(replace(before.published[0], rebuild=True))
+    await device.do("obstacle", "r", "remove")
+    assert not device.published
 
 
 async def test_id_of_a_sensor_is_refused_until_its_obstacle_has_gone():

@@ -69,18 +69,19 @@ async def test_addition_and_correction_reach_the_counters():
     assert device.events == [CountEvent([("rocks", 2)], is_published=True)] * 2
 
 
-async def test_oldest_id_is_forgotten_first_whatever_the_restarts(monkeypatch):
+@pytest.mark.parametrize("per_start", [1, 2, 20])
+async def test_oldest_id_is_forgotten_first_whatever_the_restarts(monkeypatch, per_start):
     monkeypatch.setattr("flockmq_agent.fleet.operations.applied_ids.OPERATION_IDS_MAX", 3)
-    disk = {}
-    for keys, expected in (
-        ((1, 2), [1, 2]),
-        ((3, 4, 5), [3, 4, 5]),
-        ((6,), [6]),
-        ((4, 5, 6, 3, 5, 6, 4), [3, 4]),
-    ):
-        device = OneDevice(disk)
-        for key in keys:
-            await device.do("count", "rocks", "add", {"amount": key, "id": key})
-        disk = device.disk
-        assert [amount for _, amount in device.added] == expected
-    assert len(disk) == 3
+    device, applied = OneDevice(), []
+    for number, key in enumerate([1, 2, 3, 4, 5, 6, 4, 5, 6, 3, 5, 6, 4, 5, 3, 4, 6]):
+        if number % per_start == 0:
+            device = OneDevice(device.disk)
+        await device.do("count", "rocks", "add", {"amount": key, "id": key})
+        applied += [device.added.pop()[1]] if device.added else []
+    assert (applied, len(device.disk)) == ([1, 2, 3, 4, 5, 6, 3, 4, 5, 6], 3)
+
+
+async def test_stored_id_keeps_its_format():
+    device = OneDevice({"operation 608e8b60663277c28538": bytes(7) + b"\x01"})
+    await device.do("count", "rocks", "add", {"amount": 1, "id": "first"})
+    assert not device.added

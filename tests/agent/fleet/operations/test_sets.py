@@ -139,6 +139,7 @@ async def test_replica_keeps_removals_of_one_turn_and_leaves_out_what_it_has_not
         device.deliver(tasks(writer, OrSet().add(f"{writer}:1", element)))
     device.on_message("local/flockmq/set/patrol/remove", b"done")
     add_now(device, "first")
+    assert device.newest.context["b:1"] == 1, "the removal is still in the replica"
     device.deliver(device.published[0])
     add_now(device, "second")
     await asyncio.sleep(0)
@@ -172,6 +173,15 @@ async def test_displaced_replica_is_restored_as_soon_as_the_mesh_has_room(is_ful
         await asyncio.sleep(3)
     assert (device.world.task_set("patrol").value, len(device.published)) == ({"old", "new"}, 2)
     assert not device.world.displaced_sets
+
+
+async def test_displaced_replica_that_does_not_fit_is_logged_and_given_up(monkeypatch, caplog):
+    add_now(lost := OneDevice(), "old")
+    add_now(device := OneDevice(incarnation=2 << 20), "new")
+    await asyncio.sleep(0)
+    monkeypatch.setattr(sets, "_QUOTA", sets._QUOTA._replace(bytes_max=0))
+    device.deliver(lost.published[0])
+    assert "a lost replica was not restored" in caplog.text and not device.world.displaced_sets
 
 
 async def test_full_set_takes_only_elements_that_it_has(monkeypatch):

@@ -287,7 +287,7 @@ def test_removed_keys_neither_pile_up_nor_disturb_the_order_of_eviction():
     for key, first in (("x", 9), ("y", 8), ("z", 7)):
         entries.put(key, register, (first, 0, ""))
     for number in range(2 * SPARE_ITEMS):
-        entries.put(str(number), register, (10, 0, ""))
+        entries.put(str(number), register, (0, 0, ""))
         entries.remove([str(number)])
     assert len(entries._by_weight) < SPARE_ITEMS + 10
     assert list(entries.pop_until(10)) == ["z", "y", "x"]
@@ -309,6 +309,7 @@ def test_pop_until_respects_raised_weights():
     for key, first in (("x", 5), ("y", 3), ("z", 9)):
         assert entries.put(key, register, (first, 0, ""))
     assert not entries.put("y", older, (7, 0, ""))  # stale, yet it is to be remembered longer
+    assert entries.get("y") is register
     assert list(entries.pop_until(4)) == []
     assert list(entries.pop_until(7)) == ["x", "y"]
     assert "z" in entries
