@@ -501,18 +501,20 @@ def test_single_values_are_those_of_the_snapshot(subject):
     assert subject.statistics().evicted == 0
 
 
-def test_obstacle_that_has_moved_on_a_floor_is_shown_at_its_new_place(subject):
-    def move(version):
-        event = messages.Obstacle(
-            "rock", "present", "", 0, version, WALL_MS, 60_000, x_m=version, y_m=0, frame="hall"
-        )
-        subject.apply(delivered("j-1", clock(version), obstacle().topic, event), 1)
+def test_tracked_obstacle_is_shown_at_the_place_of_its_newest_scan(subject):
+    event = messages.Obstacle(
+        "person", "present", "", 0, 1, WALL_MS, 60_000, x_m=1, y_m=0, frame="hall", tracked=True
+    )
+    subject.apply(delivered("j-1", clock(), obstacle().topic, event), 1)
 
-    for version in (1, 2):
-        move(version)
-    assert subject.view_item(obstacle().topic)[1].event.x_m == 2
+    def move(x_m):
+        subject.apply(scan(replace(thing(1, x_m, 0), obstacle="o-1"), device="j-1"), 1)
+
+    move(2)
     move(3)
-    assert subject.snapshot().obstacles["j-1", "o-1"].event.x_m == 3
+    assert subject.view_item(obstacle().topic)[1].event.x_m == 3
+    move(4)
+    assert subject.snapshot().obstacles["j-1", "o-1"].event.x_m == 4
 
 
 def test_result_is_passed_on_for_a_second_after_its_arrival(subject):

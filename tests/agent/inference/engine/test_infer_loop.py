@@ -256,13 +256,14 @@ async def test_no_decision_is_made_on_state_that_is_too_old(age_ns, decided, sta
 
 @pytest.mark.parametrize(
     ("now_ns", "state_age_ns", "late_and_stale"),
-    [(DEADLINE_MS * MS + 1, 0, (1, 0)), (0, STATE_AGE_MAX_MS * MS + 1, (0, 1))],
+    [(DEADLINE_MS * MS + 1, 0, (2, 0)), (0, STATE_AGE_MAX_MS * MS + 1, (0, 2))],
 )
 async def test_default_limits_are_those_of_the_configuration(now_ns, state_age_ns, late_and_stale):
     bench = Bench(ScriptedClient())
     bench.now_ns, bench.state_age_ns = now_ns, state_age_ns
-    bench.loop.submit_nowait((0, 1))
-    await run_until_idle(bench.loop)
+    for _ in range(2):
+        bench.loop.submit_nowait((0, 1))
+        await run_until_idle(bench.loop)
     statistics = bench.loop.statistics()
     assert (statistics.late, statistics.stale) == late_and_stale
     assert bench.values == []

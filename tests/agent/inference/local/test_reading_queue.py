@@ -62,12 +62,12 @@ def test_full_queue_drops_its_oldest_readings_and_restarts_the_state_once(queue)
 
 
 def test_large_inputs_fill_the_queue_sooner_until_they_are_taken_or_cleared(queue):
-    queue.put(0, 1, 2, size_bytes=HALF)
-    assert queue.drain() == ["restart", 1, 2]
-    queue.put(3, 4, size_bytes=HALF)
+    queue.put(0, 1, 2, 3, size_bytes=HALF)
+    assert queue.drain() == ["restart", 2, 3]
+    queue.put(4, 5, size_bytes=HALF)
     assert queue.clear() == 2
-    queue.put(5, 6, size_bytes=HALF)
-    assert (queue.drain(), queue.dropped) == ([5, 6], 1)
+    queue.put(6, 7, size_bytes=HALF)
+    assert (queue.drain(), queue.dropped) == ([6, 7], 2)
 
 
 def test_each_cause_of_lost_readings_is_a_problem_with_its_number(queue):
