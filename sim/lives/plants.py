@@ -10,16 +10,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
+from flockmq_agent.fleet.agreement.part import AgreementPart
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
 from flockmq_agent.fleet.operations.sets import SharedSets
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.fleet.telemetry.counters import FleetCounters
-from flockmq_broker.mesh.repair.repair import GapRepair
+from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.recall import Recall
+from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
@@ -80,8 +82,8 @@ def _adds_if_absent(original: Any) -> Any:
 
 PLANTS: Final = {
     "no-stream-repair": PlantedBug(
-        "missed bundles of a stream are never requested",
-        "split,order,order,order", GapRepair, "_request", returns(None),
+        "missed bundles of a stream are not sent again",
+        "split,order,order,order", ControlHandler, "_on_bundle_request", returns(None),
     ),
     "no-reconciliation": PlantedBug(
         "retained maps that differ are never compared by ranges",
@@ -101,7 +103,7 @@ PLANTS: Final = {
     ),
     "evicted-not-compacted": PlantedBug(
         "a tombstone that is evicted from a full map is forgotten",
-        "evict", RetainedMap, "_evict", _evicts_without_trace,
+        "evict", RetainedMap, "_evict", _evicts_without_trace, seed=4,
     ),
     "no-old-values": PlantedBug(
         "a value that an earlier release has dropped for its age gets no new stamp",
@@ -125,11 +127,23 @@ PLANTS: Final = {
     ),
     "no-reading-repair": PlantedBug(
         "missed readings are never fetched",
-        "miss", ReadingsPart, "_compare", returns(None),
+        "reading", ReadingsPart, "_compare", returns(None),
     ),
     "deleted-reading-not-copied": PlantedBug(
         "the deletion of a reading is not copied to a device that has missed it",
         "miss", ReadingsExchange, "_page", _omits_deletions,
+    ),
+    "no-alarm-for-retained": PlantedBug(
+        "the status never reports that retained values differ",
+        "defect", Reconciler, "differing", returns({}),
+    ),
+    "no-alarm-for-readings": PlantedBug(
+        "the status never reports that readings differ",
+        "defect", ReadingsPart, "problems", returns(()),
+    ),
+    "no-alarm-for-world": PlantedBug(
+        "the status never reports that worlds or settings differ",
+        "defect", AgreementPart, "problems", returns(()),
     ),
     "effect-after-acknowledgement": PlantedBug(
         "an operation is acknowledged before its effect is published",
@@ -137,7 +151,7 @@ PLANTS: Final = {
     ),
     "ids-forgotten": PlantedBug(
         "an addition that is repeated with its id is counted again",
-        "add,add,add", AppliedIds, "has", returns(value=False),
+        "add,add,add,add,add,add", AppliedIds, "has", returns(value=False),
     ),
     "no-removals": PlantedBug(
         "no element is ever removed from a set",

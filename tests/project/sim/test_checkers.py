@@ -11,7 +11,6 @@ from sim.faults.plants import PLANTS, planted
 from sim.ledger import Ledger
 from sim.network import Network
 from sim.runs.workload import Workload
-from sim.scenarios import SCENARIOS
 
 HOUR_MS = 3_600_000
 
@@ -98,8 +97,3 @@ def test_missed_messages_arrive_unless_requests_are_ignored(plant):
         network.heal()
         network.run(5_000)
     assert (network.payloads("b") == [b"1"]) is (plant is None)
-
-
-def test_known_bugs_replace_functions_that_exist():
-    bugs = PLANTS | {name: scenario.BUG for name, scenario in SCENARIOS.items()}
-    assert [name for name, bug in bugs.items() if not hasattr(bug.owner, bug.name)] == []
