@@ -112,8 +112,8 @@ class Follower:
     def version_of(self, sha256):
         return sha256 or None
 
-    def report_errors(self, _):
-        pass
+    def report_errors(self, errors):
+        self.errors = errors
 
     def publish_stopped(self, reason):
         self.stopped_by = reason

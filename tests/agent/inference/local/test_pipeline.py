@@ -31,6 +31,7 @@ from tests.agent.inference.local.rig import (
     TOPIC,
     Features,
     Rig,
+    SummingWorker,
     fields,
     model,
     settle,
@@ -354,24 +355,26 @@ async def test_forecasts_are_scored_against_what_is_measured_later():
         assert not rig.emitted(ForecastScoredEvent)
         await rig.observe(7)
         assert rig.emitted(ForecastScoredEvent) == [ForecastScoredEvent(3, 3, 1)]
-        assert rig.own.report()["models"]["m"].errors == {"1": 3}
+        assert rig.own.report()["models"]["m"].errors == rig.follower.errors() == {"1": 3}
 
 
 async def test_previous_version_runs_on_the_same_input_while_it_is_compared():
     async with Rig(Measuring(), PAIR) as rig:
-        previous = type(rig.worker)()
+        previous = SummingWorker()
         previous.in_use = PAIR
-        rig.follower.compared = SimpleNamespace(version="1", previous="0", clients={"0": previous})
+        clients = {"0": previous, "1": rig.worker}
+        rig.follower.compared = SimpleNamespace(version="1", previous="0", clients=clients)
         await rig.observe(4)
-    assert previous.inferences == 1
+    assert previous.inferences == rig.worker.inferences == 1
 
 
-async def test_outcome_that_does_not_match_the_output_is_named():
+async def test_outcome_that_does_not_match_the_output_is_named(caplog):
     features = Measuring()
     features.outcome = lambda _: [1, 2]
     async with Rig(features, PAIR) as rig:
         await rig.observe(4)
     assert rig.status.last_failure == "outcome() gives 2 values, but the model 1"
+    assert rig.status.last_failure in caplog.text
 
 
 @pytest.mark.parametrize("may_publish", [True, False])
@@ -402,7 +405,7 @@ async def test_learner_gets_each_input_and_labels_the_result(may_publish, monkey
 @pytest.mark.parametrize("stages", [(), ("first", "second")])
 async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origin(stages):
     rig, origins = Rig(running=JOINED), []
-    remote = type(rig.worker)()
+    remote = SummingWorker()
     remote.in_use = model(sha256="1")
 
     def client(_ask, _local, describe, _features, picture):

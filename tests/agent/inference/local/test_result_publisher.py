@@ -33,9 +33,9 @@ async def test_result_names_its_source_and_is_published_once(provenance, expecte
     assert rig.own.report()["forecast"] == [1]
 
 
-async def see(rig, name):
+async def see(rig, name, brightness=1):
     rig.own.inputs.picture.object = DetectedObject("door", name, "bird")
-    rig.own.inputs.take_picture(np.ones((2, 2, 3), np.uint8), time.monotonic_ns())
+    rig.own.inputs.take_picture(np.full((2, 2, 3), brightness, np.uint8), time.monotonic_ns())
     await rig.results()
     result = rig.published[-1]
     return result["object"]["id"], [each["object"]["id"] for each in result["others"]]
@@ -63,3 +63,31 @@ async def test_empty_scene_is_published_once_and_then_only_on_request():
         rig.own.note_objects(frozenset(), repeats=True)
     assert [each["classes"] for each in rig.published] == [{"owl": 0}, {"jay": 4}, {"jay": 0}]
     assert rig.own.report()["forecast"] is None
+
+
+async def test_crowd_lists_the_best_object_of_each_class_first_with_its_outputs():
+    async with Rig(fields({"objects": "door"}), BIRDS) as rig:
+        rig.own.note_objects(frozenset("abcd"), repeats=False)
+        for name, brightness in ("a", 2), ("b", 3):
+            await see(rig, name, brightness)
+        rig.worker.provenance = Provenance("far", "1", "full", further_classes={"owl": 5})
+        await see(rig, "c")
+        assert await see(rig, "d") == ("d", ["b", "c", "a"])
+    assert rig.published[-1]["others"][0]["outputs"] == {"y": [[12]]}
+
+
+@pytest.mark.parametrize(("score", "best"), [(0.4, None), (0.5, "jay")])
+async def test_only_class_of_a_model_is_the_best_from_a_score_of_a_half(score, best):
+    async with Rig(running=model(outputs=(SCORE,))) as rig:
+        await rig.send(score)
+    assert rig.published[0].get("best") == best
+
+
+async def test_results_without_their_output_are_counted_and_logged_by_version(monkeypatch, caplog):
+    monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
+    async with Rig(queue=5) as rig:
+        for version in "12":
+            rig.activate(model(), version)
+            await rig.send(1, 2, 3)
+            assert rig.problems["m/outputs"].times == 3
+    assert caplog.text.count("too large to be published") == 2
