@@ -145,8 +145,8 @@ def _report(result: BenchResult, title: str, measured: dict[str, dict[str, float
         result.add(name, **{f"{title}_{key}": value for key, value in figures.items()})
     first = {name: next(iter(figures.values())) for name, figures in measured.items()}
     peers = {name: value for name, value in first.items() if not name.startswith("flockmq")}
-    if syncing := [peers[name] for name in SYNCING_PEERS if name in peers]:
-        peers["best_syncing"] = max(syncing)
+    if peers.keys() >= set(SYNCING_PEERS):  # a peer that is missing might be the best
+        peers["best_syncing"] = max(peers[name] for name in SYNCING_PEERS)
     for name, row in (("flockmq", title), (AMQTT_PORT, f"{title}_at_amqtt")):
         if name in first:
             result.ratios |= {

@@ -6,6 +6,7 @@ import pytest
 
 from bench.benchmarks import mosquitto
 from bench.common.processes import program
+from bench.common.result import BenchResult
 
 
 async def test_missing_broker_is_reported(monkeypatch):
@@ -29,9 +30,18 @@ async def test_each_row_compares_both_brokers(suite):
         *(f"{row}_vs_mosquitto" for row in mosquitto.SUITES[suite]),
         *(["qos0_vs_amqtt"] if suite == "broker" else []),
         *(
-            ["one_client_vs_best_syncing", "one_client_at_amqtt_vs_best_syncing"]
+            ["one_client_vs_mosquitto_saving", "one_client_at_amqtt_vs_mosquitto_saving"]
             if suite == "mosquitto"
             else []
         ),
     }
     assert all(ratio > 0 for ratio in found["ratios"].values())
+
+
+def test_best_syncing_peer_is_named_only_if_all_were_measured():
+    measured = {"flockmq": {"per_s": 12.0}, "mosquitto_saving": {"per_s": 2.0}}
+    without, whole = BenchResult("mosquitto"), BenchResult("mosquitto")
+    mosquitto._report(without, "one", measured)
+    mosquitto._report(whole, "one", measured | {"nats_syncing": {"per_s": 3.0}})
+    assert "one_vs_best_syncing" not in without.ratios
+    assert whole.ratios["one_vs_best_syncing"] == 4
