@@ -10,9 +10,9 @@ only ask and answer, one of them with an event loop, then take 66 us, and flockm
 a network 22 and 45 us. The rest is copying the image (24 us), and some twenty calls in Python that take a few
 microseconds each with cold caches. None of them stands out.
 
-With real-time priority (`chrt --rr 10`), traffic delays decisions only a little. In the slowest ones, the worker's
-answer waits for up to 0.7 ms while the device's loop handles a frame of messages. On a busy machine without that
-priority, the slowest wait 3 ms or more for a CPU that other programs use.
+Where the delay by traffic comes from: a decision takes three passes of the device's loop, and two of them also read and
+store a frame of messages, in 0.5 to 1.5 ms each. Measure on a quiet machine. The sender has the lowest priority, so
+other programs starve it, and its messages then come in bursts.
 """
 
 from __future__ import annotations

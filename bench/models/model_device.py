@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import time
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
@@ -18,7 +17,6 @@ from zlib import crc32
 from bench.common.processes import BenchFailed
 from bench.common.role import BenchRole
 from bench.common.waiting import until
-from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
@@ -165,14 +163,13 @@ class ModelDevice(VersionedDevice):
         }
 
     async def counted(self) -> dict[str, Any]:
-        """Return bytes sent on all links, inferences without a result, and CPU time."""
+        """Return bytes sent on all links, and inferences without a result."""
         peers = self._device.node.statistics().mesh.peers
         worker = self._device.report()["worker"]
         return {
             "bytes_out": sum(peer.bytes_out for peer in peers),
             "inferences_failed": worker["failed"],
             "inferences_superseded": worker["superseded"] + worker["late"] + worker["stale"],
-            "cpu_s": cpu_s(family({os.getpid()})[os.getpid()]) or 0.0,
         }
 
 

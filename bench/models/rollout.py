@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.common.figures import median, percentile
 from bench.common.progress import in_parts
@@ -52,9 +52,9 @@ async def roll_out(
     busy: list[_RolloutWindow] = []
     for version in _while_there_is_time(versions[1:]):
         await asyncio.sleep(SETTLE_S)
-        busy.append(await _publish(members, operator, version))
+        busy.append(await _publish(processes, members, operator, version))
         await asyncio.sleep(SETTLE_S)
-        quiet.append(await _quiet(members, busy[-1].seconds))
+        quiet.append(await _quiet(processes, members, busy[-1].seconds))
     _report(result, quiet, busy, versions[0].size_bytes)
 
 
@@ -202,24 +202,48 @@ async def _start(
 
 
 async def _publish(
-    devices: list[RoleProcess], operator: VersionSigner, version: SignableVersion
+    processes: Processes,
+    devices: list[RoleProcess],
+    operator: VersionSigner,
+    version: SignableVersion,
 ) -> _RolloutWindow:
     """Publish a version on the first device; the window ends when all devices run it."""
-    before = await ask_all(devices, "counted")
-    return await _finish_window(devices, before, *await switch(devices, operator, version.draft))
+    before = await _count(processes, devices)
+    switched = await switch(devices, operator, version.draft)
+    return await _finish_window(processes, devices, before, *switched)
 
 
-async def _quiet(devices: list[RoleProcess], seconds: float) -> _RolloutWindow:
-    before = await ask_all(devices, "counted")
+async def _quiet(
+    processes: Processes, devices: list[RoleProcess], seconds: float
+) -> _RolloutWindow:
+    before = await _count(processes, devices)
     began_ns = time.monotonic_ns()
     await asyncio.sleep(seconds)
-    return await _finish_window(devices, before, began_ns, began_ns + round(seconds * 1e9))
+    return await _finish_window(
+        processes, devices, before, began_ns, began_ns + round(seconds * 1e9)
+    )
+
+
+class _Counters(NamedTuple):
+    """The counters of each device, and the CPU time of all."""
+
+    devices: list[dict[str, Any]]
+    cpu_s: float
+
+
+async def _count(processes: Processes, devices: list[RoleProcess]) -> _Counters:
+    """Read the counters. A device that searched for its own workers' CPU time would delay its obstacles by 20 ms."""
+    return _Counters(await ask_all(devices, "counted"), processes.cpu_s())
 
 
 async def _finish_window(
-    devices: list[RoleProcess], before: list[dict[str, Any]], began_ns: int, ended_ns: int
+    processes: Processes,
+    devices: list[RoleProcess],
+    before: _Counters,
+    began_ns: int,
+    ended_ns: int,
 ) -> _RolloutWindow:
-    after = await ask_all(devices, "counted")
+    after = await _count(processes, devices)
     missing, is_over, until_s = 0, False, time.monotonic() + ARRIVAL_S
     while (missing or not is_over) and time.monotonic() < until_s:
         await asyncio.sleep(POLL_S)
@@ -230,7 +254,7 @@ async def _finish_window(
         missing = published * (len(devices) - 1) - len(latencies_ms)
 
     def increase(what: str) -> Any:
-        return sum(one[what] for one in after) - sum(one[what] for one in before)
+        return sum(one[what] for one in after.devices) - sum(one[what] for one in before.devices)
 
     return _RolloutWindow(
         seconds=(ended_ns - began_ns) / 1e9,
@@ -240,6 +264,6 @@ async def _finish_window(
         decision_latencies_ms=[ms for one in found for ms in one["decision_latencies_ms"]],
         inferences_failed=increase("inferences_failed"),
         inferences_superseded=increase("inferences_superseded"),
-        publisher_bytes=after[0]["bytes_out"] - before[0]["bytes_out"],
-        cpu_s=increase("cpu_s"),
+        publisher_bytes=after.devices[0]["bytes_out"] - before.devices[0]["bytes_out"],
+        cpu_s=after.cpu_s - before.cpu_s,
     )
