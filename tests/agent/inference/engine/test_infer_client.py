@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import threading
 from contextlib import asynccontextmanager, nullcontext
 from io import BytesIO
 
@@ -9,13 +10,14 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.backend import ModelRejected, NoRoom
+from flockmq_agent.inference.engine import inference_client
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.results import Busy, InputRefused, NoModel
 from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.engine.dense_client import DENSE, OTHER, X, load
 from tests.agent.inference.engine.processes import on_every_start
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 WIDE = tiny_models.read("dense_wide")
 COMPUTES = {
@@ -284,3 +286,20 @@ async def test_concurrent_callers_take_turns_and_their_number_is_limited():
 def test_limit_of_zero_is_rejected(name):
     with pytest.raises(ValueError, match=name):
         InferenceLimits(**{name: 0})
+
+
+async def test_model_gives_results_while_the_next_is_copied(monkeypatch):
+    write, has_begun, may_end = inference_client._write, threading.Event(), threading.Event()
+
+    def slow_write(file, data):
+        has_begun.set()
+        assert may_end.wait(DEADLINE_S)
+        write(file, data)
+
+    async with client_with_dense() as client:
+        monkeypatch.setattr(inference_client, "_write", slow_write)
+        loading = asyncio.ensure_future(load(client, OTHER))
+        await until(has_begun.is_set, "the copy")
+        assert_computes(await client.infer(X), X)
+        may_end.set()
+        await loading
