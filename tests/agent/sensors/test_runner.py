@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from flockmq import testing
 from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.core.interfaces.sensor import SensorReport
 from flockmq_agent.sensors.runner import PAUSE_S_MAX, SensorRunner
@@ -219,5 +220,5 @@ def test_sensor_whose_readings_are_all_rejected_does_not_deliver(monkeypatch):
             runner.reject("reading", "celsius is NaN")
 
     runner = SensorRunner("lot-1", Broken(), take)
-    asyncio.run(runner.run())
+    testing.run(runner.run())  # the runner pauses after a sensor that seems to block
     assert states == ["starting", "delivering", "delivering", "away", "delivering"]

@@ -195,6 +195,7 @@ async def test_hall_of_2000_shelves_reaches_devices_and_programs(call, tmp_path)
         await asyncio.to_thread(await_zone, port)
 
 
+@pytest.mark.virtual_time
 async def test_zone_that_touches_shelves_is_watched_unless_they_hide_it():
     zones = {"aisle": box(0, 4, 12, 6), "front": box(10, 4.5, 13, 5.5), "behind": box(4, 8, 8, 9)}
     solid = [box(2, 2, 12, 4), box(2, 6, 12, 8), box(12.5, 4, 14, 6)]
