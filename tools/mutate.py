@@ -6,6 +6,9 @@ Without `--tests`, the tests are those in the folder of `tests/` that mirrors ea
 
 `mutmut run` starts pytest for each mutant. Here a fork replaces one function, and runs only the tests that reach the
 changed statement, until one fails. Left out are module constants, texts, `<=` for `<`, and mutants that drop a value.
+
+The sources are read once, at the start, so later edits do not affect a run. A busy machine kills no mutant: time limits
+leave out the wait for a CPU, and a test that fails after such a wait must fail a second time.
 """
 
 from __future__ import annotations
@@ -13,11 +16,13 @@ from __future__ import annotations
 import argparse
 import gc
 import os
+import select
 import signal
 import sys
 import time
 import zlib
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -35,10 +40,11 @@ TEST_FOLDERS: Final = {"flockmq_agent": "tests/agent", "flockmq_broker": "tests/
 LEFT_OUT: Final = ("string", "argument", "lambda")
 OPPOSITES: Final = {"min": "max", "max": "min", "any": "all", "all": "any"}
 SLOWDOWN_MAX: Final = 3
-"""A test has met an endless loop if it takes this many times its usual CPU time, and `SPARE_CPU_S` more."""
-SPARE_CPU_S: Final = 3
-WALL_PER_CPU: Final = 20
-"""A test that lasts this many times its CPU limit waits for something that the mutant has prevented."""
+"""A test hangs if it takes this many times as long as usual, and `SPARE_S` more."""
+SPARE_S: Final = 3
+POLL_S: Final = 0.2
+STARVED_S: Final = 1.0
+"""A test that has waited this long for a CPU may have failed by a deadline of its own."""
 
 
 class Mutant(NamedTuple):
@@ -81,10 +87,10 @@ def nodes_in_functions(node: Any, scope: str = "", function: str = "") -> Iterat
             yield from nodes_in_functions(child, scope, function)
 
 
-def mutants(path: Path) -> Iterator[Mutant]:
+def mutants(text: str) -> Iterator[Mutant]:
     """Yield the mutants of a module."""
-    lines = path.read_text().splitlines(keepends=True)
-    wrapper = cst.MetadataWrapper(cst.parse_module("".join(lines)))
+    lines = text.splitlines(keepends=True)
+    wrapper = cst.MetadataWrapper(cst.parse_module(text))
     spans = wrapper.resolve(cst.metadata.WhitespaceInclusivePositionProvider)
     for node, function in nodes_in_functions(wrapper.module):
         if isinstance(node, cst.BaseCompoundStatement):
@@ -123,32 +129,77 @@ def mutated_code(mutant: Mutant, path: Path) -> CodeType:
     return next(each for each in codes(module) if each.co_qualname == mutant.function)
 
 
-def first_failure(function: FunctionType, code: CodeType, costs_s: dict[Any, float]) -> Any:
-    """Run tests in a fork where a function has this code, and return the first that fails; None if all pass."""
+class Stopwatch:
+    """Measures how long a process would take on an idle machine. Only Linux tells how long it waits for a CPU."""
+
+    def __init__(self, pid: int) -> None:
+        self._threads = Path(f"/proc/{pid}/task")
+        self._waited_ns: dict[Path, int] = {}
+        self._began_s, self._waited_before_s = time.monotonic(), self._waited_s()
+
+    def _waited_s(self) -> float:
+        with suppress(OSError):  # a thread may end at any time
+            for each in self._threads.glob("*/schedstat"):
+                self._waited_ns[each] = int(each.read_text().split()[1])
+        return sum(self._waited_ns.values()) / 1e9
+
+    def starved_s(self) -> float:
+        """Return how long the threads have waited for a CPU since the start."""
+        return self._waited_s() - self._waited_before_s
+
+    def elapsed_s(self) -> float:
+        """Return the time since the start, without `starved_s`."""
+        return max(0.0, time.monotonic() - self._began_s - self.starved_s())
+
+
+class Failure(NamedTuple):
+    """A test that has failed or hung."""
+
+    test: Any
+    was_starved: bool
+
+
+def first_failure(
+    function: FunctionType, code: CodeType, costs_s: dict[Any, float]
+) -> Failure | None:
+    """Run tests in a fork where a function has this code, until one fails; None if all pass."""
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:
             function.__code__ = code
-            for test, cost_s in costs_s.items():
-                cpu_s = SPARE_CPU_S + SLOWDOWN_MAX * cost_s
-                signal.setitimer(signal.ITIMER_PROF, cpu_s)
-                signal.setitimer(signal.ITIMER_REAL, cpu_s * WALL_PER_CPU)
+            for test in costs_s:
                 if not passes(test):
                     break
                 os.write(writing, b".")
         finally:
             os._exit(0)
     os.close(writing)
-    os.waitpid(child, 0)
-    with os.fdopen(reading) as passed:
-        return [*costs_s, None][len(passed.read())]
+    try:
+        for test, cost_s in costs_s.items():
+            watch = Stopwatch(child)
+            if not reports_success(reading, watch, SPARE_S + SLOWDOWN_MAX * cost_s):
+                return Failure(test, watch.starved_s() > STARVED_S)
+        return None
+    finally:
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
+        os.close(reading)
+
+
+def reports_success(pipe: int, watch: Stopwatch, limit_s: float) -> bool:
+    """Return whether a fork reports in time that its current test has passed."""
+    while watch.elapsed_s() < limit_s:
+        if select.select([pipe], [], [], POLL_S)[0]:
+            return os.read(pipe, 1) == b"."
+    return False
 
 
 class MutationRun:
     """The plugin that replaces pytest's loop over the tests."""
 
     def __init__(self, paths: list[Path], sample: range) -> None:
-        self._paths, self._sample = paths, sample
+        self._texts = {path: path.read_text() for path in paths}
+        self._sample = sample
         self._cost_s: dict[Any, float] = {}
         self._proven: set[Any] = set()
         self._coverage = coverage.Coverage(
@@ -157,18 +208,20 @@ class MutationRun:
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         """Find which lines each test reaches, and then try all mutants."""
+        if changed := [path for path, text in self._texts.items() if path.read_text() != text]:
+            pytest.exit(f"{changed[0]} has changed while the tests were loaded", returncode=1)
         caches = [each for each in self._objects() if type(each).__name__ == "_lru_cache_wrapper"]
         caches = [each for each in caches if each.__module__.startswith("flockmq")]
         with self._coverage.collect():
             for test in session.items:
                 self._coverage.switch_context(test.nodeid)
-                began_s = time.process_time()
+                watch, cpu_s = Stopwatch(os.getpid()), time.process_time()
                 if not passes(test):
                     pytest.exit(f"{test.nodeid} fails without any mutant", returncode=1)
-                self._cost_s[test] = time.process_time() - began_s
+                self._cost_s[test] = max(watch.elapsed_s(), time.process_time() - cpu_s)
                 for cache in caches:
                     cache.cache_clear()
-        for path in self._paths:
+        for path in self._texts:
             self._mutate(path)
         return True
 
@@ -180,12 +233,19 @@ class MutationRun:
 
     def _killer(self, function: FunctionType, code: CodeType, tests: list[Any]) -> Any:
         """Return the first test that fails with a mutant. It must also pass in a fork without one."""
-        test = first_failure(function, code, {each: self._cost_s[each] for each in tests})
-        if test is not None and test not in self._proven:
-            if first_failure(function, function.__code__, {test: self._cost_s[test]}):
+        while failure := first_failure(function, code, self._costs_s(tests)):
+            alone = self._costs_s([test := failure.test])
+            if failure.was_starved and not first_failure(function, code, alone):
+                tests = tests[tests.index(test) + 1 :]
+                continue
+            if test not in self._proven and first_failure(function, function.__code__, alone):
                 pytest.exit(f"{test.nodeid} fails when repeated without any mutant", returncode=1)
             self._proven.add(test)
-        return test
+            return test
+        return None
+
+    def _costs_s(self, tests: list[Any]) -> dict[Any, float]:
+        return {each: self._cost_s[each] for each in tests}
 
     def _mutate(self, path: Path) -> None:
         functions = {
@@ -195,7 +255,7 @@ class MutationRun:
         }
         reached = self._coverage.get_data().contexts_by_lineno(str(path))
         kills: Counter[Any] = Counter()
-        for mutant in mutants(path):
+        for mutant in mutants(self._texts[path]):
             if zlib.crc32(mutant.change.encode()) % 100 not in self._sample:
                 continue
             names = {*reached.get(mutant.line, ())} or {*reached.get(mutant.line + 1, ())}
