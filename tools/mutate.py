@@ -31,6 +31,7 @@ import coverage
 import libcst as cst
 import pytest
 from _pytest.runner import runtestprotocol  # pytest has no public way to repeat a test
+from _pytest.warnings import catch_warnings_for_item
 from mutmut.mutation.mutators import mutation_operators
 
 if TYPE_CHECKING:
@@ -119,8 +120,9 @@ def codes(code: CodeType) -> Iterator[CodeType]:
 
 
 def passes(test: Any) -> bool:
-    """Run a test with its fixtures."""
-    return not any(report.failed for report in runtestprotocol(test, log=False))
+    """Run a test with its fixtures and its filters of warnings."""
+    with catch_warnings_for_item(test.config, test.ihook, "runtest", test):
+        return not any(report.failed for report in runtestprotocol(test, log=False))
 
 
 def mutated_code(mutant: Mutant, path: Path) -> CodeType:
