@@ -1,13 +1,14 @@
 """amqtt's configuration, its listeners, and who may use them."""
 
 import asyncio
+import logging
 import re
 import socket
 import ssl
 
 import aiomqtt
 import pytest
-from amqtt.plugins.base import BaseAuthPlugin
+from amqtt.plugins.base import BaseAuthPlugin, BasePlugin
 
 from flockmq import ConfigError, Device, load_config
 from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
@@ -16,6 +17,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     client_at,
     configured,
     device_with,
+    node_with,
     port_of,
     problems_of,
     publish,
@@ -28,6 +30,11 @@ from tests.support.waiting import DEADLINE_S, until
 SETTINGS = "flockmq_agent.fleet.network.embedded_amqtt.settings"
 LISTENER = "listeners: {default: {bind: '127.0.0.1:0'}}\n"
 ALIASES = "".join(f"k{n + 1}: &k{n + 1} [{f'*k{n}, ' * 9}]\n" for n in range(12))
+
+
+class Broken(BasePlugin):
+    def __init__(self, context):
+        raise OSError("no database")
 
 
 class Password(BaseAuthPlugin):
@@ -70,6 +77,7 @@ def test_port_is_public_only_where_the_own_port_admits_anybody():
         addresses(amqtt={"port": 1883, "guarded": True}, broker=broker, users={})[0] == "192.0.2.7"
     )
     assert addresses(amqtt={}, broker=broker)[0] == "127.0.0.1"
+    assert addresses(amqtt={"port": 1883}, broker=broker | {"host": "::"})[0] == "0.0.0.0"
 
 
 @pytest.mark.parametrize(
@@ -220,3 +228,32 @@ async def test_taken_port_is_explained_without_a_traceback(tmp_path, caplog):
             async with device_with(tmp_path, text=configured(port=port, a={"bind": "127.0.0.1:0"})):
                 pass
     assert not [each for each in caplog.records if each.name.startswith("amqtt")]
+
+
+@pytest.mark.parametrize(
+    ("content", "says"), [(None, "cannot be read: No such file"), (b"\0\xff\0\0\1", "a.yaml")]
+)
+def test_unreadable_configuration_is_explained(tmp_path, content, says):
+    if content is not None:
+        (tmp_path / "a.yaml").write_bytes(content)
+    with pytest.raises(ConfigError, match=says):
+        addresses(amqtt={"config_file": tmp_path / "a.yaml"})
+
+
+@pytest.mark.virtual_time
+async def test_plugin_that_cannot_start_is_named_by_its_own_reason(tmp_path):
+    with pytest.raises(ConfigError, match=r"a\.yaml: amqtt cannot start: .*no database"):
+        async with device_with(tmp_path, text=configured({f"{__name__}.Broken": {}})):
+            pass
+
+
+@pytest.mark.virtual_time
+async def test_amqtt_logs_its_port_and_leaves_no_log_filter(tmp_path, caplog):
+    caplog.set_level(logging.INFO, "flockmq")
+    filters = list(logging.getLogger("amqtt.broker").filters)
+    async with node_with(tmp_path) as device:
+        await device._amqtt.open()  # a second call does nothing
+    assert caplog.text.count(f"a: amqtt listens on 127.0.0.1:{port_of(device)}") == 1
+    assert "WARNING" not in caplog.text
+    assert logging.getLogger("amqtt.broker").filters == filters
+    assert not list(device._amqtt.problems())

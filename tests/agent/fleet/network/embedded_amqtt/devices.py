@@ -3,11 +3,16 @@
 import asyncio
 import contextlib
 import json
+from types import SimpleNamespace
 
 import yaml
 
-from flockmq import Device
+from flockmq import Device, load_config
+from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
 from flockmq_broker.mqtt import packets
+from flockmq_broker.node.node import Node
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.state_store import Store
 from tests.broker.server.clients.harness import RawClient, connect_packet
 
 ANONYMOUS = "amqtt.plugins.authentication.AnonymousAuthPlugin"
@@ -39,8 +44,31 @@ def device_with(folder, name="a", text=None, amqtt=None, **tables):
     return Device(base | {"amqtt": {"config_file": file, **(amqtt or {})}} | tables)
 
 
+@contextlib.asynccontextmanager
+async def node_with(folder, text=None, amqtt=None):
+    """Run a node and amqtt without an agent, which starts sooner than a device and publishes nothing itself."""
+    (file := folder / "a.yaml").write_text(configured() if text is None else text)
+    config = load_config({"device": "a", "amqtt": {"config_file": file, **(amqtt or {})}})
+    node = Node("a", Store(folder / "a"), port=0, durability=Durability.PROCESS)
+    part = AmqttPart(config, node, None)
+    await part.open()
+    await node.start()
+    try:
+        yield SimpleNamespace(
+            node=node, port=node.port, counters=node.clients.counters, _amqtt=part
+        )
+    finally:
+        await node.stop()
+        await part.close()
+
+
 def port_of(device, listener="default"):
     return device._amqtt.ports[listener]
+
+
+def at_amqtt(device):
+    """Return what `client5` takes for a node."""
+    return SimpleNamespace(broker=SimpleNamespace(port=port_of(device)))
 
 
 def problems_of(device):

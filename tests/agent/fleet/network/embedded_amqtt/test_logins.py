@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 from amqtt.plugins.base import BaseAuthPlugin, BaseTopicPlugin
@@ -11,6 +12,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     client_at,
     configured,
     device_with,
+    node_with,
     port_of,
     problems_of,
     publish,
@@ -138,3 +140,85 @@ async def test_failing_topic_plugin_is_a_problem(tmp_path):
     async with device_with(tmp_path, text=PASSWORDS) as device, client_at(device, "+", **ADMIN):
         await device.publish("fails", b"1", qos=1)
         await until(lambda: "amqtt_plugin" in problems_of(device), "the problem")
+
+
+async def test_failing_topic_plugin_allows_nothing_and_its_reason_is_named(tmp_path):
+    async with (
+        node_with(tmp_path, PASSWORDS) as device,
+        client_at(device, reads=False, **ADMIN) as client,
+    ):
+        assert not list(device._amqtt.problems())
+        assert await client.subscribe("fails") == 0x80
+        (problem,) = device._amqtt.problems()
+        assert (problem.kind, problem.times) == ("amqtt_plugin", 1)
+        assert "no database" in str(problem)
+
+
+async def test_other_user_who_may_not_read_a_session_ends_its_connection(tmp_path):
+    async with (
+        node_with(tmp_path, PASSWORDS) as device,
+        client_at(device, "secret", reads=False, **ADMIN) as admin,
+        client_at(device, **ADMIN | {"username": "guest"}) as guest,
+    ):
+        assert (guest.is_resumed, await admin.closed()) == (0, [])
+
+
+@pytest.mark.parametrize("table", [{}, {"in": []}], ids=["shared sessions", "sessions apart"])
+async def test_clean_login_drops_the_old_session(tmp_path, table):
+    async with node_with(tmp_path, amqtt=table) as device:
+        async with client_at(device, "t", client_id="x", clean=False):
+            pass
+        for clean in True, False:
+            await device.node.publish("t", b"1", qos=1)
+            async with client_at(device, client_id="x", clean=clean) as client:
+                await device.node.publish("t", b"2", qos=1)
+                await asyncio.sleep(0.1)
+            assert (client.is_resumed, client.got) == (0, [])
+
+
+@pytest.mark.interpreted
+async def test_connected_clients_of_amqtt_leave_room_for_absent_ones(tmp_path):
+    async with node_with(tmp_path) as device:
+        router = device.node.clients.router
+        router.limits = replace(router.limits, sessions_max=2)
+        async with client_at(device), client_at(device):
+            for name, kept in ("a", 1), ("b", 2), ("c", 2), ("d", 2):
+                async with client_at(device, client_id=name, clean=False):
+                    pass
+                await asyncio.sleep(0.1)
+                assert sum(not each.clean for each in router.sessions.values()) == kept
+
+
+async def test_refused_password_of_the_device_is_tried_until_it_is_accepted(tmp_path, monkeypatch):
+    async def accept(*_, **__):
+        return True
+
+    (file := tmp_path / "password").write_text("wrong")
+    file.chmod(0o600)
+    async with (
+        node_with(tmp_path, PASSWORDS, {"username": "guest", "password_file": file}) as device,
+        client_at(device, "+", **ADMIN) as admin,
+    ):
+        assert [each.kind for each in device._amqtt.problems()] == ["amqtt_login"]
+        await device.node.publish("t", b"early", qos=1)
+        monkeypatch.setattr(Password, "authenticate", accept)
+        async with asyncio.timeout(11):
+            await device._amqtt.runs()["amqtt"]()
+        for topic in "secret", "t":
+            await device.node.publish(topic, b"late", qos=1)
+        await asyncio.sleep(0.1)
+        assert (admin.got, list(device._amqtt.problems())) == ([("t", b"late", 1, False)], [])
+
+
+async def test_failed_tls_handshake_is_a_refused_login_but_a_closed_socket_is_not(tmp_path):
+    certificate, key = map(str, Authority(tmp_path).issue("amqtt", "127.0.0.1"))
+    text = configured(tls={"ssl": True, "certfile": certificate, "keyfile": key})
+    async with node_with(tmp_path, text) as device:
+        for sent, refusals in (b"", 0), (b"\x16\3\1\0\4\x63\0\0\0", 1):
+            _, writer = await asyncio.open_connection("127.0.0.1", port_of(device, "tls"))
+            writer.write(sent)
+            await asyncio.sleep(0.1)
+            writer.close()
+            await asyncio.sleep(0.1)
+            assert device.counters.logins_refused == refusals
+        assert "TLS fails at amqtt's port" in device.counters.last_login_refused

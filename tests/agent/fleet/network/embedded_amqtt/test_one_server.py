@@ -15,6 +15,7 @@ from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.sessions.session import Session
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
+    at_amqtt,
     client_at,
     configured,
     device_with,
@@ -46,11 +47,6 @@ class Packets(BasePlugin):
         self.seen.append(packet)
 
     on_mqtt_packet_sent = on_mqtt_packet_received
-
-
-def at_amqtt(device):
-    """Return what `client5` takes for a node."""
-    return type("Node", (), {"broker": type("Broker", (), {"port": port_of(device)})})
 
 
 def neighbour(device):

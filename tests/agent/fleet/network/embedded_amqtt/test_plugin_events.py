@@ -10,16 +10,20 @@ from amqtt.broker import RetainedApplicationMessage
 from amqtt.plugins.base import BasePlugin, BaseTopicPlugin
 from amqtt.session import IncomingApplicationMessage, Session
 
-from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt import packets, properties
+from flockmq_broker.server.clients.amqtt_port import plugin_events
 from tests.agent.fleet.network.embedded_amqtt.devices import (
     ANONYMOUS,
+    at_amqtt,
     client_at,
     configured,
     device_with,
+    node_with,
     port_of,
     publish,
 )
 from tests.broker.bridge.certificates import Authority
+from tests.broker.server.clients.client5 import client5, publish5
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
@@ -33,6 +37,7 @@ class Recorder(BasePlugin):
     def __init__(self, context):
         super().__init__(context)
         self.events, self.messages, self.packets, self.retained = [], [], [], []
+        self.objects = []
         Recorder.latest = self
 
     async def on_broker_client_connected(self, client_id, client_session):
@@ -65,6 +70,7 @@ class Recorder(BasePlugin):
             self.retained.append((client_id, retained_message.topic, bytes(retained_message.data)))
 
     async def on_mqtt_packet_received(self, *, packet, session=None):
+        self.objects.append(packet)
         self.packets.append(("in", type(packet).__name__, session and session.client_id))
 
     async def on_mqtt_packet_sent(self, *, packet, session=None):
@@ -302,3 +308,100 @@ async def test_external_listener_serves_the_streams_of_a_plugin(tmp_path):
             assert Recorder.latest.session.remote_address == "127.0.0.1"
         await until(lambda: Recorder.latest.events[-1][0] == "disconnected", "the end")
         await asyncio.sleep(3)
+
+
+@pytest.mark.parametrize(
+    ("login", "flags", "fields"),
+    [
+        ({"clean": False}, 0, (None, None, None, None)),
+        ({"username": "anna"}, 0b1000_0010, ("anna", None, None, None)),
+        (
+            {"username": "anna", "password": b"secret", "will": ("w", b"gone", 2, True)},
+            0b1111_0110,
+            ("anna", "secret", "w", b"gone"),
+        ),
+    ],
+)
+async def test_connect_packet_has_the_clients_flags_and_fields(tmp_path, login, flags, fields):
+    async with (
+        node_with(tmp_path, recording()) as device,
+        client_at(device, client_id="c", keep_alive_s=30, **login),
+    ):
+        await asyncio.sleep(0.1)
+    packet = Recorder.latest.objects[0]
+    assert (packet.client_id, packet.keep_alive, packet.variable_header.flags) == ("c", 30, flags)
+    assert (packet.username, packet.password, packet.will_topic, packet.will_message) == fields
+
+
+async def test_packets_of_mqtt_5_keep_their_ids_and_payloads_at_each_qos(tmp_path):
+    values = [(properties.CONTENT_TYPE, "text")]
+    async with node_with(tmp_path, recording()) as device, client5(at_amqtt(device)) as client:
+        for qos in 0, 1, 2:
+            client.send(publish5("t", b"payload", qos, packet_id=7 + qos, values=values))
+        client.send(b"\x62\4\0\x09\0\0", b"\xe0\2\0\0")  # PUBREL and DISCONNECT, with reasons
+        await asyncio.sleep(0.1)
+    _, *messages, release, disconnect = Recorder.latest.objects
+    assert [(each.packet_id, each.data) for each in messages] == [
+        (packet_id, b"payload") for packet_id in (None, 8, 9)
+    ]
+    assert (release.to_bytes(), disconnect.to_bytes()) == (b"\x62\2\0\x09", b"\xe0\0")
+
+
+async def test_session_counts_its_unfinished_messages(tmp_path):
+    async with (
+        node_with(tmp_path, recording()) as device,
+        client_at(device, "t", reads=False) as client,
+    ):
+        client.send(publish("t", b"1", 1), publish("t", b"2", 2, packet_id=2))
+        await asyncio.sleep(0.1)
+        session = Recorder.latest.session
+        assert (session.inflight_in_count, session.inflight_out_count) == (1, 2)
+
+
+async def test_only_a_message_that_is_queued_for_an_absent_client_is_announced(tmp_path):
+    async with node_with(tmp_path, recording(), {"in": [{"filter": "open"}]}) as device:
+        for name, qos in ("keen", 1), ("modest", 0):
+            async with client_at(device, "+", qos, client_id=name, clean=False):
+                pass
+        async with client_at(device, "+") as present:
+            await asyncio.sleep(0.1)
+            for topic in "open", "shut":
+                present.send(publish(topic, b"0"), publish(topic, b"1", 1))
+                await asyncio.sleep(0.1)
+    assert Recorder.latest.retained == [("keen", "open", b"1"), ("keen", "shut", b"1")]
+
+
+async def test_table_of_subscriptions_keeps_those_of_other_clients(tmp_path):
+    async with node_with(tmp_path, recording()) as device, client_at(device, "t", 1, **WORKER):
+        async with client_at(device, "t", 0, reads=False, client_id="other") as other:
+            await other.subscribe("t", 2)
+            await asyncio.sleep(0.1)
+            table = Recorder.latest.context.subscriptions
+            assert [(each.client_id, qos) for each, qos in table["t"]] == [
+                ("worker", 1),
+                ("other", 2),
+            ]
+        await asyncio.sleep(0.1)
+        assert [each.client_id for each, _ in table["t"]] == ["worker"]
+
+
+@pytest.mark.interpreted
+async def test_plugins_that_are_behind_slow_clients_down_and_miss_no_reliable_message(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(plugin_events, "_BEHIND_BYTES", 2_000)
+    monkeypatch.setattr(plugin_events.PluginEvents.catch_up, "__defaults__", (1_000,))
+    numbers = [b"%d" % n for n in range(12)]
+    async with node_with(tmp_path, recording()) as device, client_at(device, "+") as client:
+        await asyncio.sleep(0.1)
+        for payload in numbers:
+            device.node.publish_nowait("fleet", payload, qos=1)
+        device.node.publish_nowait("fleet", b"unreliable")
+        client.send(*(publish("own", each) for each in numbers))
+        await asyncio.sleep(0.001)
+        assert (len(client.payloads("fleet")), client.payloads("own")) == (13, [])
+        await asyncio.sleep(1)
+        assert client.payloads("own") == numbers
+    seen = [each[2:] for each in Recorder.latest.messages if each[0] == "received"]
+    for topic in "fleet", "own":
+        assert [payload for each, payload in seen if each == topic] == numbers
