@@ -1,11 +1,13 @@
 """The hybrid logical clock."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.clock import (
     LARGE_MARK,
     LOGICAL_BITS,
+    ClockOffset,
     HybridClock,
     is_will,
     wall_ms_of,
@@ -180,3 +182,12 @@ def test_will_is_newer_than_the_value_that_it_replaces_and_older_than_the_next_m
             assert is_will(stamp)
             assert will_stamp(stamp, number) < CLOCK_MAX
     assert not is_will(LARGE_MARK)
+
+
+@pytest.mark.parametrize(("off_ms", "may_lag"), [(0, True), (24 * 3_600_000, False)])
+def test_clock_may_lag_after_a_reboot_if_it_has_not_run_while_the_machine_was_off(off_ms, may_lag):
+    last_ms, uptime_ms = 1_800_000_000_000, 20_000
+    clock = HybridClock(last_ms << LOGICAL_BITS, ClockOffset(last_ms - 3_600_000, 0))
+    clock.set_wall_clock(last_ms + off_ms + uptime_ms, uptime_ms * MS, synchronised=False)
+    clock.resume(uptime_ms * MS, rebooted=True)
+    assert clock.may_lag == may_lag

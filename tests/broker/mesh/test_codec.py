@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flockmq_broker.mesh import limits
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import control, frame
@@ -24,7 +25,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.control import Digest, Hello, decode_control, encode_control
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
-from flockmq_broker.mesh.wire.parts import PartAssembler, split_record
+from flockmq_broker.mesh.wire.parts import PARTS_MAX, PartAssembler, split_record
 from tests.broker.mesh.hostile_neighbour import HostileNeighbour
 from tests.broker.mesh.strategies import headers, ids
 
@@ -273,3 +274,53 @@ def test_remaining_lifetime_that_contradicts_the_bundle_is_rejected():
     for remaining_ms, sent in ((5, body), (0, b""), (NO_EXPIRY, body[:-1])):
         with pytest.raises(InvalidFrameError):
             frame.decode_bundle(frame.encode_bundle(encoded, sent, remaining_ms, 0)[5:])
+
+
+@pytest.mark.parametrize(
+    ("record_of", "row", "most"),
+    [
+        (lambda rows: Digest(True, True, False, 0, 0, 0, rows), ("a", 1, 1, 1, 0, 0), limits.DIGEST_ENTRIES_MAX),
+        (control.BundleRequest, ("a", 1, 1, 1, 1, 2), limits.REQUEST_RANGES_MAX),
+        (control.IHave, ("a", 1, 1, 1, 1), limits.IHAVE_ENTRIES_MAX),
+        (lambda rows: control.GraftPrune(rows[:1], rows[1:]), "a", limits.GRAFT_PRUNE_ORIGINS_MAX),
+        (control.CertificateRequest, 1, limits.CERTIFICATES_PER_RECORD_MAX),
+        (control.Certificates, (1, b""), limits.CERTIFICATES_PER_RECORD_MAX),
+        (control.Proofs, ("t", b"", b""), limits.RANGES_MAX),
+        (lambda rows: control.Ranges(0, rows, [(0, 0, [])]), (0, 0, b""), limits.RANGES_MAX - 1),
+        (lambda rows: control.Ranges(0, [], [(0, 0, []), (0, 0, rows)]), (1, 0, 1, "a"), limits.RANGE_LIST_MAX),
+        (lambda rows: control.EntryRequest(0, rows, []), 1, limits.RANGES_MAX),
+        (lambda rows: control.EntryRequest(0, [], rows), 1, limits.RANGES_MAX),
+    ],
+)  # fmt: skip
+def test_control_record_is_accepted_up_to_its_limit_of_entries(record_of, row, most):
+    def decoded(count):
+        return decode_control(*frame.decode_record(encode_control(record_of([row] * count))))
+
+    assert decoded(most) == record_of([row] * most)
+    with pytest.raises(InvalidFrameError, match="too many"):
+        decoded(most + 1)
+
+
+@pytest.mark.parametrize(
+    ("index", "total", "content", "reason"),
+    [
+        (0, 0, b"x", "index or total"),
+        (2, 2, b"x", "index or total"),
+        (0, PARTS_MAX + 1, b"x", "index or total"),
+        (0, 2, b"", "size"),
+        (0, 1, frame.encode_record(frame.PART, b"x"), "nested"),
+        (0, 1, frame.encode_record(frame.BUNDLE, b"x") + b"more", "wrong length"),
+    ],
+)
+def test_invalid_part_is_rejected(index, total, content, reason):
+    with pytest.raises(InvalidFrameError, match=reason):
+        PartAssembler().add(struct.pack(">IHH", 1, index, total) + content)
+
+
+def test_only_an_intact_frame_with_one_such_record_is_a_link_message():
+    direct = frame.encode_link_message(frame.DIRECT, b"x")
+    assert frame.decode_link_message(direct) == (frame.DIRECT, b"x")
+    assert frame.decode_link_message(frame.encode_padding(3)) == (frame.PADDING, bytes(3))
+    two = frame.encode_frame([frame.encode_record(frame.DIRECT, b"x")] * 2)
+    for other in direct[:-1], two, frame.encode_frame([frame.encode_credit(1)]), b"":
+        assert frame.decode_link_message(other) is None

@@ -98,3 +98,9 @@ def test_body_that_does_not_decompress_makes_the_bundle_invalid():
         decode_body(
             Header("a", 5, 1, 1, 1, 9, 0, 20, compressed=True), with_length(64, b"\xf0" * 16)
         )
+
+
+@pytest.mark.parametrize(("random_bytes", "is_compressed"), [(700, True), (800, False)])
+def test_body_is_compressed_only_if_that_saves_a_quarter(random_bytes, is_compressed):
+    body = Random(1).randbytes(random_bytes).ljust(1_000)
+    assert (compress(body) is not None) == is_compressed

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
+from flockmq_broker.mesh.datagrams.receiver import SILENT_MS
 from flockmq_broker.mesh.datagrams.sender import CHANNELS_MAX, WISH_MS, DatagramSender
 from flockmq_broker.mesh.interest.wishes import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Wishes
 from flockmq_broker.mesh.limits import MS
@@ -310,3 +311,18 @@ def test_values_replace_most_wishes_and_their_answers():
     scan(network, 30, lifetime_ms=2_500)
     senders = [name for name, _ in network.datagrams]
     assert (senders.count("a"), senders.count("c")) == (30, 2)
+
+
+def test_origin_is_heard_until_it_falls_silent_or_its_channel_is_removed():
+    network = row(is_cut=True)
+    receiver = mesh(network).datagram_receiver
+    scan(network, 2)
+    assert (receiver.hears("a", network.now_ns), receiver.hears("b", network.now_ns)) == (
+        True,
+        False,
+    )
+    assert not receiver.hears("a", network.now_ns + SILENT_MS * MS)
+    receiver.remove("a")
+    scan(network, 2)
+    assert not receiver.hears("a", network.now_ns)
+    assert (len(network.payloads("c")), receiver.refused) == (2, 0)

@@ -2,6 +2,8 @@
 
 from copy import deepcopy
 
+import pytest
+
 from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_MESSAGES_MAX
 from sim.network import Network
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
@@ -157,3 +159,25 @@ def test_newcomer_does_not_claim_bundles_evicted_before_it_had_joined():
     network.run(20_000)
     assert mesh._state.kept[stream].position > gone
     assert mesh._state.vector.entry(stream)[1] >= gone
+
+
+@pytest.mark.parametrize("part", ["head", "body"])
+def test_damaged_bundle_on_the_disk_is_counted_and_the_others_return(part):
+    network = Network("a", [])
+    publish_all(network, "a", numbered(3))
+    network.kill("a")
+    stored = network.devices["a"].disk._content.own
+    key = sorted(stored)[1]
+    stored[key] = stored[key]._replace(**{part: b"\xc1"})
+    network.boot("a")
+    assert network.payloads("a", rebuild=True) == [b"0", b"2"]
+    assert network.devices["a"].running.statistics().counters["store_damaged"] == 1
+
+
+def test_restart_delivers_the_stored_retained_values_as_history():
+    network = Network("a", [])
+    for topic, payload in ("kept", b"1"), ("deleted", b"2"), ("deleted", b""):
+        network.publish("a", topic, payload, retained=True)
+    network.kill("a")
+    network.boot("a")
+    assert network.payloads("a", rebuild=True) == [b"1"]

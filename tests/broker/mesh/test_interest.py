@@ -147,3 +147,34 @@ def test_promises_hold_under_faults(seeds):
 def test_planted_bug_is_found(name):
     with planted(PLANTS[name]):
         assert any(any(InterestRun(seed).violations()) for seed in range(40))
+
+
+def test_value_counts_as_a_sample_only_while_its_topic_is_muted_and_still_published():
+    network = muted()
+    muting, now_ns = mesh(network, "b").muting, network.now_ns
+    assert muting.has_only_sample("t", now_ns)
+    assert not muting.has_only_sample("other", now_ns)
+    assert not muting.has_only_sample("t", now_ns + 2_500 * MS)
+    wish(network, "b")
+    assert muting.has_only_sample("t", network.now_ns), "the origin may not know of the wish yet"
+    scan(network, 45, "b")
+    assert not muting.has_only_sample("t", network.now_ns)
+
+
+def test_new_link_gets_the_mutes_at_once_and_other_topics_stay_whole():
+    network = muted()
+    network.disconnect(("a", "b"))
+    network.connect(("a", "b"))
+    network.run(100)
+    assert scan(network, 8, "b") <= 1
+    mesh(network, "a").sample("other", 2_000)
+    for _ in range(5):
+        network.publish("a", "other", b"whole", lifetime_ms=2_500)
+        network.run(100)
+    assert network.payloads("b").count(b"whole") == 5
+
+
+def test_mutes_outlast_the_time_for_which_one_list_holds():
+    network = muted()
+    network.run(HOLD_MS)
+    assert scan(network, 10, "b") == 1

@@ -135,3 +135,15 @@ def test_fresh_messages_that_a_relay_receives_in_one_turn_all_arrive():
     network.turn("b")
     network.run(100)
     assert network.payloads("c") == [b"pressed", b"released"]
+
+
+def test_device_has_neighbours_while_any_link_is_established():
+    network = Network("ab", [("a", "b")])
+    mesh = network.devices["a"].running
+    assert not mesh.has_neighbours
+    network.run(100)
+    mesh.link_up("before-its-hello", network.now_ns)
+    mesh.disable_window("unknown")
+    assert mesh.has_neighbours
+    mesh.link_down("b", network.now_ns)
+    assert not mesh.has_neighbours

@@ -72,3 +72,12 @@ def test_emptied_tree_equals_a_new_one(rows):
     assert tree.total == 0
     assert tree.listed((0, 0)) == []
     assert tree._root.children is None
+
+
+def test_range_is_listed_again_after_rewrites_and_removals_have_left_few_keys():
+    crowd = [(key << 50, 1) for key in range(RANGE_LIST_MAX + 2)]
+    for removed, count in (1, None), (2, RANGE_LIST_MAX):
+        tree, plain = build([*crowd, *crowd, *((key, None) for key, _ in crowd[:removed])])
+        listed = tree.listed((0, 0))
+        assert (listed and len(listed), tree.total) == (count, len(plain))
+        assert all(map(tree.find, plain))

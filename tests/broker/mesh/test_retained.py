@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire.hashes import text_hash
+from sim.network import Network
 
 versions = st.tuples(st.integers(0, 2), st.integers(1, 5), st.sampled_from("ab"))
 
@@ -121,3 +122,43 @@ def test_map_over_its_limit_evicts_oldest_tombstones_then_oldest_values(rows):
                     min(expected, key=lambda t: (bool(expected[t].payload), expected[t].version))
                 ]
             assert dict(held.items()) == expected
+
+
+@pytest.mark.parametrize("writer", ["a", "b"])
+@pytest.mark.parametrize("number", [1, 2, 2**62 + 12_345])
+def test_value_exceeds_a_will_that_its_writer_has_not_seen(writer, number):
+    """The value of a, whose clock is ahead, is replaced by a will at c, and then by b, which is cut off from c."""
+    network = Network("abc", [("a", "b"), ("b", "c")], clocks={"a": (20_000, False)})
+    network.run(3_500)
+    network.publish("a", "status", b"online", qos=1, retained=True)
+    network.run(100)
+    network.partition([("b", "c")])
+    network.publish("c", "status", b"offline", qos=1, retained=True, will=number)
+    if writer == "a":  # its own value is not the last one that it knows
+        network.publish("b", "status", b"offline", qos=1, retained=True, will=number + 1)
+        network.run(20)
+    network.publish(writer, "status", b"back", qos=1, retained=True)
+    network.heal()
+    network.run(5_000)
+    assert [network.retained(name) for name in "abc"] == [{"status": b"back"}] * 3
+
+
+def test_values_by_prefix_follow_additions_and_drops():
+    held = merged([(topic, (0, 1, "a")) for topic in ("a/1", "a/2", "b/1")])
+    assert {topic for topic, _ in held.beginning_with("a/")} == {"a/1", "a/2"}
+    held.drop("a/1")
+    held.merge("a/3", entry((0, 1, "a")))
+    assert {topic for topic, _ in held.beginning_with("a/")} == {"a/2", "a/3"}
+    assert {topic for topic, _ in held.beginning_with("")} == {"a/2", "a/3", "b/1"}
+
+
+@pytest.mark.parametrize("retained", [True, False])
+def test_will_that_both_sides_of_a_split_publish_is_delivered_once(retained):
+    network = Network("ab", [("a", "b")])
+    network.run(3_500)
+    network.partition([("a", "b")])
+    for name in "ab":
+        network.publish(name, "status", b"offline", qos=1, retained=retained, will=7)
+    network.heal()
+    network.run(3_000)
+    assert network.payloads("a") == network.payloads("b") == [b"offline"]

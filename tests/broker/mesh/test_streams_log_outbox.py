@@ -8,6 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.limits import (
+    CONGESTED_BUNDLES,
+    CONGESTED_BYTES,
     DUPLICATE_WINDOW,
     HOUSEKEEPING_MS,
     MS,
@@ -19,6 +21,7 @@ from flockmq_broker.mesh.spread import log as log_module
 from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
 from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, ReliableStream
 from flockmq_broker.mesh.wire.bundle import Header, encode_header, lane_of
+from flockmq_broker.mesh.wire.skip import Skip
 
 KEPT, FRESH = lane_of(2, kept=True), lane_of(3, kept=False)
 
@@ -282,3 +285,101 @@ def test_full_outbox_drops_the_oldest_of_the_least_urgent():
         outbox_module.OUTBOX_BUNDLES_MAX = limit
     assert outbox.dropped == 1
     assert pop_all(outbox) == [urgent, *bulk[1:]]
+
+
+def test_publishers_wait_for_reliable_bundles_but_not_for_droppable_or_lagging_ones():
+    outbox = Outbox()
+    reliable = [stored(1, sequence, size=10_000) for sequence in (1, 2, 3)]
+    outbox.add(reliable[0])
+    assert outbox.backlog_bytes == 0
+    for each in *reliable[1:], stored(1, 1, lane=FRESH, size=5_000):
+        outbox.add(each)
+    outbox.set_behind(is_behind=True)
+    assert outbox.backlog_bytes == sum(each.weight_bytes for each in reliable)
+    outbox.let_streams_lag()
+    outbox.add(stored(1, 4))
+    assert (outbox.backlog_bytes, outbox.count) == (0, 5)
+    for traffic_class in outbox.classes():
+        while outbox.pop(traffic_class, 0):
+            pass
+    outbox.add(reliable[0])
+    assert outbox.backlog_bytes == reliable[0].weight_bytes, "the stream has caught up"
+
+
+@pytest.mark.parametrize(("count", "size"), [(2, CONGESTED_BYTES // 2), (CONGESTED_BUNDLES, 1)])
+def test_outbox_is_flooded_by_the_size_or_number_of_droppable_bundles(count, size):
+    outbox, bundle = Outbox(), stored(1, 1, lane=FRESH, size=size)
+    outbox.set_behind(is_behind=True)
+    for _ in range(count - 1):
+        outbox.add(bundle)
+    assert not outbox.is_flooded()
+    outbox.add(bundle)
+    assert outbox.is_flooded()
+    outbox.clear()
+    assert (outbox.is_flooded(), outbox.count, outbox.classes()) == (False, 0, [])
+
+
+def log_of(count, **options):
+    log, rows = BundleLog(), [stored(1, each, **options) for each in range(1, count + 1)]
+    for each in rows:
+        log.add(each)
+    return log, rows[0].stream, rows
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("keeps_obsolete", [False, True])
+@pytest.mark.parametrize(("limit", "value"), [("LOG_BUNDLES_MAX", 3), ("LOG_BYTES_MAX", 3_500)])
+def test_log_evicts_at_either_of_its_limits(monkeypatch, keeps_obsolete, limit, value):
+    monkeypatch.setattr(log_module, limit, value)
+    log, stream, _ = log_of(1, size=1_000)
+    log.expects_earlier_release = keeps_obsolete
+    for sequence in 2, 2, 3, 4, 5:
+        log.add(stored(1, sequence, size=1_000))
+    assert log.positions(stream, (0, 0), (2, 0)) == [(1, 3), (1, 4), (1, 5)]
+    assert (log.low_water_marks[stream], log.evicted, len(log)) == ((1, 2), 2, 3)
+
+
+@pytest.mark.interpreted
+def test_stream_is_trimmed_to_its_quota_but_not_beyond_a_position(monkeypatch):
+    monkeypatch.setattr(log_module, "LOG_STREAM_BYTES_MAX", 2_500)
+    log, stream, rows = log_of(5, size=1_000)
+    log.add(stored(1, 1, lane=lane_of(1, kept=True), size=2_000))
+    for upto, first in (1, 2), (5, 4):
+        log.trim(stream, (1, upto))
+        assert log.positions(stream, (0, 0), (2, 0))[0] == (1, first)
+    rows[4].head += bytes(200)
+    size_bytes = log.size_bytes
+    for is_over in False, True:
+        log.replace_header(rows[4])
+        assert log.is_over_quota(stream) == is_over
+        rows[4].head += bytes(400)
+    assert log.size_bytes == size_bytes + 600
+    assert len(log.encoded(stream, (1, 4), (1, 5))[0][0]) == len(rows[3].head) + 600
+
+
+@pytest.mark.interpreted
+def test_skips_are_stored_once_they_have_replaced_enough_bytes_and_count_their_messages(
+    monkeypatch,
+):
+    monkeypatch.setattr(log_module, "OBSOLETE_BYTES_MAX", 2_500)
+    log, stream, rows = log_of(6, size=1_000)
+    for sequence, is_due in (2, False), (4, False), (3, True):
+        log.add_skip(stream, (1, sequence), Skip(rows[sequence - 1].head, 1, 10))
+        assert log.has_skips_to_store == is_due
+    assert [(each.bundles, each.messages) for _, each in log.take_skips()] == [(3, 30)]
+    assert not log.has_skips_to_store
+    assert log.positions(stream, (1, 0), (1, 2)) == [(1, 1), (1, 4)]
+    counts = [
+        log.count_messages(stream, (1, after), (1, upto))
+        for after, upto in ((1, 6), (2, 6), (1, 3))
+    ]
+    assert (counts, log.last_skipped[stream], len(log)) == ([32, None, None], (1, 4), 3)
+
+
+def test_forgotten_origin_leaves_nothing_in_the_log():
+    log, stream, rows = log_of(3)
+    log.add_skip(stream, (1, 2), Skip(rows[1].head, 1, 1))
+    log.low_water_marks |= {stream: (1, 0), ("other", KEPT): (1, 7)}
+    log.forget({"o"})
+    assert (len(log), log.size_bytes, log.take_skips(), log.last_skipped) == (0, 0, [], {})
+    assert log.low_water_marks == {("other", KEPT): (1, 7)}

@@ -1,10 +1,12 @@
 """Missing and lost messages are counted one by one, however they were bundled."""
 
 from random import Random
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from flockmq_broker.mesh.events import Loss, RestoredState, StoredTally
+from flockmq_broker.mesh.events import Loss, RestoredState, Shortfall, StoredTally
 from flockmq_broker.mesh.limits import GAP_TIMEOUT_AWAY_MS, HOLE_MS, MS, TALLY_PAUSE_MAX_MS
 from flockmq_broker.mesh.repair.holes import Holes
 from flockmq_broker.mesh.repair.tallies import Tallies, Total
@@ -12,7 +14,9 @@ from flockmq_broker.mesh.repair.tally_exchange import TallyExchange
 from flockmq_broker.mesh.spread.log import BundleLog
 from flockmq_broker.mesh.spread.streams import ReliableStream
 from flockmq_broker.mesh.wire.bundle import Header
+from flockmq_broker.mesh.wire.control import Totals
 from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC
+from flockmq_broker.mesh.wire.skip import UNCOUNTED
 from sim.faults.fault_mix import FaultMix
 from sim.faults.tight import tightened
 from sim.network import Network
@@ -221,12 +225,23 @@ class Skipped:
         restored = RestoredState(passed={STREAM: (1, 2)}, tallies={STREAM: tally})
         self.holes, kept = Holes(restored, 0), {STREAM: ReliableStream((1, 9))}
         self.tallies = Tallies(kept, BundleLog(), self.holes, restored)
+        self.exchange = TallyExchange(self.tallies, kept, BundleLog(), {})
         self.tallies.on_skipped(STREAM, (1, 2), (1, 9))
         self.holes.open(STREAM, (1, 2), (1, 9), 0)
 
     def fill(self, sequence, messages):
         self.holes.fill(Header(*STREAM, 1, sequence, messages, 1, 0, 1), (1, sequence))
         self.tallies.on_filled(STREAM, (1, sequence), messages)
+
+    def hear(self, since, upto, messages):
+        """Receive a neighbour's total."""
+        totals = Totals([(*STREAM, *since, *upto, messages)])
+        self.exchange.on_totals(SimpleNamespace(work_budget=Mock()), totals, 0)
+
+    def skip(self, after, upto):
+        self.exchange._kept[STREAM].position = upto
+        self.tallies.on_skipped(STREAM, after, upto)
+        self.holes.open(STREAM, after, upto, 0)
 
     def give_up(self):
         return [self.tallies.give_up(*hole) for hole in self.holes.give_up(HOLE_MS * MS)]
@@ -268,3 +283,69 @@ def test_tally_is_discarded_if_an_earlier_release_has_moved_the_position():
     stream = Skipped(stored_position=(1, 1))
     stream.tallies.adopt(STREAM, Total((1, 0), (1, 9), 107))
     assert stream.tallies.missing() == {"a": (7, False)}
+
+
+@pytest.mark.interpreted
+def test_total_that_is_ahead_waits_until_the_stream_has_caught_up():
+    stream = Skipped()
+    stream.hear((1, 0), (1, 12), 57)
+    stream.exchange.on_timer(0)
+    assert stream.tallies.missing() == {"a": (7, False)}
+    stream.skip((1, 9), (1, 12))
+    stream.exchange.on_timer(0)
+    assert stream.tallies.missing() == {"a": (50, True)}
+
+
+@pytest.mark.parametrize(("has_better", "total"), [(True, 107), (False, 40)])
+@pytest.mark.interpreted
+def test_total_of_another_count_is_adopted_only_if_no_comparable_one_comes(has_better, total):
+    stream = Skipped()
+    stream.hear((1, 1), (1, 9), 40)
+    if has_better:
+        stream.hear((1, 0), (1, 9), 107)
+    stream.hear((1, 2), (1, 9), 30)
+    stream.exchange.on_timer(0)
+    assert stream.tallies.total(STREAM).messages == total
+    assert stream.tallies.missing() == {"a": (100, True) if has_better else (7, False)}
+    assert not stream.exchange.deferred
+
+
+@pytest.mark.parametrize(
+    ("after", "counts"), [(9, [0, 130]), (11, [100, 30])], ids=["touching", "apart"]
+)
+@pytest.mark.interpreted
+def test_gaps_that_touch_share_one_count(after, counts):
+    stream = Skipped()
+    stream.hear((1, 0), (1, 9), 107)
+    stream.holes.open(STREAM, (1, after + 1), (1, 15), 0)
+    stream.tallies.add_shortfall(STREAM, Shortfall((1, after), (1, 15), 30, True))
+    assert stream.tallies.missing() == {"a": (130, True)}
+    assert [each.messages for each in stream.give_up()] == counts
+
+
+@pytest.mark.parametrize("counted_first", [True, False])
+@pytest.mark.parametrize(("filled", "missing"), [((1, 2), (100, True)), ((3, 4), (7, False))])
+@pytest.mark.interpreted
+def test_count_is_a_lower_bound_once_an_unknown_number_of_messages_has_filled_a_part(
+    counted_first, filled, missing
+):
+    stream = Skipped()
+    steps = [
+        lambda: stream.tallies.on_filled_uncounted(STREAM, *((1, each) for each in filled)),
+        lambda: stream.hear((1, 0), (1, 9), 107),
+    ]
+    for step in reversed(steps) if counted_first else steps:
+        step()
+    assert stream.tallies.missing() == {"a": missing}
+
+
+@pytest.mark.parametrize(
+    ("messages", "total"), [(5, Total((1, 0), (1, 12), 112)), (UNCOUNTED, None)]
+)
+@pytest.mark.interpreted
+def test_skip_adds_its_messages_to_the_total_or_calls_for_a_new_one(messages, total):
+    stream = Skipped()
+    stream.hear((1, 0), (1, 9), 107)
+    stream.exchange.on_timer(0)
+    stream.tallies.on_obsolete(STREAM, (1, 12), messages)
+    assert (stream.tallies.total(STREAM), stream.tallies.needs_totals) == (total, total is None)
