@@ -1,6 +1,8 @@
 """Missing and lost messages are reported with their number, and with the subscribers that they may have been for."""
 
 import asyncio
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -9,6 +11,7 @@ from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.mesh.events import Gap, Loss
+from flockmq_broker.mesh.repair.tallies import MessageCount
 from flockmq_broker.mesh.wire.bundle import lane_of
 from flockmq_broker.node.lanes import may_travel_on
 from flockmq_broker.node.missed_messages import NAMES_MAX, GapSubscribers
@@ -171,3 +174,57 @@ def test_lanes_of_a_filter(topic_filter, priorities):
         each.name for each in Priority if may_travel_on(topic_filter, lane_of(each, kept=True))
     ]
     assert found == priorities.split()
+
+
+class Device:
+    """Stands for the mesh and the router of a device with some holes in a stream of c, and some clients."""
+
+    def __init__(self, values, holes, *names):
+        self.values, self.open = values, [((1, after), (1, upto)) for after, upto in holes]
+        self.sessions = {
+            name: SimpleNamespace(client_id=name, subscriptions={"t": 1}, tracker=None)
+            for name in names
+        }
+        self.log, self.ingress = SimpleNamespace(entries=self, readers={}), Mock()
+        self.gaps = GapSubscribers(self, self, self.stored())
+        self.gaps.start()
+
+    def set_value(self, name, value):
+        self.values[name] = value
+
+    def stored(self):
+        return {name: value for name, value in self.values.items() if value is not None}
+
+    def holes(self):
+        return {("c", 5): self.open}
+
+    def has_hole(self, _, after, upto):
+        return (after, upto) in self.open
+
+    def named(self):
+        missing = self.gaps.missing({"c": MessageCount(3), "d": MessageCount(1)})
+        assert missing["d"] == MissedMessages(1, True)
+        return [each.removeprefix("client ") for each in missing["c"].subscribers]
+
+
+@pytest.mark.interpreted
+def test_lists_survive_a_restart_while_their_gaps_are_open_and_lost_ones_are_made_anew():
+    values = {"other": b"\xc1", "gap damaged": b"\xc1"}
+    assert Device(values, [(1, 3)], "early").named() == ["early"]
+    assert Device(values, [(1, 3)], "late").named() == ["early"]
+    device = Device(values, [(1, 3), (3, 5)], "late")
+    assert device.named() == ["early", "late"]
+    del device.open[0]
+    assert device.named() == ["late"]
+    assert list(Device(values, []).stored()) == ["other"]
+
+
+@pytest.mark.interpreted
+def test_client_is_taken_off_the_list_for_good_once_its_session_has_the_messages():
+    device = Device({}, [(1, 3)], "roamer", "panel")
+    device.sessions["roamer"].tracker = Mock(
+        has_imported=lambda gap: gap == (("c", 5), (1, 1), (1, 3))
+    )
+    for each in 2 * [*device.sessions.values()]:
+        device.gaps.on_merged(each)
+    assert Device(device.values, [(1, 3)]).named() == ["panel"]

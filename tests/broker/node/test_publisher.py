@@ -1,12 +1,13 @@
 """A device's own messages reach its MQTT sessions once and in order, whichever way each of them takes."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_broker.mesh.events import DeliveryEvent
+from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.publisher import Publisher
@@ -146,3 +147,85 @@ async def test_deleted_values_are_not_counted_as_retained():
         for payload in ("on", ""):
             await node.publish("deleted", payload, retain=True)
         assert node._node.retained_count() == count
+
+
+@pytest.mark.interpreted
+def test_invalid_qos_is_refused():
+    with pytest.raises(ValueError, match="QoS is 0, 1 or 2"):
+        publisher()[1].publish("t", b"1", 3, retained=False)
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+async def test_command_reaches_the_own_clients_although_the_mesh_is_full(tmp_path, monkeypatch):
+    def refuse(*_, **__):
+        raise MeshFullError
+
+    node = await start("a", tmp_path)
+    async with session(node, clean=True, present=False) as drive:
+        await drive.subscribe("speed")
+        with monkeypatch.context() as patch:
+            patch.setattr(node._mesh, "publish", refuse)
+            node.publish_leased("speed", b"go", 100, b"stop")
+            await asyncio.sleep(0.2)
+        assert [each[2] for each in await drive.messages()] == [b"go", b"stop"]
+    await node.stop()
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("is_sample", "has_next", "answers"), [(True, True, [True]), (True, False, [False]), (False, False, [])]
+)  # fmt: skip
+async def test_new_subscriber_of_a_sample_waits_for_the_next_value(is_sample, has_next, answers):
+    (_, local), clocks, got = publisher(), {"t": 5}, []
+    local.current_clock = lambda topic: clocks.get(topic, 0)
+    local.retained_entry = lambda _: None
+    local._mesh.muting.has_only_sample = lambda *_: is_sample
+    assert not local.defer_initial("other", got.append)
+    assert local.defer_initial("t", got.append) == is_sample
+    await asyncio.sleep(0.4)
+    assert got == []
+    clocks["t"] += has_next
+    await asyncio.sleep(0.2)
+    assert got == answers
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("topic", "qos", "stamp_users", "is_routed"),
+    [
+        ("t", 1, 0, True),
+        ("t", 0, 1, True),
+        ("t", 1, 1, False),
+        ("t", 2, 0, False),
+        ("flock/v1/s/reply/b/a/x", 0, 0, False),
+    ],
+)
+def test_only_a_message_that_needs_neither_commit_nor_stamp_nor_route_is_delivered_at_once(
+    topic, qos, stamp_users, is_routed
+):
+    sessions, local = publisher()
+    sessions.router.stamp_users = stamp_users
+    local.publish(topic, b"1", qos, retained=False)
+    assert (bool(sessions.routed), local.has_published) == (is_routed, True)
+
+
+@pytest.mark.interpreted
+def test_message_behind_an_unfinished_one_is_not_delivered_a_second_time():
+    sessions, local = publisher()
+    clock = local.publish("t", b"1", 1, retained=False)
+    local.on_turn_end(unfinished=True)
+    local.deliver(DeliveryEvent("a", 1, [message(clock, 1)], rebuild=False))
+    assert len(sessions.routed) == 1
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("waited_s", "is_old"), [(0, False), (5, True)])
+async def test_report_that_has_waited_for_its_device_is_as_old_as_that(waited_s, is_old):
+    (_, local), options = publisher(), {}
+    local._mesh.publish = lambda *_, **given: options.update(given)
+    since_ns = time.monotonic_ns() - waited_s * 10**9
+    local.publish("flock/v1/s/tracks/a/eye", b"{}", 0, retained=False, since_ns=since_ns)
+    assert options["made_ns"] == since_ns * is_old

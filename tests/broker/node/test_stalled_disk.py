@@ -260,3 +260,17 @@ async def test_full_barrier_ends_all_leases_and_then_blocks(
     await row.a.publish("data", bytes(10_000), qos=1)
     await until(lambda: len(row.at_b.payloads("data")) == 2, "both messages")
     assert before_block[-2:] == [b"go", last]
+
+
+@pytest.mark.interpreted
+async def test_only_reliable_and_held_messages_fill_the_barrier(row):
+    await stall(row)
+    counted = []
+    row.b._mesh.barrier.count = counted.append
+    for topic, qos in ("fresh", 0), ("kept", 1), ("data", 0):
+        row.a.publish_nowait(topic, bytes(100), qos=qos)
+        await pass_pose(row)
+    row.b.publish_nowait("local/own", bytes(100), qos=1)
+    await pass_pose(row)
+    await until(lambda: len(counted) >= 3, "the messages")
+    assert sorted(counted) == [0, len("kept") + 100, len("data") + 100]

@@ -7,11 +7,11 @@ import time
 import tracemalloc
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
-from flockmq_broker.mesh.events import RestoredState
+from flockmq_broker.mesh.events import DuplicateName, RestoredState, UndeliveredMessage
 from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
@@ -219,3 +219,99 @@ async def test_boot_does_not_decode_all_stored_bundles_at_once():
     assert max(used_bytes for _, used_bytes in received) < 2_000_000, (
         "all bundles decoded take 5 MB"
     )
+
+
+def alone():
+    mesh = Mesh("a", Random(1), now_ns=time.monotonic_ns(), wall_ms=1_700_000_000_000)
+    return mesh, turn_of(mesh, Pipe(), Clients())
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("end", ["caught up", "stop"])
+async def test_publisher_waits_until_the_neighbour_has_caught_up_or_the_node_stops(
+    monkeypatch, end
+):
+    mesh, turn = alone()
+    monkeypatch.setattr(type(mesh._state), "measure_backlog", lambda _: True)
+    turn.flush()
+    waiting = asyncio.create_task(turn.wait_while_congested())
+    await asyncio.sleep(0.01)
+    assert not waiting.done()
+    monkeypatch.undo()
+    turn.flush() if end == "caught up" else turn.close()
+    await asyncio.sleep(0.01)
+    assert waiting.done()
+    turn.close()
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("sending_s", "waited_s"), [(0, 0), (0.195, 0.2), (5, 1)])
+async def test_stop_waits_for_busy_links_but_at_most_a_second(sending_s, waited_s):
+    (mesh, turn), began_s = alone(), time.monotonic()
+    mesh.is_sending = lambda: time.monotonic() < began_s + sending_s
+    await turn.drain()
+    turn.close()
+    await turn.drain()
+    assert time.monotonic() - began_s == pytest.approx(waited_s, abs=0.001)
+
+
+@pytest.mark.virtual_time
+async def test_each_datagram_is_sent_once():
+    (mesh, turn), sent = alone(), []
+    turn.send_datagram, mesh.datagram_sender.outgoing = sent.append, ["first", "second"]
+    for _ in range(2):
+        turn.flush()
+    turn.close()
+    assert sent == ["first", "second"]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("must_leave", [False, True])
+async def test_events_reach_their_handlers_although_one_of_these_fails(must_leave):
+    (mesh, turn), undelivered = alone(), []
+    events = UndeliveredMessage("b", "t", b"1", "no route"), DuplicateName("", must_leave)
+    turn.watch_undelivered(undelivered.append)
+    turn.watch_undelivered(lambda _: 1 / 0)
+    turn._links.drop_all_name_taken = Mock()
+    mesh.events.extend(events)
+    with patch("flockmq_broker.node.turn.report_defect") as report_defect:
+        turn.flush()
+    turn.close()
+    assert undelivered == [events[0]]
+    assert report_defect.call_args.args[0] == "a handling events"
+    turn._problems.report_duplicate_name.assert_called_once_with(events[1])
+    assert turn._links.drop_all_name_taken.called == must_leave
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("part", "reason"),
+    [
+        ("_mesh", "must_store_before_sending"),
+        ("_mesh", "is_congested"),
+        ("_commits", "is_stalled"),
+        ("_commits", "unfinished_turn"),
+        ("_barrier", "turn"),
+    ],
+)
+async def test_each_reason_alone_keeps_a_turn_from_being_split(part, reason):
+    _, turn = alone()
+    turn.flush()
+    assert turn.send_early()
+    setattr(getattr(turn, part), reason, 1)
+    assert not turn.may_split()
+    turn.close()
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("pending", ["own message", "event"])
+async def test_settling_flushes_for_an_own_message_or_an_event_alone(pending):
+    mesh, turn = alone()
+    assert (turn.settle(), turn.has_flushed) == (True, False)
+    if pending == "event":
+        mesh.events.append(DuplicateName("", False))
+    else:
+        turn._publisher.has_published = True
+        turn._publisher.on_turn_end = lambda **_: setattr(turn._publisher, "has_published", False)
+    assert (turn.settle(), turn.has_flushed) == (True, True)
+    turn.close()

@@ -110,3 +110,13 @@ def test_topics_of_other_sites_can_be_left_to_the_gateway():
     assert len(trie.match("flock/v1/North/x")[0]) == 2, "no site can have this name"
     trie.set_site_filter("")
     assert len(trie.match("flock/v1/north/x")[0]) == 3
+
+
+def test_filters_below_a_prefix_are_listed_and_removing_an_absent_one_changes_nothing():
+    trie = Trie()
+    for topic_filter in "a", "a/b", "a/b/+/d", "b/b":
+        trie.add(topic_filter, "client", 0)
+    for topic_filter, subscriber in ("a/b", "other"), ("a/b/+", "client"), ("c", "client"):
+        trie.remove(topic_filter, subscriber)
+    assert sorted(trie.below("a", "b")) == ["a/b", "a/b/+/d"]
+    assert (list(trie.below("a", "c")), trie.count) == ([], 4)

@@ -9,6 +9,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.server.clients.queues import in_flight
 from flockmq_broker.server.clients.queues.in_flight import InFlightWindow
 from flockmq_broker.server.limits import Limits
+from flockmq_broker.storage.store.session_journal import SessionJournal
 
 
 def packet_id(frame: bytes) -> int:
@@ -95,3 +96,15 @@ def test_unfinished_jobs_leave_room_for_other_messages():
     for _ in range(Limits().shared_in_flight_max):
         window.send_shared(2, b"\0\1t", b"", lambda: None)
     assert window.has_room
+
+
+def test_packet_ids_wrap_around_and_skip_one_that_awaits_its_pubcomp() -> None:
+    window = InFlightWindow(Limits(), "c", journal := SessionJournal())
+    assert window.is_empty
+    assert [window.hold_released(each) for each in (65_535, 1, 1)] == [True, True, False]
+    assert [(values[2], values[4]) for _, values in journal.changes] == [(65_535, 0), (1, 0)]
+    window.last_id = 65_533
+    assert [packet_id(window.send(2, b"\0\1t", b"")) for _ in range(2)] == [65_534, 2]
+    assert (window.is_empty, window.oldest_id) == (False, 65_535)
+    assert window.restart(100) == [packets.encode_ack(packets.PUBREL, each) for each in (65_535, 1)]
+    assert not InFlightWindow(Limits()).hold_released(1)

@@ -8,6 +8,8 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.server.clients.amqtt_port import private_values
 from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues, Value
 
+pytestmark = pytest.mark.interpreted
+
 SECOND = 1_000 << LOGICAL_BITS
 
 
@@ -61,7 +63,6 @@ def test_damaged_value_is_logged_and_spares_the_others(caplog):
     assert "'damaged' is damaged" in caplog.text
 
 
-@pytest.mark.interpreted
 def test_value_that_does_not_fit_is_refused_and_ends_its_predecessor(monkeypatch):
     monkeypatch.setattr(private_values, "BYTES_MAX", 35_000)
     values = (disk := Disk()).boot()

@@ -1,0 +1,53 @@
+"""The deliveries that wait for the tick, and those that wait for a commit, without a node."""
+
+import pytest
+
+from flockmq_broker.mesh.events import DeliveryEvent
+from flockmq_broker.mesh.ticks import TICK_NS
+from flockmq_broker.mesh.wire.bundle import Header, Message, lane_of
+from flockmq_broker.mesh.write_barrier import WriteBarrier
+from flockmq_broker.node.subscribers import Subscribers
+from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick, seconds_to_tick
+
+
+def event(*topics, origin="a", priority=2, kept=True):
+    header = Header(origin, lane_of(priority, kept=kept), 1, 1, len(topics), 1, 0, 1)
+    messages = [Message(1, 2 * kept, 0, 0, each, b"") for each in topics]
+    return DeliveryEvent(origin, 1, messages, rebuild=False, header=header)
+
+
+def test_delivery_takes_only_those_of_its_stream_or_of_its_origins_latest_values_along():
+    tick = Tick()
+    held = [event("1"), event("2", priority=1), event("3", origin="b")]
+    held += [event("4", kept=False), event("5", priority=3, kept=False)]
+    for each in held:
+        tick.hold(each)
+    assert [tick.take_before(event("new")) for _ in range(2)] == [held[:1], []]
+    assert tick.take_before(event("new", kept=False)) == held[3:]
+    assert tick.held == held[1:3]
+
+
+def test_node_is_busy_for_one_more_tick_and_flooded_only_in_this_one():
+    tick = Tick()
+    waits = [tick.try_wait(1) for _ in range(FLOOD_TURNS - 1)]
+    assert (waits.index(True), tick.due_ns, tick.is_flooded(1)) == (BUSY_TURNS - 1, TICK_NS, False)
+    tick.try_wait(1)
+    assert (tick.is_flooded(1), tick.is_flooded(TICK_NS + 1)) == (True, False)
+    assert [tick.try_wait(each * TICK_NS + 1) for each in (1, 2)] == [True, False]
+
+
+@pytest.mark.parametrize(("period_s", "sleep_s"), [(0.15, 0.15), (0.21, 0.19)])
+def test_task_with_a_short_period_is_not_moved_to_the_tick(period_s, sleep_s):
+    assert seconds_to_tick(period_s, TICK_NS // 10) == sleep_s
+
+
+def test_messages_that_waited_for_a_stalled_write_keep_their_batches():
+    barrier, batches = WriteBarrier(), []
+    subscribers = Subscribers("a", barrier)
+    subscribers.add(lambda batch: batches.append([m.topic for m in batch]), (), waits_for_disk=True)
+    barrier.turn, barrier.topics = 2, {"x": 2, "y": 2}
+    for topics in ("x", "free", "y"), ("y",):
+        subscribers.deliver(event(*topics), "")
+    barrier.move(0, 2)
+    subscribers.on_commit()
+    assert batches == [["free"], ["x", "y"], ["y"]]
