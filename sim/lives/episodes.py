@@ -2,7 +2,7 @@
 
 The mechanisms overlap, so random steps seldom depend on the rarer ones. A stored message repeats a deletion, for
 instance, and then no compacted tombstone is needed. An episode removes these other ways. Each drawn life begins with
-one, and the ordinary judge decides about the result.
+one, and an ordinary check follows it.
 """
 
 from __future__ import annotations

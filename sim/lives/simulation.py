@@ -94,7 +94,10 @@ def steps_of(options: Options) -> list[str]:
     """Return the names of a life's steps."""
     if options.faults == "swarm":
         steps = [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
-        return with_hazards(steps, options.seed) if options.releases == PRESENT else steps
+        if options.releases == PRESENT:
+            steps = with_hazards(steps, options.seed)
+        steps.insert(1, f"{CHECK}.0")  # later writes would hide what the episode has shown
+        return steps
     known = [*EPISODES, *MIXED_EPISODES, *WRITES, *OPERATIONS, *EVENTS, *HAZARDS, CHECK]
     named = chosen(options.faults, known, "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
