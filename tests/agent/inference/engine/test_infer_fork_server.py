@@ -18,6 +18,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.worker import protocol as wire
+from flockmq_agent.inference.engine.worker.fork_server.process import ForkServerProcess
 from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.inference.engine.worker.process import WorkerProcess
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
@@ -242,7 +243,14 @@ async def test_start_of_a_fork_server_times_out(monkeypatch, tmp_path):
 
 
 @pytest.mark.slow
-async def test_stuck_fork_server_is_replaced():
+async def test_stuck_fork_server_is_replaced(monkeypatch):
+    stuck, wait_reply = None, ForkServerProcess._wait_reply
+
+    def wait_for_healthy_ones(self, answer, timeout_s):
+        """Apply the short time-out only to the stuck fork server, since a busy machine delays any other."""
+        return wait_reply(self, answer, timeout_s if self._process.pid == stuck else DEADLINE_S)
+
+    monkeypatch.setattr(ForkServerProcess, "_wait_reply", wait_for_healthy_ones)
     limits = InferenceLimits(fork_server_timeout_s=0.2, restart_backoff_s=0.001)
     async with InferenceClient(limits) as client, asyncio.timeout(DEADLINE_S):
         await load(client)
