@@ -22,7 +22,6 @@ from flockmq_broker.mesh.limits import (
     HOUSEKEEPING_MS,
     LINK_TIMEOUT_MS,
     MS,
-    SEARCH_HOPS_MAX,
 )
 from flockmq_broker.mesh.ticks import nearest_tick_ns
 from flockmq_broker.mesh.wire import frame
@@ -179,7 +178,7 @@ class MeshTimers:
             self._schedule_digests(now_ns)
         state.origin.repeat_samples(now_ns)
         self._tree.handle_timer(now_ns)
-        self._repair(now_ns)
+        self._control_handler.repair_gaps(now_ns)
         self._reconciler.on_timer(now_ns)
         self._unicast.resend_due(now_ns)
         if now_ns >= self._next_housekeeping_ns:
@@ -203,21 +202,6 @@ class MeshTimers:
             name = state.random.choice(names)
             names.remove(name)
             state.peers[name].digest_due = True
-
-    def _repair(self, now_ns: int) -> None:
-        state = self._state
-        repair_ns = state.repair.next_ns()
-        if repair_ns is None or now_ns < repair_ns:
-            return
-        actions = state.repair.due(now_ns)
-        for by_name, hops in ((actions.ranges, 0), (actions.searches, SEARCH_HOPS_MAX)):
-            for name, rows in by_name.items():
-                for request in state.repair.pages(rows, hops):
-                    state.peers[name].send(request)
-        for origin, name in actions.grafts:
-            self._tree.graft_announcer(origin, state.peers[name], now_ns)
-        for stream, position in actions.skips:
-            self._intake.skip_gap(stream, position, now_ns)
 
     def _search_holes(self, now_ns: int) -> None:
         """Give up old holes, fill others from the log, and search for the rest."""

@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq_broker.mesh.limits import CONGESTED_BYTES, LAG_BYTES_MAX, OUTBOX_BYTES_MAX
+from flockmq_broker.mesh.peer.peer import Peer
 from tests.broker.mesh.slow_links import SCAN_MS, Radio
 
 paths = pytest.mark.parametrize(
@@ -272,3 +273,25 @@ def test_new_obstacle_does_not_wait_for_the_history_after_a_restart(links):
     assert len(radio.arrivals["b", "missed"]) == 1
     assert len(radio.arrivals["b", "new"]) == 30
     assert max(radio.delays_ms("b", "new")) < SCAN_MS
+
+
+@pytest.mark.interpreted
+def test_restarted_device_requests_what_it_has_missed_before_its_history(monkeypatch):
+    """A fast link carries the whole answer to the first request before the second arrives."""
+    radio, obstacle = Radio(ab=2), {"qos": 1, "priority": 1, "lifetime_ms": 60_000}
+    for _ in range(3):
+        radio.publish("history", 100, **obstacle)
+        radio.network.run(20)
+    radio.network.kill("b")
+    radio.publish("missed", 100, **obstacle)
+    radio.network.run(20)
+    requested, queue = [], Peer.queue_resends
+
+    def record(peer, bundles, now_ns):
+        requested.extend(sequence for (origin, _), (_, sequence) in bundles if origin == "a")
+        queue(peer, bundles, now_ns)
+
+    monkeypatch.setattr(Peer, "queue_resends", record)
+    radio.network.restart("b")
+    radio.network.run(500)
+    assert requested == [4, 1, 2, 3]

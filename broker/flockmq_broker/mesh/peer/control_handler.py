@@ -18,6 +18,7 @@ from flockmq_broker.mesh.limits import (
     OWN_STORED_BUNDLES,
     OWN_STORED_BYTES,
     PING_INTERVAL_MS,
+    SEARCH_HOPS_MAX,
     STREAMS_MAX,
     WORK_REQUEST,
     WORK_RESEND,
@@ -185,6 +186,22 @@ class ControlHandler:
                 positions = [each for each in positions if not passed < each <= low_water]
             peer.queue_resends([(stream, position) for position in positions], now_ns)
 
+    def repair_gaps(self, now_ns: int) -> None:
+        """Request the gaps that are due, and move past those that nobody can fill."""
+        state = self._state
+        repair_ns = state.repair.next_ns()
+        if repair_ns is None or now_ns < repair_ns:
+            return
+        actions = state.repair.due(now_ns)
+        for by_name, hops in ((actions.ranges, 0), (actions.searches, SEARCH_HOPS_MAX)):
+            for name, rows in by_name.items():
+                for request in state.repair.pages(rows, hops):
+                    state.peers[name].send(request)
+        for origin, name in actions.grafts:
+            self._tree.graft_announcer(origin, state.peers[name], now_ns)
+        for stream, position in actions.skips:
+            self._intake.skip_gap(stream, position, now_ns)
+
     def send_hello(self, peer: Peer, now_ns: int) -> None:
         """Send this device's hello to a neighbour."""
         state = self._state
@@ -306,6 +323,8 @@ class ControlHandler:
         peer.digest_request_ns = None
         if state.rebuilding:
             rows = state.rebuild.ranges(peer, now_ns) + state.rebuild.unstored(state.device, peer)
+            if rows:  # new bundles wait for the gaps, so these are requested before the history
+                self.repair_gaps(now_ns)
             for request in state.repair.pages(rows):
                 peer.send(request)
         self._reconciler.on_digest(peer, digest, now_ns)
