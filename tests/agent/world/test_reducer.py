@@ -575,7 +575,7 @@ def test_deleted_landmark_and_layout_leave_the_floor(subject):
         ["press"],
         own,
     )
-    subject.apply_batch([deletion(each, at=10**6) for each in kept], S)
+    subject.apply_batch([deletion(each, at=10**9) for each in kept], S)
     assert not subject.floor("hall").landmarks and not subject.floor("hall").zones
 
 

@@ -163,7 +163,7 @@ def held(world):
 @pytest.mark.parametrize("name", SMALL)
 def test_device_beyond_its_quota_loses_its_oldest_values(room_for_eight, name):
     world, make = room_for_eight, SMALL[name]
-    world.apply_batch([make(at % 8, at) for at in (*range(1, 9), *range(16, 8, -1))], 1)
+    world.apply_batch([make(at % 8, at) for at in (*range(8, 0, -1), *range(9, 17))], 1)
     assert (held(world), world.statistics().left_out) == (list(range(8)), {})
     world.apply_batch([make(number, 20 + number) for number in (8, 9, 10)], 1)
     assert held(world) == [0, 5, 6, 7, 8, 9, 10]

@@ -60,6 +60,12 @@ async def test_latest_refusals_are_problems_and_a_flood_is_not_logged(caplog):
     assert len(caplog.records) == REFUSALS_MAX
 
 
+async def test_problem_names_only_the_beginning_of_a_long_topic():
+    device, topic = OneDevice(), "local/flockmq/" + "x" * 5_000
+    device.on_message(topic, b"")
+    assert list(device.problems) == [topic[:100]]
+
+
 async def test_addition_and_correction_reach_the_counters():
     device = OneDevice()
     for _ in range(2):

@@ -75,3 +75,10 @@ async def test_missed_time_steps_repeat_the_last_value_that_came():
         await rig.send(1, 20)
         await asyncio.sleep(2)
         assert await rig.send(300) == [1 + 20 + 300]
+
+
+@pytest.mark.virtual_time
+async def test_row_has_the_values_of_all_paths_also_behind_an_array():
+    async with Rig(fields({"last": 1, "of": [PATH, "sensor/pi/s/y"]}), model((1, 3))) as rig:
+        rig.deliver(measurement("pi", "s", x=[1, 20], y=300))
+        assert await rig.results() == [321]
