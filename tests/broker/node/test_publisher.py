@@ -9,6 +9,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError
 from flockmq_broker.mesh.wire.bundle import Message
+from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.publisher import Publisher
 from tests.broker.node.clients import session
@@ -229,3 +230,16 @@ async def test_report_that_has_waited_for_its_device_is_as_old_as_that(waited_s,
     since_ns = time.monotonic_ns() - waited_s * 10**9
     local.publish("flock/v1/s/tracks/a/eye", b"{}", 0, retained=False, since_ns=since_ns)
     assert options["made_ns"] == since_ns * is_old
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("topic", "qos", "sent_qos"),
+    [("sensor/a/door", 1, 1), ("sensor/a/door", 0, 0), ("heartbeat/a", 1, 0)],
+)
+def test_only_a_reading_at_qos_1_with_a_long_expiry_is_sent_reliably(topic, qos, sent_qos):
+    (_, local), options = publisher(), {}
+    local._mesh.publish = lambda *_, **given: options.update(given)
+    local.publish(f"flock/v1/s/{topic}", b"1", qos, retained=False, properties=with_expiry(3_600))
+    assert (options["qos"], options["lifetime_ms"] == 3_600_000) == (sent_qos, bool(sent_qos))
+    assert not options["floods"]
