@@ -115,7 +115,7 @@ PLANTS: Final = {
     ),
     "no-superseded-counts": PlantedBug(
         "a share of a count that a newer message lacks is not retained by the others",
-        "detour", FleetCounters, "_publish_superseded", returns(None),
+        "detour", FleetCounters, "_retain_if_superseded", returns(None),
     ),
     "no-document-repair": PlantedBug(
         "the winning signed document is not published again when its topic retains a losing one",

@@ -102,7 +102,10 @@ class FleetCounters:
 
     def on_share(self, message: Delivered) -> None:
         """Handle a message on `count/` that the world has applied."""
-        name = message.topic.rpartition("/")[2]
+        device, name = message.topic.split("/")[-2:]
+        if device != self._here.device:
+            # The message has replaced the older share on this disk, so a kill before the next second would lose it.
+            self._retain_if_superseded(device, name)
         if name not in self._own or message.topic != self._topic(name):
             return
         share = self._world.counts.share((self._here.device, name))
@@ -125,8 +128,7 @@ class FleetCounters:
                 del self._pending[name]
         for (device, name), known in list(self._world.counts.unsettled.items()):
             if device != here.device:
-                if not known.is_retained:
-                    self._publish_superseded(device, name, known.joined)
+                self._retain_if_superseded(device, name)
             elif known.joined.sums != known.newest.sums:
                 self._publish_share(name, (0, 0))
             elif known.newest != Share():
@@ -178,7 +180,12 @@ class FleetCounters:
         share = share.fold(max(listed, sum(each >= start for each in share.starts)))
         return to_count(share, start, node.incarnation), (start, sums)
 
-    def _publish_superseded(self, device: str, name: str, share: Share) -> None:
+    def _retain_if_superseded(self, device: str, name: str) -> None:
+        """Publish another device's joined share if the retained values lack a part of it."""
+        known = self._world.counts.unsettled.get((device, name))
+        if known is None or known.is_retained:
+            return
+        share = known.joined
         starts = dict(sorted(share.starts.items()))
         message = SupersededCount(
             replicas={"0": share.sums}, starts=starts, folded_until=share.folded_until

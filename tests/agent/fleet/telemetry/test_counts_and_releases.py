@@ -1,4 +1,4 @@
-"""No count is lost or doubled when devices go back to release 0.7.0, and forward again."""
+"""No count is lost or doubled when devices go back to release 0.7.0, and forward again, or when a disk is lost."""
 
 import logging
 from contextlib import ExitStack
@@ -7,7 +7,7 @@ import pytest
 
 from sim.devices.machines import running
 from sim.devices.releases import PRESENT, release
-from sim.lives.fleet import Fleet
+from sim.lives.fleet import Fleet, run_fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
@@ -67,3 +67,29 @@ def test_counts_survive_going_back_and_forward(tmp_path):
             loop.run_until_complete(live())
         finally:
             loop.end_processes()
+
+
+def test_share_of_a_lost_disk_survives_a_kill_of_its_only_holder_just_after_they_link():
+    async def story(fleet):
+        door, office = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
+        await office.start()
+        for amount in (1, 4):
+            await door.start()
+            door.turnstile.counts.put_nowait((COUNTER, amount))
+            await fleet.wait(COUNTED_S)
+            if amount == 1:
+                await door.end("stop")
+                door.lose_state(None)
+                fleet.split(door)
+        fleet.heal(door)
+        while totals(office) != {5}:
+            await fleet.wait(0.01)
+        await fleet.wait(0.05)
+        for each in (door, office):
+            await each.end("kill")
+        for each in (door, office):
+            await each.start()
+        await fleet.wait(COUNTED_S)
+        assert totals(door, office) == {5}
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
