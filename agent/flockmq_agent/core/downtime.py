@@ -44,6 +44,11 @@ class _Estimate(NamedTuple):
     earliest_ms: int
     """A lower bound of the true wall time at this start."""
 
+    @property
+    def added_ms(self) -> int:
+        """What the estimate adds to the ages from before the file's boot."""
+        return abs(self.passed_ms) - self.refund_ms
+
 
 class Downtime:
     """The time since one file was written.
@@ -57,17 +62,23 @@ class Downtime:
         self._at_ms, self._saved = at_ms, saved
         self._boot, self._started_ms = machine_boot(), uptime_ms()
         self._is_same_boot = "" != self._boot == saved.boot and saved.uptime_ms <= self._started_ms
+        self._first: _Estimate | None = None
         self._settled: _Estimate | None = None
 
     def settle(self, now_ms: int) -> bool:
-        """Freeze the estimate, or lower it if the clock has stepped back. Return whether it has changed."""
+        """Freeze the estimate, and return whether it has changed.
+
+        It follows later steps of the clock, but never exceeds the first one. So a step back shortens the power cut,
+        and a step forward can only undo that.
+        """
         old, new = self._settled, self._estimate(now_ms)
-        if old is None or (
-            new.passed_ms >= 0
-            and new.passed_ms - new.refund_ms < abs(old.passed_ms) - old.refund_ms - STEP_MS
-        ):
-            self._settled = new
-        return self._settled is new
+        if old is None or self._first is None:
+            self._first = self._settled = new
+        elif new.passed_ms >= 0:
+            new = min(self._first, new, key=lambda each: each.added_ms)
+            if abs(new.added_ms - old.added_ms) > STEP_MS:
+                self._settled = new
+        return self._settled is not old
 
     def passed_ms(self, now_ms: int) -> int:
         """Return the time since the writing, which is never too low unless the clock lags or was set back."""

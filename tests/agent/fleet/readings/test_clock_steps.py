@@ -89,6 +89,15 @@ async def test_step_forward_after_a_reboot(cellar_with):
     assert await cellar_with(story) == 0
 
 
+async def test_step_back_by_mistake_is_undone_when_the_clock_is_set_right(cellar_with):
+    async def story(cellar):
+        await cellar.restart(0, reboots=True)
+        await cellar.set_clock(-OFF_S // 2)
+        await cellar.set_clock(0)
+
+    assert await cellar_with(story) == 0
+
+
 @pytest.mark.parametrize("then", ["step", "restart", "reboot"])
 async def test_boot_with_a_clock_that_is_years_ahead(cellar_with, then):
     async def story(cellar):
