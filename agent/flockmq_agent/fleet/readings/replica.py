@@ -75,6 +75,8 @@ class ReadingsReplica:
     def __init__(self, world: World, started_ns: int) -> None:
         self._world = world
         self._started_ns = started_ns
+        self._copied: Versions = {}
+        """The versions of this device's readings that came as copies. A deletion has no age that would show it."""
 
     def topic(self, device: str, name: str) -> str:
         """Return the topic of a reading."""
@@ -138,11 +140,20 @@ class ReadingsReplica:
         if reading.name in self._world.readings.registers(reading.device):
             own = self.copy(reading.device, reading.name, now_ns)
             incarnation, clock = reading.version
-            is_later = own.version[1] > clock or now_ns - own.age_ms * _MS >= self._started_ns
+            is_recent = now_ns - own.age_ms * _MS >= self._started_ns
+            is_later = own.version[1] > clock or (
+                is_recent and own.version != self._copied.get(own.name)
+            )
             if is_later and own.version < reading.version:
                 version = incarnation, max(own.version[1], clock + 1)
-                reading = msgspec.structs.replace(own, version=version)
+                self.merge(msgspec.structs.replace(own, version=version), now_ns)
+                if self._copied.get(own.name) == own.version:
+                    self._copied[own.name] = version
+                return
         self.merge(reading, now_ns)
+        held = self.versions(reading.device)
+        known = (*self._copied.items(), (reading.name, reading.version))
+        self._copied = {name: version for name, version in known if held.get(name) == version}
 
     def discard(self, device: str, versions: Mapping[str, Version]) -> None:
         """Remove readings, unless they have been replaced."""

@@ -54,3 +54,10 @@ async def test_readings_of_a_device_that_was_removed_meanwhile_are_not_taken():
     new.set_status("shed", b"", CLOCK + 1)
     await new.exchange.fetch("old", origins, ALL_QUIET)
     assert list(new.world.snapshot().all_readings) == [("cellar", "door-0")]
+
+
+def test_emptied_device_that_gets_an_old_deletion_first_still_takes_its_later_reading():
+    side, now_ns = Side("cellar", []), 60 * 10**9
+    side.replica.merge_own(Reading("cellar", "door", (1, CLOCK), b"", 3_000), now_ns)
+    side.replica.merge_own(Reading("cellar", "door", (1, CLOCK + 1), b"{}", 90_000), now_ns)
+    assert side.world.reading("cellar", "door") is not None
