@@ -17,8 +17,9 @@ must stay complete, and every receiver refuses the same messages.
 derived from its origin's own stamps (`mesh/origin_clocks.py`), which the tag covers; the remaining lifetime is not
 covered. A bundle that is REPLAY_MARGIN_MS past its lifetime fills its position in the sequence and is not delivered. A
 best-effort bundle of that age, or of an outdated incarnation, is dropped. A device without stored state treats bundles
-created more than REPLAY_MARGIN_MS before it joined as history, not as new messages. This device's own clock is not
-involved, so a wrong clock on either side loses no message.
+created more than REPLAY_MARGIN_MS before it joined as history, not as new messages, unless it has heard an earlier
+incarnation of their origin. This device's own clock is not involved. A forward step of the origin's clock makes bundles
+look older only to a device that has not heard the origin before that step.
 
 Without an `Authenticator` nothing is checked here, since stamps could be forged too.
 """
@@ -262,7 +263,7 @@ class BundleGuard:
 
     def predates_join(self, header: Header, now_ns: int) -> bool:
         """Return whether a bundle was created so long before this device joined that it counts as history."""
-        if self._joined_ns is None:
+        if self._joined_ns is None or self._clocks.is_of_later_start(header):
             return False
         here_ms = (now_ns - self._joined_ns) // MS
         return self._clocks.age_ms(header, now_ns) > here_ms + REPLAY_MARGIN_MS
