@@ -91,6 +91,11 @@ class DeviceDocuments:
             )
         self._restorers[topic].restore(payload, loser)
 
+    def stop_restoring(self, topic: str) -> None:
+        """Cease to republish a document that no longer wins."""
+        if restorer := self._restorers.pop(topic, None):
+            restorer.close()
+
     def close(self) -> None:
         """Cancel all pending publishes."""
         self.conflicts.close()

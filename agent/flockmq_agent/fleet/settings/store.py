@@ -291,7 +291,10 @@ class SettingStore:
         ended = [key for key, each in self._current.items() if self._is_revoked(key, each)]
         for key in ended:
             if not is_saved_work(_name_of(key)):
-                del self._current[key]
+                topic, withdrawn = self._topic(key), self._current.pop(key)
+                self._documents.stop_restoring(topic)
+                if (retained := self._node.retained_value(topic)) and retained != withdrawn.payload:
+                    self.take(topic, retained)  # it has lost only against the withdrawn setting
             elif self._current[key].is_confirmed:
                 self._current[key] = self._current[key]._replace(is_confirmed=False)
                 self._expose(key)
