@@ -79,8 +79,14 @@ class Board:
         """The writes of a clock that is behind, until the device learns the time."""
         self.can_notice_lag = True
         """Whether the device can tell that its clock is behind: it has booted so, and its disk has a later time."""
-        self.booted_ahead_s = -inf
-        """When the device last started with a clock that was ahead."""
+        self.clock_set_s = self.set_back_s = -inf
+        """When the clock was last set, and when it last stepped back by mistake while the device ran."""
+        self.started_ahead_s = self.started_behind_s = -inf
+        """When the device last started with a clock that was ahead, and with one of which it cannot tell the lag."""
+        self.cut_misdated_s = -inf
+        """When the device last lost power with a wrong time."""
+        self.first_heard_s: dict[str, float] = {}
+        """By another device: when this one first heard it, since it lost its state."""
         self._fleet = fleet
         self.reader = self._new_reader()
 
@@ -111,7 +117,9 @@ class Board:
             self.machine.restore_power()
         self.process, self.started_s = Process(self.machine), self._fleet.ledger.now()
         if self.clock_error_s > 0:
-            self.booted_ahead_s = self.started_s
+            self.started_ahead_s = self.started_s
+        elif self.clock_error_s < 0 and not self.can_notice_lag:
+            self.started_behind_s = self.started_s
         await self.process.spawn(self._start())
         self.is_running = True
 
@@ -120,6 +128,11 @@ class Board:
         if not self.is_running:
             return
         self.observe()
+        has_time = not self.clock_error_s or (
+            self.clock_error_s < 0 and self.can_notice_lag and self.hears()
+        )
+        if how == "power" and not has_time:
+            self.cut_misdated_s = self._fleet.ledger.now()
         if how == "stop":
             await self.process.spawn(self.device.stop())
             await asyncio.sleep(0)  # the transports report their ends
@@ -158,7 +171,9 @@ class Board:
             self.joined_s = min(self.joined_s, now_s)
         if self.has_old_release:
             self.ran_old_release_s = now_s
-        if self.undated and self.hears():
+        heard = self.hears()
+        self.first_heard_s = dict.fromkeys(heard, now_s) | self.first_heard_s
+        if heard:
             self.undated = [
                 each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
             ]
@@ -208,7 +223,7 @@ class Board:
         self.joined_s = inf if image is None else image.joined_s
         self.met_others_s = self.lost_state_s if image is None else image.met_others_s
         self.reader = self._new_reader()
-        self.can_notice_lag = False
+        self.can_notice_lag, self.first_heard_s = False, {}
         self._fleet.history.settled_alerts = {}
         self._fleet.history.misdated.update(self.undated)
 
@@ -218,6 +233,11 @@ class Board:
         self.holdings = {each: at_s for each, at_s in former.holdings.items() if self._stores(each)}
         self.joined_s, self.met_others_s = former.joined_s, former.met_others_s
         self.reader = former.reader
+        former.clock_set_s = (
+            self._fleet.ledger.now() if former.clock_error_s else former.clock_set_s
+        )
+        for each in self._fleet.boards:  # the unsent messages get the new name as their origin
+            each.first_heard_s.pop(former.name, None)
         self._fleet.history.misdated.update(former.undated)
 
     def _new_reader(self) -> OrderReader:

@@ -95,10 +95,28 @@ class _WriteCase(NamedTuple):
         return self.boards == self.fleet.running and not was_seen
 
     def was_fetched_with_clock_ahead(self) -> bool:
-        origins = (each for each in self.fleet.all_boards if each.name == self.write.device)
-        return all(each.name != self.write.device for each in self.boards) and any(
-            self.write.at_s < each.booted_ahead_s for each in origins
+        return self._origin not in self.boards and self.write.at_s < self._origin.started_ahead_s
+
+    def was_dated_with_clock_behind(self) -> bool:
+        origin, at_s = self._origin, self.write.at_s
+        return at_s < origin.started_behind_s or (
+            origin not in self.boards and at_s < origin.set_back_s
         )
+
+    def precedes_misdated_cut(self) -> bool:
+        return self.write.at_s <= self._origin.cut_misdated_s
+
+    def precedes_unseen_step(self) -> bool:
+        write = self.write
+        return (
+            bool(self.fleet.tags)
+            and write.at_s < self._origin.clock_set_s
+            and all(write.at_s < each.first_heard_s.get(write.device, inf) for each in self.boards)
+        )
+
+    @property
+    def _origin(self) -> Board:
+        return next(each for each in self.fleet.all_boards if each.name == self.write.device)
 
 
 class _Case(NamedTuple):
@@ -242,6 +260,18 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
     "a clock was behind, and its write kept that time": (
         _checks("retained", "lost back"),
         _WriteCase.is_misdated,
+    ),
+    "a new board first hears a message's origin after its clock has stepped": (
+        _checks("order", "lost"),
+        _WriteCase.precedes_unseen_step,
+    ),
+    "a clock that was behind has dated a stored reading": (
+        _checks("reading", "too-young"),
+        _WriteCase.was_dated_with_clock_behind,
+    ),
+    "a reading's origin has lost power with a wrong time": (
+        _checks("reading", "too-young too-old"),
+        _WriteCase.precedes_misdated_cut,
     ),
     "a reading was fetched after a boot with a clock that was ahead": (
         _checks("reading", "too-old"),

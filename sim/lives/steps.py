@@ -213,7 +213,7 @@ class Step:
         await self._set(hall_setting("map"), plan, Key("hall", "map"), number)
 
     async def _set(self, name: str, value: object, key: Key, number: int) -> None:
-        board, operator = self._running(), self._pick(self._office.operators)
+        board, operator = self._with_right_time(), self._pick(self._office.operators)
         try:
             counter = await self._office.change_setting(operator, board, name, value)
         except AgentError as error:
@@ -223,10 +223,14 @@ class Step:
             board.holdings[self._record(board, key, number, counter, operator)] = 0
 
     async def _model(self, board: Board | None = None, name: str = "detector") -> None:
-        board, operator = board or self._running(), self._pick(self._office.operators)
+        board, operator = board or self._with_right_time(), self._pick(self._office.operators)
         key, number = Key("model", name), self._fleet.next_number()
         counter = await self._office.publish_model(operator, board, key.name, number)
         board.holdings[self._record(board, key, number, counter, operator)] = 0
+
+    def _with_right_time(self) -> Board:
+        """Return a board for an operator's command, which may refuse to sign with a wrong clock."""
+        return self._pick(each for each in self._fleet.running if not each.clock_error_s)
 
     # Operations of agents. Earlier releases take none, but must show their results.
 

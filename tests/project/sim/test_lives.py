@@ -1,14 +1,18 @@
 """All devices agree after a fleet's life, and the judge finds the faults of release 0.7.0 and forged values."""
 
+import asyncio
 import json
 import subprocess
 import sys
 
 import pytest
 
+from flockmq_agent.fleet.readings.part import ReadingsPart
+from flockmq_agent.fleet.settings.part import SettingsPart
 from sim.devices.releases import PRESENT, release
 from sim.lives import check
-from sim.lives.fleet import run_fleet
+from sim.lives.fleet import DAY_S, run_fleet
+from sim.lives.hazards import HAZARDS, Hazard
 from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
 from sim.lives.simulation import Options, simulate
@@ -188,3 +192,99 @@ def test_life_with_upgrades_and_ways_back_passes_and_can_be_repeated():
 @pytest.mark.long
 def test_small_fleet_has_all_readings_after_a_year():
     assert "month 12: memory" in run("sim.lives.year", "--devices", 3, "--sensors", 12)
+
+
+async def start_boards(fleet, names):
+    boards = [fleet.add(name, release(PRESENT), is_leaf=False) for name in names]
+    for each in boards:
+        await each.start()
+    await fleet.wait(5)
+    return boards
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize("hazard", HAZARDS)
+def test_fleet_survives_a_hazard(hazard):
+    result = simulate(Options(3, 3, f"retain,reading,{hazard}"))
+    assert result.counts[hazard] == 1
+    assert not result.violations
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_difference_needs_an_alarm_that_names_its_topic():
+    async def story(fleet):
+        def unreported():
+            return {
+                each.key.kind for each in Judge(fleet).findings() if each.verdict == "unreported"
+            }
+
+        await start_boards(fleet, "ab")
+        await Hazard(fleet, 1, "defect").run()
+        await fleet.wait(5)
+        assert unreported() == {"retained", "reading", "model"}
+        await fleet.wait(60)
+        assert not unreported()
+
+    run_fleet(story, 1, [release(PRESENT)], tags="")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_readings_have_only_the_promised_time(monkeypatch):
+    def compare_late(part, *arguments, compare=ReadingsPart._compare):
+        if asyncio.get_running_loop().time() > 40:
+            compare(part, *arguments)
+
+    monkeypatch.setattr(ReadingsPart, "_compare", compare_late)
+    assert "reading-back" in {each.guarantee for each in simulate(Options(3, 3, "miss")).violations}
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_new_board_gets_the_message_of_a_device_that_has_booted_with_an_old_time():
+    async def story(fleet):
+        (late,) = await start_boards(fleet, "a")
+        await fleet.pass_days(7)  # otherwise its certificate would show that the time is wrong
+        (new,) = await start_boards(fleet, "b")
+        await late.end("power")
+        await fleet.set_clock(late, -3 * DAY_S)
+        fleet.split(late)
+        await late.start()
+        await late.publish("orders", b"1")
+        await fleet.set_clocks_right()
+        fleet.heal(late)
+        await fleet.wait(10)
+        assert new.reader.received == {1}
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_setting_that_has_lost_a_tie_applies_everywhere_once_the_winner_is_revoked():
+    async def story(fleet):
+        def speed(board):
+            return board.read(lambda device: device.world.snapshot().settings.get("speed"))
+
+        boards, operators = await start_boards(fleet, "ab"), fleet.office.operators
+        fleet.split(boards[0])
+        for number, board in enumerate(boards):
+            await fleet.office.change_setting(operators[number], board, "speed", number)
+        fleet.heal(*boards)
+        await fleet.wait(10)
+        won = speed(boards[0])
+        await fleet.pass_days(12)
+        boards += await start_boards(fleet, "c")
+        # The new board gets the other setting after the revocation, but before it has acted on that.
+        listeners = boards[2].device._create_parts.require(SettingsPart)._trust.on_revocation
+        held, listeners[:] = listeners[:], []
+        await fleet.office.revoke(operators[won], boards[1 - won])
+        await fleet.wait(5)
+        for each in held:
+            boards[2].process.context.run(each)
+        await fleet.wait(5)
+        assert [speed(each) for each in boards] == [1 - won] * 3
+
+    run_fleet(story, 1, [release(PRESENT)], tags="signed")
