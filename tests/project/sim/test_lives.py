@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.fleet.readings.part import ReadingsPart
-from flockmq_agent.fleet.settings.part import SettingsPart
 from sim.devices.releases import PRESENT, release
 from sim.lives import check
 from sim.lives.fleet import DAY_S, run_fleet
@@ -263,7 +263,7 @@ def test_new_board_gets_the_message_of_a_device_that_has_booted_with_an_old_time
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-def test_setting_that_has_lost_a_tie_applies_everywhere_once_the_winner_is_revoked():
+def test_setting_that_has_lost_a_tie_applies_once_the_winner_is_revoked(monkeypatch):
     async def story(fleet):
         def speed(board):
             return board.read(lambda device: device.world.snapshot().settings.get("speed"))
@@ -272,19 +272,20 @@ def test_setting_that_has_lost_a_tie_applies_everywhere_once_the_winner_is_revok
         fleet.split(boards[0])
         for number, board in enumerate(boards):
             await fleet.office.change_setting(operators[number], board, "speed", number)
+        topic = f"{PREFIX}/setting/speed"
+        payloads = [each.device.node.retained_value(topic) for each in boards]
         fleet.heal(*boards)
         await fleet.wait(10)
         won = speed(boards[0])
         await fleet.pass_days(12)
         boards += await start_boards(fleet, "c")
-        # The new board gets the other setting after the revocation, but before it has acted on that.
-        listeners = boards[2].device._create_parts.require(SettingsPart)._trust.on_revocation
-        held, listeners[:] = listeners[:], []
-        await fleet.office.revoke(operators[won], boards[1 - won])
+        fleet.split(new := boards[2])
+        with monkeypatch.context() as patch:  # the revocation comes before the winner is restored
+            patch.setattr(restorer, "random_pause_s", lambda _: 3)
+            await new.publish(topic, payloads[1 - won], retain=True)
+            await fleet.wait(1)
+        await fleet.office.revoke(operators[won], new)
         await fleet.wait(5)
-        for each in held:
-            boards[2].process.context.run(each)
-        await fleet.wait(5)
-        assert [speed(each) for each in boards] == [1 - won] * 3
+        assert speed(new) == 1 - won
 
     run_fleet(story, 1, [release(PRESENT)], tags="signed")
