@@ -168,7 +168,9 @@ class Step:
 
     async def _delete(self) -> None:
         board = self._running()
-        key = self._pick(each for each in self._fleet.history.writes if each.kind == "retained")
+        # A second deletion of an episode's or a hazard's topic would hide that its value has come back.
+        ordinary = {Key("retained", f"kept/{number}") for number in range(TOPICS)}
+        key = self._pick(each for each in self._fleet.history.writes if each in ordinary)
         await self._write_retained(board, key, None)
 
     async def _write_retained(self, board: Board, key: Key, number: int | None) -> None:
