@@ -152,8 +152,14 @@ class _Case(NamedTuple):
         return all(each.has_old_release for each in self.finding.boards)
 
     def is_not_fetched(self) -> bool:
-        origins = self._running(self.finding.key.origin)
-        return self.is_at_old_release() or any(each.has_old_release for each in origins)
+        """Return whether an old release would have to fetch a reading or to supply it."""
+        origins, write = self._running(self.finding.key.origin), self.finding.write
+        holders = (each for each in self.fleet.running if write in each.holdings)
+        return (
+            self.is_at_old_release()
+            or any(each.has_old_release for each in origins)
+            or (write is not None and all(each.has_old_release for each in holders))
+        )
 
     def follows_lost_disk(self) -> bool:
         return any(each.ran_old_release_s > 0 and each.lost_state_s > 0 for each in self._writers())
