@@ -1,6 +1,6 @@
 """Checks the judges of replication: a sweep of fresh seeds must find each planted bug.
 
-The runs are those of an ordinary sweep, with the faults that their seeds draw. A seed finds a bug only if the run has a
+The lives are those of an ordinary sweep, with the steps that their seeds draw. A seed finds a bug only if the run has a
 violation with the bug and none without it. An exception is no find, since it may come from the planting itself.
 """
 
@@ -28,8 +28,9 @@ __all__ = ["BUGS", "SEEDS", "BugFinder", "Find", "releases_for"]
 
 SEEDS: Final = 50
 """How many seeds must suffice."""
-_OF_DEVICES: Final = "deaf-migration", "deaf-work-queue"
-"""The bugs that need roaming clients or a work queue, which only the simulation of whole devices has."""
+_OF_DEVICES: Final = {"deaf-migration": "swarm", "deaf-work-queue": "none"}
+"""The bugs that need roaming clients or a work queue, which only the simulation of whole devices has, with the faults
+of their runs. Any fault excuses the repeats of a work queue, so only a run without faults shows a broken one."""
 BUGS: Final = *PLANTS, *_OF_DEVICES
 
 
@@ -53,7 +54,8 @@ class BugFinder:
     def find(self, bug: str) -> Find | None:
         """Return the first find of one of BUGS."""
         if bug in _OF_DEVICES:
-            return self._search(DEVICES, bug, map(devices.Options, self._seeds))
+            sites = (devices.Options(seed, faults=_OF_DEVICES[bug]) for seed in self._seeds)
+            return self._search(DEVICES, bug, sites)
         # To save time, the lives that have the steps which are known to show the bug come first.
         wanted = set(PLANTS[bug].faults.split(","))
         runs = [lives.Options(seed, releases=releases_for(bug)) for seed in self._seeds]
