@@ -249,6 +249,22 @@ def test_large_value_reaches_a_newcomer_of_a_fleet_with_identities(tmp_path, str
     assert network.retained("b") == {"t": LARGE}
 
 
+def test_signed_value_that_began_again_in_a_new_incarnation_matches_its_proof(tmp_path):
+    network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
+    mesh = network.devices["a"].running
+    network.publish("a", "t", LESS, qos=1, retained=True, properties=EXPIRES_IN_20_S)
+    assert not payloads(network, "a"), "only its first pieces are finished"
+    mesh.raise_incarnation_above(mesh.incarnation)
+    network.run(500)
+    network.kill("a")
+    network.kill("b", disk_lost=True)
+    network.kill("r")  # its log has the pieces, which need no proof
+    network.restart("r")
+    network.restart("b")
+    network.run(5_000)
+    assert network.retained("b") == {"t": LESS}
+
+
 def test_large_value_that_does_not_match_its_proof_is_refused(tmp_path):
     network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
     network.publish("a", "t", LARGE, qos=1, retained=True)

@@ -12,6 +12,7 @@ from msgspec import msgpack
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import TOMBSTONE_MS
 from flockmq_broker.mesh.retained.horizon import horizon_of
+from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.wire.control import Tombstones
 from flockmq_broker.mesh.wire.hashes import text_hash
 from sim.network import Network
@@ -293,6 +294,24 @@ def test_old_large_value_reaches_a_new_board_after_its_placeholder_was_alone():
     network.restart("a")
     network.run(20_000)
     assert_values_everywhere(network, {"x": large})
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("size", [1, 300_000])
+def test_log_brings_no_deleted_value_back_whose_tombstone_is_gone(monkeypatch, size):
+    """Releases up to 0.7.0 drop old tombstones instead of compacting them."""
+    monkeypatch.setattr(RetainedMap, "_compact", lambda *_: None)
+    network = fleet("abc", LINE[:2])
+    network.partition([("b", "c")])
+    for payload, qos in (bytes(size), 1), (b"", 0):  # so no log has the deletion
+        network.publish("a", "x", payload, qos=qos, retained=True)
+        network.run(500)
+    advance_days(network)
+    network.heal()
+    network.run(3_000)
+    assert not network.payloads("c")
+    assert_values_everywhere(network, {})
+    assert counters(network, "c")["retained_too_old"], "the value has come from the log"
 
 
 def test_value_that_a_neighbour_keeps_refusing_is_named_until_it_arrives(tmp_path):

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_broker.mesh.ticks import TICK_NS
+from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
 from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, seconds_to_tick
 from flockmq_broker.server.links.link import Neighbour
@@ -113,6 +114,14 @@ async def test_other_messages_never_wait_and_follow_their_commit(busy, topic, pa
     await relay(busy, UNREAD)
     await relay(busy, topic, payload, qos=1)
     assert busy.steps[:3] == [UNREAD, "commit", topic]
+
+
+@pytest.mark.parametrize("properties", [b"", with_expiry(2)], ids=["lasting", "expiring"])
+async def test_users_message_at_qos_0_is_no_latest_value_and_ends_the_turn(busy, properties):
+    await relay(busy, OBSTACLE, TRACKED)
+    assert not busy.steps
+    await relay(busy, "order", b"1", qos=0, properties=properties)
+    assert {"order", "commit", OBSTACLE} <= set(busy.steps)
 
 
 async def test_read_event_reaches_the_world_behind_the_held_ones_of_its_stream(busy):

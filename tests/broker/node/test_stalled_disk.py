@@ -9,6 +9,7 @@ import pytest
 from flockmq_broker.mesh import write_barrier
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.user_properties.alert import AlertMark
+from flockmq_broker.node.turn import FALLBACK_PASSES
 from flockmq_broker.storage.store import commits
 from flockmq_broker.storage.store.commits import Durability
 from tests.broker.node.fleet import Listener, chain, start
@@ -260,6 +261,27 @@ async def test_full_barrier_ends_all_leases_and_then_blocks(
     await row.a.publish("data", bytes(10_000), qos=1)
     await until(lambda: len(row.at_b.payloads("data")) == 2, "both messages")
     assert before_block[-2:] == [b"go", last]
+
+
+@pytest.mark.interpreted
+async def test_flushes_at_a_full_barrier_do_not_multiply(row, monkeypatch):
+    """Each flush that delivers the fallbacks finds the barrier full again."""
+    monkeypatch.setattr(write_barrier, "HELD_BYTES_MAX", 10_000)
+    await stall(row)
+    thread, polls = row.b._commits._writer, []
+    wait = thread.wait
+
+    def resume_if_blocking(timeout_s):
+        if timeout_s is None:
+            row.disk.resume()
+        elif row.b._mesh.barrier.is_full(0, 0):
+            polls.append(timeout_s)  # each flush asks once whether the write has ended
+        return wait(timeout_s)
+
+    monkeypatch.setattr(thread, "wait", resume_if_blocking)
+    await row.a.publish("data", bytes(10_000), qos=1)
+    await until(lambda: len(row.at_b.payloads("data")) == 2, "both messages")
+    assert 0 < len(polls) < 4 * FALLBACK_PASSES
 
 
 @pytest.mark.interpreted

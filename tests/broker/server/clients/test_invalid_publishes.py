@@ -117,10 +117,11 @@ async def test_unfit_topic_accepted_by_an_older_device_reaches_no_client_and_can
         assert list(node.retained) == ["t"]
 
 
-async def test_unfit_topic_stored_by_an_older_release_is_not_delivered() -> None:
+@pytest.mark.parametrize("unfit", ["\tab", "a\tb"])
+async def test_unfit_topic_stored_by_an_older_release_is_not_delivered(unfit: str) -> None:
     stored = [
         StoredMessage(number, number if number < 3 else 0, 2, packets.string_field(topic), b"x")
-        for number, topic in enumerate(("a\tb", "fine", "c\n", "good"), 1)
+        for number, topic in enumerate((unfit, "fine", "c\n", "good"), 1)
     ]
     node = FakeNode()
     session = StoredSession("s", replaying=False, filters={}, messages=stored, incoming=set())
