@@ -53,3 +53,12 @@ def test_young_announcement_is_not_sent_yet():
     mesh.publish("obstacle", b"x", START_NS, qos=1, priority=1)
     mesh.finish_bundles(START_NS)
     assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS - 1) == [frame.BUNDLE]
+
+
+def test_nothing_is_announced_of_an_incarnation_that_has_no_bundle_yet():
+    """The neighbour would close the link at an announcement of sequence 0."""
+    mesh = linked_mesh()
+    before = mesh.incarnation
+    mesh.set_wall_clock(1_600_000_000_000, START_NS, synchronised=True)
+    assert mesh.incarnation > before
+    assert frame.IHAVE not in kinds_sent(mesh, IHAVE_FRESH_DELAY_MS + IHAVE_FRESH_ALONE_MS)
