@@ -111,7 +111,7 @@ PLANTS: Final = {
     ),
     "no-recall": PlantedBug(
         "a device does not ask new neighbours for its own earlier values",
-        "pioneer", Recall, "requests", returns(()),
+        "pioneer", Recall, "topics", returns(()),
     ),
     "no-superseded-counts": PlantedBug(
         "a share of a count that a newer message lacks is not retained by the others",

@@ -427,6 +427,9 @@ measured."""
 RECONCILE_LATE_MS: Final = 1_000
 """After this time maps are reconciled even if a log could still supply the difference, which is always the case under
 steady load."""
+RECALL_WAIT_MS: Final = 2_000
+"""How long a new link waits for the answer to a recall, since a neighbour says nothing of a topic that it lacks. An
+estimate: several round trips of a slow link."""
 RECONCILE_PAUSE_MS: Final = 500
 """Shortest time between two reconciliations with a neighbour. Doubles while they achieve no lasting change."""
 RECONCILE_PAUSE_MAX_MS: Final = 16_000
@@ -558,6 +561,7 @@ assert PING_INTERVAL_MS * 3 < LINK_TIMEOUT_MS
 assert UNICAST_FLIGHTS_MAX < DUPLICATE_WINDOW
 assert UNICAST_ALL_FLIGHTS_MAX < UNICAST_DESTINATIONS_MAX
 assert REPAIR_DELAY_MS < REPAIR_RETRY_MS < GAP_TIMEOUT_MS < GAP_TIMEOUT_AWAY_MS
+assert RECALL_WAIT_MS < GAP_TIMEOUT_MS
 assert CONGESTED_BYTES < CLIENTS_BLOCKED_BYTES < PUBLISH_REFUSED_BYTES < OUTBOX_BYTES_MAX
 assert LAG_BYTES_MAX + OUTBOX_BYTES_MAX < LOG_BYTES_MAX
 assert GRAFT_RETRY_MS < GRAFT_TIMEOUT_MS

@@ -1,5 +1,9 @@
 """A device with a new disk reads its own earlier values back from a neighbour, before newer ones replace them."""
 
+from random import Random
+
+from flockmq_broker.mesh.limits import MS, RECALL_WAIT_MS
+from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY
 from sim.network import Network
 
 
@@ -20,3 +24,49 @@ def test_only_older_versions_of_the_named_topics_are_handed_over_and_only_once()
     assert [(topic, entry.payload) for topic, entry in recall.take()] == [("count/a", b"old")]
     assert recall.take() == []
     assert network.retained("b") == {"count/a": b"new", "count/same": b"old", "other": b"new"}
+
+
+def relinked(*, topics=("count/a",), history=0, disk_lost=True):
+    """Return a network in which a has restarted, and has written its topics before it links to b again."""
+    network = Network("ab", [("a", "b")], latency_ms=(5, 5), grain_ms=1)
+    network.run(3_500)
+    network.publish("a", "count/a", b"old", qos=1, retained=True)
+    for number in range(history):
+        network.publish("b", "news", Random(number).randbytes(2_000), qos=1)
+    network.run(500)
+    network.kill("a", disk_lost=disk_lost)
+    network.boot("a")
+    network.devices["a"].running.recall.prefixes = ("count/",)
+    for topic in topics:
+        network.publish("a", topic, b"new", qos=1, retained=True)
+    # The hello of b then comes with its digest, so a requests the history together with its recall.
+    network.clog("b", "a", network.now_ns + 20 * MS)
+    network.connect(("a", "b"))
+    return network
+
+
+def test_old_value_is_read_back_although_history_fills_the_neighbours_window():
+    network = relinked(history=20)
+    network.run(1_000)
+    recall = network.devices["a"].running.recall
+    assert [entry.payload for _, entry in recall.take()] == [b"old"]
+    assert network.retained("b") == {"count/a": b"new"}
+
+
+def test_only_urgent_messages_precede_an_answer_that_never_comes():
+    network = relinked(topics=["count/unknown"], disk_lost=False)
+    network.publish("a", "obstacle", b"urgent", qos=1, priority=URGENT_PRIORITY)
+    network.run(RECALL_WAIT_MS // 2)
+    assert network.payloads("b") == [b"old", b"urgent"]
+    network.run(RECALL_WAIT_MS)
+    assert network.payloads("b") == [b"old", b"urgent", b"new"]
+
+
+def test_link_that_returns_within_one_start_does_not_wait():
+    network = relinked(disk_lost=False)
+    network.run(1_000)
+    network.disconnect(("a", "b"))
+    network.publish("a", "count/unknown", b"later", qos=1, retained=True)
+    network.connect(("a", "b"))
+    network.run(500)
+    assert network.retained("b")["count/unknown"] == b"later"

@@ -267,6 +267,7 @@ class ControlHandler:
             raise InvalidFrameError("hello with clock or incarnation out of range")
         self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
         self._guard.on_hello(hello, now_ns)
+        is_present_start = state.has_linked and hello.known == state.origin.incarnation
         check_incarnation(state, hello)
         state.on_peer_established(now_ns)
         state.routes.add_neighbour(peer.name)
@@ -283,8 +284,11 @@ class ControlHandler:
             self._request_missing(peer, ahead, now_ns, at_once=True)
         if not hello.heard:
             self.send_hello(peer, now_ns)
-        for request in self._reconciler.recall.requests(state.retained):
+        recalled = self._reconciler.recall.topics(state.retained)
+        for request in self._reconciler.recall.requests(recalled):
             peer.send(request)
+        if hello.known and not is_present_start:
+            peer.exchange.recall_wait.start(recalled, now_ns)
         state.hole_search.on_new_neighbour(peer)
         forks.on_new_neighbour(state, peer)
 

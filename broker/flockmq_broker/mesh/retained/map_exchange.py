@@ -29,6 +29,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.differences import Differences
 from flockmq_broker.mesh.retained.ranges import WIDTH
+from flockmq_broker.mesh.retained.recall import RecallWait
 from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.trust.work_budget import WorkBudget
 from flockmq_broker.mesh.wire.control import (
@@ -81,6 +82,7 @@ class MapExchange:
         "newer",
         "queues",
         "ranges_due",
+        "recall_wait",
         "recheck_ns",
         "tombstones_due",
         "unknown",
@@ -98,6 +100,7 @@ class MapExchange:
         """False for a link through a hub, on which the neighbour has shown no certificate."""
         self.compacted = TombstoneExchange(now_ns)
         self.differences = Differences()
+        self.recall_wait = RecallWait(now_ns)
         self.difference = 0
         """The hash of the neighbour's map minus the hash of this device's map, at the last comparison."""
         self._differs_since_ns = self._steady_since_ns = now_ns
@@ -191,6 +194,10 @@ class MapExchange:
                 return
             self._offered[topic, clock] = times + 1
         enqueue(self.entries_due, [topic])
+
+    def is_next_without_values(self) -> bool:
+        """Return whether the next record only compares or requests values."""
+        return bool(self.ranges_due or self.unknown or self.newer)
 
     def next_record(self, retained: RetainedMap, now_ns: int) -> bytes | None:
         """Return the next record to send, or None."""

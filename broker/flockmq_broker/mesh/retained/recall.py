@@ -4,20 +4,23 @@ After a disk was replaced or restored, a device may publish a value that lacks w
 its share of a counter. Last-writer-wins would then destroy the only complete copy. So the first record on each link
 requests the neighbour's version of these topics, which neighbours of every release answer. An older answer loses in the
 retained map as usual, but is kept here until the agent takes it and merges it. This read-back is called *recall*.
+
+A neighbour encodes its answer only when its link has room, from what it retains by then. So a neighbour that knows an
+earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.limits import RANGES_MAX
+from flockmq_broker.mesh.limits import MS, RANGES_MAX, RECALL_WAIT_MS
 from flockmq_broker.mesh.wire.control import EntryRequest
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 
-__all__ = ["Recall"]
+__all__ = ["Recall", "RecallWait"]
 
 
 class Recall:
@@ -35,11 +38,13 @@ class Recall:
         """Return whether a topic is read back."""
         return topic.startswith(self.prefixes)
 
-    def requests(self, retained: RetainedMap) -> list[EntryRequest]:
-        """Return the requests for a new neighbour's versions of all such topics in the map."""
-        keys = [
-            text_hash(topic) for each in self.prefixes for topic, _ in retained.beginning_with(each)
-        ]
+    def topics(self, retained: RetainedMap) -> list[str]:
+        """Return the topics in the map that are read back."""
+        return [topic for each in self.prefixes for topic, _ in retained.beginning_with(each)]
+
+    def requests(self, topics: list[str]) -> list[EntryRequest]:
+        """Return the requests for a new neighbour's versions of these topics."""
+        keys = [text_hash(topic) for topic in topics]
         return [
             EntryRequest(0, [], keys[at : at + RANGES_MAX])
             for at in range(0, len(keys), RANGES_MAX)
@@ -54,3 +59,27 @@ class Recall:
         """Return and forget the older values, with their topics."""
         older, self._older = self._older, {}
         return [(key[1], entry) for key, entry in older.items()]
+
+
+class RecallWait:
+    """The wait for one neighbour's answer to a recall."""
+
+    __slots__ = ("_unanswered", "until_ns")
+
+    def __init__(self, now_ns: int) -> None:
+        self._unanswered: set[str] = set()
+        self.until_ns = now_ns
+        """When the wait ends at the latest."""
+
+    def start(self, topics: list[str], now_ns: int) -> None:
+        """Wait for the neighbour's values of these topics, if there are any."""
+        if topics:
+            self._unanswered, self.until_ns = set(topics), now_ns + RECALL_WAIT_MS * MS
+
+    def on_value(self, topic: str, now_ns: int) -> None:
+        """Note a value from the neighbour. It answers in order, so a value of another topic ends the wait."""
+        if topic in self._unanswered and len(self._unanswered) > 1:
+            self._unanswered.remove(topic)
+        else:
+            self._unanswered.clear()
+            self.until_ns = min(self.until_ns, now_ns)

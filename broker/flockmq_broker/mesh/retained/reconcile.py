@@ -217,6 +217,7 @@ class Reconciler:
                 exchange.work.charge(WORK_PROOF * len(values), _WORK, now_ns)
                 for topic, head, body in values:
                     self._receive_proof(peer, topic, head, body, now_ns)
+                    exchange.recall_wait.on_value(topic, now_ns)
 
     def _compare_sums(self, peer: Peer, within: Range, packed: bytes, now_ns: int) -> None:
         digits, prefix = within
@@ -266,6 +267,7 @@ class Reconciler:
                 raise InvalidFrameError("retained value outside its limits")
         state, authenticator = self._state, self._state.authenticator
         for topic, payload, qos, rank, clock, origin in rows:
+            peer.exchange.recall_wait.on_value(topic, now_ns)
             if authenticator is not None and authenticator.needs_proof(topic):
                 state.counters["retained_unproven"] += 1
                 continue
