@@ -2,10 +2,10 @@
 
 import ast
 import re
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
-
-import grimp
+from typing import NamedTuple
 
 from tests.support.paths import ROOT
 
@@ -23,6 +23,12 @@ def _name(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
+def _module(path: Path) -> str:
+    """Return the name by which a shipped module is imported."""
+    parts = path.relative_to(ROOT).with_suffix("").parts
+    return ".".join(parts[1:] if parts[0] in PACKAGES else parts)
+
+
 def _inside(path: Path, folder: str) -> bool:
     return path.is_relative_to(ROOT / folder)
 
@@ -33,13 +39,28 @@ def _check(paths, violations):
     assert not found, "\n" + "\n".join(found)
 
 
-def _calls(path: Path) -> list[tuple[int, str]]:
-    """Return the line and the name of each plain function that a module calls."""
-    return [
-        (node.lineno, node.func.id)
-        for node in ast.walk(ast.parse(path.read_text(), filename=_name(path)))
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)
-    ]
+class _Facts(NamedTuple):
+    """The facts about a module that the rules need, from one walk of its syntax tree."""
+
+    imports: frozenset[str]
+    """Full names of imported modules, and of names imported from them."""
+    calls: list[tuple[int, str]]
+    """Line and name of each plain function that is called."""
+
+
+@cache
+def _facts(path: Path) -> _Facts:
+    imports: set[str] = set()
+    calls = []
+    for node in ast.walk(ast.parse(path.read_text(), filename=_name(path))):
+        if isinstance(node, ast.Import):
+            imports.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            imports.add(node.module or "")
+            imports.update(f"{node.module}.{alias.name}" for alias in node.names)
+        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
+            calls.append((node.lineno, node.func.id))
+    return _Facts(frozenset(imports), calls)
 
 
 SHIPPED = _modules(*PACKAGES, "flockmq")
@@ -65,9 +86,8 @@ def test_top_level_has_what_users_expect_there():
 
 def test_there_are_no_import_cycles():
     """Imports for type checkers and those inside functions count: such modules can only be understood together."""
-    graph = grimp.build_graph("flockmq", "flockmq_agent", "flockmq_broker", cache_dir=None)
-    assert len(graph.modules) == len(SHIPPED)
-    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
+    modules = {_module(path): path for path in SHIPPED}
+    imports = {name: _facts(path).imports & modules.keys() for name, path in modules.items()}
     try:
         TopologicalSorter(imports).prepare()
     except CycleError as error:
@@ -77,7 +97,7 @@ def test_there_are_no_import_cycles():
 
 def test_cores_are_deterministic_and_open_no_files():
     def violations(path):
-        for line, name in _calls(path):
+        for line, name in _facts(path).calls:
             if name in PURE_BUT_NOT_REPEATABLE:
                 yield f"line {line}: {name}() {PURE_BUT_NOT_REPEATABLE[name]}; use blake2b"
             if name == "open":
