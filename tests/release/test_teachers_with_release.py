@@ -58,12 +58,24 @@ async def old_device(folder, tables, beside):
         yield int(port)
 
 
+async def upload_once_followed(workbench, draft, device):
+    """Upload a version as soon as a device answers that follows its model; the helper may still be starting."""
+    async with asyncio.timeout(120):
+        while True:
+            try:
+                return await workbench.upload(draft, device)
+            except AssertionError as error:
+                if "no other device that follows a model answers" not in str(error):
+                    raise
+                await asyncio.sleep(0.2)
+
+
 async def test_old_helper_gets_a_tensor_that_is_prepared_by_the_teachers_package(tmp_path, call):
     workbench = Workbench(tmp_path, call)
     versions = teacher(workbench), student(workbench)
     async with workbench.device(ASKS) as camera, old_device(tmp_path, SHARES, camera):
         for draft in versions:
-            await workbench.upload(draft, camera)
+            await upload_once_followed(workbench, draft, camera)
         await offered(camera.device, "large", "old")
         await until(lambda: camera.device._inference.own_model.in_use, "the camera's model")
         for colour in COLOURS:
