@@ -22,6 +22,7 @@ __all__ = ["ReleaseError", "release"]
 _VERSION: Final = "flockmq/version.py"
 _CHANGELOG: Final = "CHANGELOG.md"
 _RELEASES: Final = "sim/devices/releases.py"
+_NUMBER: Final = r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)"
 _UNRELEASED: Final = "## Unreleased\n"
 _NO_CHANGES: Final = "\n### Upgrading\n\nDevices keep their configuration and state.\n\n"
 
@@ -34,12 +35,15 @@ def release(root: Path, build: Sequence[str], today: date) -> str:
     """Release the repository in `root`, whose wheels the command `build` makes, and return the version."""
     if _git(root, "status", "--porcelain"):
         raise ReleaseError("there are uncommitted changes; commit or remove them first")
-    found = re.search(r'VERSION: Final = "((\d+)\.(\d+)\.\d+)\.dev"', (root / _VERSION).read_text())
+    found = re.search(rf'VERSION: Final = "({_NUMBER})\.dev"', (root / _VERSION).read_text())
     if found is None:
         raise ReleaseError(f'VERSION in {_VERSION} must name the next release, as in "1.2.0.dev"')
     version, following = found[1], f"{found[2]}.{int(found[3]) + 1}.0"
+    last = re.search(rf"(?m)^## ({_NUMBER})$", (root / _CHANGELOG).read_text())
+    if last is not None and _order(version) <= _order(last[1]):
+        raise ReleaseError(f"VERSION in {_VERSION} must be above {last[1]}, the last release")
     if _git(root, "tag", "--list", f"v{version}"):
-        raise ReleaseError(f"{version} is released already; raise VERSION in {_VERSION}")
+        raise ReleaseError(f"the tag v{version} exists already; raise VERSION in {_VERSION}")
 
     try:
         _replace(root / _VERSION, f'"{version}.dev"', f'"{version}"')
@@ -52,6 +56,10 @@ def release(root: Path, build: Sequence[str], today: date) -> str:
     _git(root, "tag", "--annotate", f"v{version}", "--message", f"flockmq {version}")
     _begin(root, following, after=version)
     return version
+
+
+def _order(version: str) -> list[int]:
+    return [int(each) for each in version.split(".")]
 
 
 def _begin(root: Path, version: str, *, after: str) -> None:

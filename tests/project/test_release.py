@@ -62,6 +62,25 @@ def test_failed_build_changes_nothing(repository):
     assert not git(repository, "tag")
 
 
+@pytest.mark.parametrize(
+    ("version", "refusal"),
+    [
+        ("0.8.0.dev", "must be above"),  # released before there were tags
+        ("0.7.1.dev", "must be above"),
+        ("99.0.0", "must name the next release"),
+        ("99.0.dev", "must name the next release"),
+        ("99.01.0.dev", "must name the next release"),  # the wheel would be named 99.1.0
+    ],
+)
+def test_bad_version_is_refused(repository, version, refusal):
+    path = repository / "flockmq/version.py"
+    path.write_text(path.read_text().replace(f'Final = "{VERSION}"', f'Final = "{version}"'))
+    git(repository, "commit", "--all", "--message", "Set the version")
+    with pytest.raises(ReleaseError, match=refusal):
+        release(repository, ["true"], TODAY)
+    assert not git(repository, "tag")
+
+
 def test_uncommitted_changes_are_refused_and_kept(repository):
     (repository / "CHANGELOG.md").write_text("mine")
     with pytest.raises(ReleaseError, match="uncommitted changes"):
