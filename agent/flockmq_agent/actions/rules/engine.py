@@ -192,7 +192,7 @@ class RuleEngine:
 
     # Persistence across restarts.
 
-    def recall(self, known: Iterable[SavedRuleValue], off_ns: int, now_ns: int) -> None:
+    def restore(self, known: Iterable[SavedRuleValue], off_ns: int, now_ns: int) -> None:
         """Restore the state that was saved when this device stopped, `off_ns` ago. Call before `evaluate`."""
         for each in known:
             rule, key = self._rules.get(each.rule), (each.rule, each.device, each.name)
@@ -212,7 +212,7 @@ class RuleEngine:
                 self._compare(rule, key, watched, now_ns)  # the limit may have changed since
 
     def remember(self, now_ns: int) -> list[SavedRuleValue]:
-        """Return the state of all watched values, for `recall` after a restart."""
+        """Return the state of all watched values, for `restore` after a restart."""
         self.has_changed = False
         return [
             SavedRuleValue(

@@ -123,8 +123,8 @@ class RulesPart(Part):
         return any(matches(topic) for matches in self._matchers)
 
     async def start(self) -> None:
-        known, off_ns = self._state_file.recall(self._here.node.clock())
-        self._engine.recall(known, off_ns, time.monotonic_ns())
+        known, off_ns = self._state_file.restore(self._here.node.clock())
+        self._engine.restore(known, off_ns, time.monotonic_ns())
         self._is_restored = True
 
     def runs(self) -> PartTasks:

@@ -77,7 +77,7 @@ class RuleStateFile:
         self._downtime = Downtime(self._file.stored.at_ms, self._file.stored.clock)
         self._next_s = self._repeat_s = time.monotonic()
 
-    def recall(self, clock: int) -> tuple[list[SavedRuleValue], int]:
+    def restore(self, clock: int) -> tuple[list[SavedRuleValue], int]:
         """Return the saved values and the time since they were saved, in nanoseconds."""
         self._downtime.settle(wall_ms_of(clock))
         return self._file.stored.values, self._downtime.passed_ms(wall_ms_of(clock)) * 1_000_000

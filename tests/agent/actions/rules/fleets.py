@@ -82,7 +82,7 @@ class RuleFleet:
         self.now_ns += off_s * S
         self.boot(device)
         self.tell(status(device))
-        self.decisions[device].recall(known, off_s * S, self.now_ns)
+        self.decisions[device].restore(known, off_s * S, self.now_ns)
 
     def kill(self, device):
         self.dead.add(device)

@@ -151,10 +151,10 @@ async def test_file_is_limited_and_keeps_what_came_last(tmp_path, monkeypatch):
     assert memory.is_due(0, has_changed=True)
     await memory.write(values[::-1], 1_000 << 16)
     assert not memory.is_due(0, has_changed=True)
-    found, off_ns = RuleStateFile(tmp_path).recall(3_000 << 16)
+    found, off_ns = RuleStateFile(tmp_path).restore(3_000 << 16)
     assert found == values[:VALUES_MAX]
     assert off_ns == 2 * S
-    _, off_ns = RuleStateFile(tmp_path).recall(500 << 16)
+    _, off_ns = RuleStateFile(tmp_path).restore(500 << 16)
     assert off_ns == 0, "the clock was set back"
 
 
@@ -165,11 +165,11 @@ async def test_step_of_the_clock_is_no_time_that_has_passed(tmp_path):
     await asyncio.sleep(20)
     assert not memory.is_due(21_000 << 16, has_changed=False)
     assert memory.is_due(3_600_000 << 16, has_changed=False), "for the next boot"
-    assert RuleStateFile(tmp_path).recall(3_600_000 << 16)[1] == 20 * S
+    assert RuleStateFile(tmp_path).restore(3_600_000 << 16)[1] == 20 * S
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", json.dumps({"at_ms": 1}).encode()])
 def test_damaged_file_is_kept(content, tmp_path):
     (tmp_path / FILE).write_bytes(content)
-    assert RuleStateFile(tmp_path).recall(0)[0] == []
+    assert RuleStateFile(tmp_path).restore(0)[0] == []
     assert (tmp_path / f"{FILE}.damaged-1").read_bytes() == content
