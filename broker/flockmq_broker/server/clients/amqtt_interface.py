@@ -18,7 +18,7 @@ __all__ = ["ClientHooks", "CrossingHooks", "InitialValue", "PortHooks"]
 
 
 class InitialValue(NamedTuple):
-    """A message with which a subscription begins."""
+    """A retained message that is sent to a new subscription."""
 
     topic: str
     payload: bytes
@@ -122,7 +122,7 @@ class CrossingHooks(Protocol):
     def initial_values(
         self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
     ) -> list[InitialValue]:
-        """Return the values that a subscription begins with, given those of the fleet."""
+        """Return the retained messages for a new subscription, given those of the fleet."""
 
     def has_will(self, held: HeldWill) -> bool:
         """Return whether the rules apply to a will."""

@@ -109,7 +109,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         await self._in_node(self._requests.run(partial(step, *arguments)))
 
     async def start(self) -> None:
-        """Bind the listeners and start the plugins, and pass on what these have restored."""
+        """Bind the listeners, start the plugins, and give the server the values and sessions that they restore."""
         await super().start()
         self._firing = start_task(self.events.fire_forever(), "amqtt's events")
         for topic, value in list(self.retained_messages.items()):
@@ -184,7 +184,10 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
     # Questions to the plugins.
 
     async def admit(self, login: PluginSession, listener: str) -> Restored | None:
-        """Return None if the plugins refuse a client, or else what they have queued for it. They may raise anything."""
+        """Authenticate a client, and return the messages that plugins have queued for it; None if they refuse it.
+
+        Any exception of a plugin is passed on.
+        """
         if not await self._authenticate(login, self.listeners_config[listener]):
             return None
         return self._take_restored(login.client_id)
@@ -199,7 +202,10 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
     async def identify(
         self, name: str | None, passwords: Sequence[str]
     ) -> tuple[PluginSession, bool]:
-        """Log the device's user in. Return its session, which may have got rights, and whether it is accepted."""
+        """Try each password of the device's own user, and return the session and whether the plugins accepted it.
+
+        A plugin may have stored the user's rights in that session, so topic checks must use it.
+        """
         for password in passwords or (None,):
             if is_accepted := await self._accepts(login := _login(CLIENT_ID, name, password)):
                 break
@@ -252,7 +258,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         await self._request(self._requests.retain, topic_name, bytes(data or b""), qos or 0)
 
     def create_offline_session(self, client_id: str) -> tuple[None, PluginSession]:
-        """Create a plugin's session for an absent client. The server's follows with its first filter or message."""
+        """Create a session for an offline client, as a plugin asks. The server creates its own on first use."""
         login = _login(client_id, None, None)
         login.clean_session, login.is_of_plugin = None, True
         login.set_connected(is_connected=False)

@@ -1,4 +1,4 @@
-"""`Backlog`: the fleet's messages that wait in the delivery log before they cross to amqtt's clients.
+"""`Backlog`: queues the fleet's messages in the delivery log until they may be forwarded to amqtt's clients.
 
 They wait for the rate limit `messages_s`, or for the plugins' first decision about their topic. They never wait for a
 client: each session has its own queue.
@@ -27,7 +27,7 @@ __all__ = ["Backlog", "read_forever"]
 _AT_ONCE: Final = 256
 """Messages that are taken from the log in one turn: a millisecond or two."""
 _TOPICS_MAX: Final = 65_536
-"""Topics that are known to have waiting messages. On further ones, QoS 0 may overtake those."""
+"""Maximum topics whose waiting messages are counted. On a further topic, a QoS 0 message may overtake waiting ones."""
 
 
 async def read_forever(router: Router, reader: LogReader) -> AsyncIterator[LogEntry]:
@@ -75,9 +75,10 @@ class Backlog:
         return (topic, True) in self._logged and bool(self)
 
     def admit(self, topic: str, qos: int, rule: Rule | None, *, retained: bool) -> LogReader | bool:
-        """Return whether a message crosses now or is dropped, or else the reader for which it must be logged.
+        """Apply the rate limit to a message from the fleet. `rule` is None while the plugins decide about its topic.
 
-        `rule` is None while the plugins decide about the topic.
+        Returns:
+            True to forward the message now, False to drop it, or the log reader in which it must wait.
         """
         if self._logged and not self:  # the log has lost some
             self._logged.clear()

@@ -1,12 +1,13 @@
-"""`AmqttClient`: what differs for one connection at amqtt's port. `Connection` serves it, and calls this class.
+"""`AmqttClient`: the hooks by which the server's `Connection` consults amqtt's plugins about one client.
 
 Decides, in this order, who is admitted:
 
 1. A certificate of the fleet identifies the client as at flockmq's port, whatever the plugins say.
-2. At a guarded port, the device's own users and plugins judge the login (`admission/authentication.py`).
+2. With `guarded = true`, the device's own users and plugins check the login (`admission/authentication.py`).
 3. amqtt's authentication plugins must accept it.
 
-Links are served where the port equals flockmq's own. Elsewhere, links and flockmq's commands are told that port.
+A neighbour may link to this port only if it grants the same rights as flockmq's own. Otherwise neighbours and flockmq's
+commands get a notice with the number of the right port (`links/port_notice.py`).
 
 On failure: `ClientRefusedError`, counted like a refusal at flockmq's port. The stored session is then untouched.
 """
@@ -61,7 +62,7 @@ if TYPE_CHECKING:
 __all__ = ["AmqttClient", "PortContext"]
 
 _TLS_START: Final = (6, 3)
-"""The flags and the length of the CONNECT that a TLS handshake looks like."""
+"""The flags and the length that the first two bytes of a TLS handshake give if they are parsed as a CONNECT."""
 _NO_TLS: Final = b"no TLS\n"
 """Any answer in plain text tells a TLS client that the port is wrong. A bare close could also mean overload."""
 
@@ -84,9 +85,9 @@ class PortContext:
     login: AmqttLogin
     """The login of a client without a user name."""
     equals_own_port: bool
-    """Whether a client whom amqtt's plugins admit gets what it would get at flockmq's port."""
+    """Whether a client that amqtt's plugins admit has the same topics and access checks as at flockmq's port."""
     slots: dict[str, asyncio.Semaphore]
-    """By listener with `max_connections`. As in stock amqtt, further clients wait."""
+    """The free connections of each listener that sets `max_connections`. As in stock amqtt, further clients wait."""
     notice: PortNotice
 
 
@@ -96,7 +97,7 @@ class AmqttClient:
     Args:
         port: The port.
         listener: The listener's name in amqtt's configuration.
-        tls: The TLS session, if the listener is external.
+        tls: The TLS session, if the listener is external, which means that a plugin accepts its connections.
     """
 
     _login: PluginSession
@@ -111,7 +112,7 @@ class AmqttClient:
         self._tls = tls
         self._is_mqtt5 = False
         self._named: PluginSession | None = None
-        """The login, once there is one."""
+        """The same as `_login`, but None until a valid CONNECT has been read."""
         self._slot: asyncio.Semaphore | None = None
         self._session: Session | None = None
         self._decisions_end: asyncio.TimerHandle | None = None
@@ -119,9 +120,9 @@ class AmqttClient:
         """Whether plugins see each message before it is published. Stock amqtt runs their handlers while it asks its
         topic plugins, so that they can change the payload."""
         self._shown: IncomingApplicationMessage | None = None
-        """Then, the message that is being published."""
+        """With `_shows_first`: the message that is being published, whose payload the plugins may change."""
         self._unshown: IncomingApplicationMessage | None = None
-        """The message that is being published, until `prepare_publish` has shown it to the plugins."""
+        """The same message, until `prepare_publish` has passed it to the plugins."""
 
     # The login.
 
@@ -229,7 +230,10 @@ class AmqttClient:
             self._transport.write(notice.encode())
 
     async def _check_heir(self, stored: Session) -> None:
-        """End the session of another user, and report its messages as lost, unless this one may read all of it."""
+        """Check that a login with other credentials may read all subscriptions and messages of a stored session.
+
+        If it may not, end that session and report its messages as lost, so that the client gets a new one.
+        """
         router, earlier = self._port.router, self._port.requests.logins.get(stored.client_id)
         if earlier is None or earlier.is_of_plugin or not self._broker.checks_topics:
             return
@@ -321,7 +325,7 @@ class AmqttClient:
         return payload
 
     async def prepare_publish(self, topic: str) -> None:
-        """Wait until the plugins have time for a message, and have decided whether its topic crosses."""
+        """Wait until the plugins' event queue has room, and they have decided about access to the topic."""
         if self._events.is_behind:
             await self._events.catch_up()
         message, self._unshown = self._unshown, None

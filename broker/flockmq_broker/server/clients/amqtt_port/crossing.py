@@ -1,9 +1,16 @@
-"""`Crossing`: applies the port's rules to the router, which has the sessions of both ports.
+"""`Crossing`: filters the messages between amqtt's clients and the fleet, as a bridge's topic rules would.
 
-amqtt's sessions are *inside*, all other subscribers *outside*. A message of amqtt's clients that crosses both ways goes
-to the node like any other. One that does not enter the fleet, or is too large for it, is *private*: it is routed to the
-inside alone. So is a copy of one that enters, but would not return as it was published. For each message of the fleet,
-`select` removes the inside subscribers that may not get it, or not yet.
+One router has the sessions of both ports. Those of amqtt's port are called *inside*, and all other subscribers
+*outside*. A message *crosses* if `rules.py` lets it pass from one side to the other.
+
+`publish` handles a message from the inside in one of three ways:
+
+- If its topic crosses in both directions, the node publishes it like any other message.
+- If it may not enter the fleet, or is too large for it, it is *private*: only inside subscribers get it.
+- If it enters the fleet, but may not come back or would do so at a lower QoS, the node delivers it to the outside, and
+  the inside gets a private copy.
+
+For each message from the fleet, `select` removes the inside subscribers that may not get it, or must wait for it.
 
 With the default rules and no plugin that listens to messages, the router does not call `select` at all.
 
@@ -71,14 +78,19 @@ def is_inside(subscriber: object) -> bool:
 
 
 class Crossing(MessageTap):
-    """The border between one port's clients and the fleet. As a subscriber, it stands for the plugins."""
+    """Applies the forwarding rules of one port.
+
+    It also subscribes to the filters of `out` whose messages the plugins listen to, or which the port must retain. So
+    those messages reach `select` even if no client subscribes to them.
+    """
 
     def __init__(
         self, router: Router, rules: CrossingRules, backlog: Backlog, values: PrivateValues
     ) -> None:
         self.rules = rules
         self.own: dict[int, bool] = {}
-        """By clock: this turn's messages from the inside, and whether the node delivers them there."""
+        """By the stamp of each message that the inside has published in this turn: whether the node is to deliver it to
+        the inside too. If not, the inside gets a private message instead."""
         self._router = router
         self._ingress = router.ingress
         self._backlog = backlog
@@ -87,9 +99,9 @@ class Crossing(MessageTap):
         """Set if a plugin listens to messages or retained values."""
         self._show_value: Callable[[str, bytes, int], None] = lambda *_: None
         self._events_reader: LogReader | None = None
-        """The fleet's messages for which the plugins have had no time yet."""
+        """Holds the fleet's messages in the delivery log while the plugins' event queue is too long."""
         self._returning: bool | None = None
-        """As in `own`, for the message that is being published."""
+        """The value for `own` of the message that is being published, whose stamp is not known yet."""
         self._has_subscriber = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -183,7 +195,7 @@ class Crossing(MessageTap):
     def _keep_from_fleet(
         self, session: Session | None, topic: str, qos: int, *, retained: bool
     ) -> None:
-        """Count a message that is too large for the fleet, and delete the fleet's value that it outdates."""
+        """Report a message that is too large for the fleet. If it is retained, delete the fleet's older value."""
         if retained and any(self._ingress.retained_matching(topic)):
             self._router.narrows, self._returning = True, False
             try:
@@ -204,7 +216,7 @@ class Crossing(MessageTap):
         properties: bytes = b"",
         queues: bool = True,
     ) -> None:
-        """Deliver a private message. Shared subscriptions without outside members get it if it `queues`."""
+        """Deliver a message to the inside only. With `queues`, include shared subscriptions without outside members."""
         properties = properties and without_lease(properties)
         if retained:
             self.retain(topic, payload, qos, properties, stores=True)
@@ -236,7 +248,10 @@ class Crossing(MessageTap):
         stores: bool = False,
         is_old: bool = False,
     ) -> None:
-        """Retain a private value, without delivering it. Unless it `is_old`, it supersedes the fleet's."""
+        """Retain a value for the inside only, without delivering it.
+
+        With `stores` it survives a restart. It takes precedence over the fleet's present value, unless it `is_old`.
+        """
         self._leave_statistics(topic)
         entry = self._ingress.retained_entry(topic)
         clock = 0 if is_old else max(self._ingress.clock(), 0 if entry is None else entry.clock)
@@ -252,6 +267,7 @@ class Crossing(MessageTap):
             self._show_value(topic, b"", 0)
 
     def _leave_statistics(self, topic: str) -> None:
+        """Hide the server's `$SYS` statistics from the inside, once a plugin or client publishes its own there."""
         if topic.startswith(f"{STATISTICS}/") and not topic.startswith(BRIDGE_STATES):
             self.rules.hide_statistics()
             self._router.narrows = True
@@ -264,7 +280,7 @@ class Crossing(MessageTap):
         return is_apart and not held.neighbour
 
     def keeps_will(self, held: HeldWill) -> bool:
-        """Return whether a will must not be known to the neighbours, who would publish it in the fleet."""
+        """Return whether a will must not be replicated, since neighbours would publish it in the fleet."""
         try:
             return self.has_will(held) and self.rules.rule(held.will.topic).inward_qos is None
         except AccessUndecidedError:
@@ -289,7 +305,7 @@ class Crossing(MessageTap):
         retained: bool,  # noqa: FBT001 - the router calls it by position
         source: MessageSource | None,
     ) -> Subscribers:
-        """Return those of a routed message's subscribers that get it now, and the readers for which it is logged."""
+        """Filter a message's subscribers. If the inside must get it later, add the log reader that queues it."""
         inside = tuple(each for each in targets if is_inside(each[0]))
         outside = tuple(each for each in targets if not (is_inside(each[0]) or each[0] is self))
         if len(outside) == len(targets):
@@ -327,7 +343,7 @@ class Crossing(MessageTap):
         *,
         retained: bool,
     ) -> Subscribers:
-        """Show one of the fleet's messages to the plugins, and return its subscribers with the QoS that they get."""
+        """Pass a message from the fleet to the plugins, and return the inside subscribers with their QoS capped."""
         qos_max = rule.outward_qos or 0
         if qos > qos_max:
             inside = tuple(
@@ -401,7 +417,7 @@ class Crossing(MessageTap):
     def initial_values(
         self, session: Session, topic_filter: str, options: int, values: list[InitialValue]
     ) -> list[InitialValue]:
-        """Return the values that a subscription begins with, given those of the fleet."""
+        """Return the retained messages for a new subscription: the fleet's `values` that cross, and private ones."""
         if not is_inside(session):
             return values
         self._has_subscriber.set()

@@ -1,7 +1,8 @@
 """`Listeners`: serves the sockets that amqtt has bound, with the server's transports and in the node's event loop.
 
-Decides: the limits of these connections. A guarded port has those of flockmq's port, and any other those that stock
-amqtt has had in a device. They have their own table, so they take no slot of flockmq's port.
+Decides: the limits of these connections. With `guarded = true` they are those of flockmq's port. Otherwise they are
+about as wide as stock amqtt's: the process's open files, and MQTT's largest packet. The connections are counted
+separately, so they cannot crowd out the clients of flockmq's port.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["Listeners"]
 
 _NODE_FILES: Final = 768
-"""The process's open files that are left to the node's connections and files."""
+"""File descriptors that are reserved for the node's own connections and files."""
 _CONNECTIONS_MIN: Final = 256
 _CONNECT_S: Final = 60.0
 """Time for the handshake, and for CONNECT: enough for the TLS handshakes of 3,000 clients that return together."""
@@ -61,8 +62,8 @@ class Listeners:
 
     Args:
         router: The server's router.
-        proxies: The proxies that may name their clients; None if none may.
-        connect: Creates a connection, given its listener and the TLS session that an external listener has ended.
+        proxies: The proxies that are trusted to state their clients' addresses; None if there are none.
+        connect: Creates a connection, given the listener's name and, if a plugin has terminated TLS, the TLS session.
         is_guarded: Whether the server's limits apply.
     """
 

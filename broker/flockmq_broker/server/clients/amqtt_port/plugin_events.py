@@ -47,12 +47,12 @@ logger = get_logger(__name__)
 CLIENT_ID: Final = "flockmq"
 """The client id under which plugins see the device and the fleet's messages."""
 _BEHIND_BYTES: Final = 8 * MIB
-"""The size of the queue from which the plugins are behind: that of a session's queue, or 16,000 small events."""
+"""Above this size of the event queue, publishers must wait. It equals a session's queue, or 16,000 small events."""
 _BYTES_MAX: Final = 4 * _BEHIND_BYTES
 _EVENT_BYTES: Final = 500
 """Memory of a queued event besides its payload. An estimate."""
 _AT_ONCE: Final = 32
-"""Events that are fired before the plugins run. amqtt's list of fired events takes quadratic time."""
+"""Events that are fired before their handlers may run. amqtt's list of pending handlers takes quadratic time."""
 _WAKE_S: Final = 0.003
 """How long events wait before amqtt's thread is woken. It would take the interpreter's lock from the node, which has
 yet to deliver and acknowledge the message."""
@@ -95,7 +95,7 @@ class PluginEvents:
 
     @property
     def is_behind(self) -> bool:
-        """Whether further messages should wait."""
+        """Whether the event queue is so long that further messages should wait."""
         return self._queued_bytes - self._fired_bytes > _BEHIND_BYTES
 
     async def catch_up(self, left_bytes: int = _BEHIND_BYTES // 2) -> None:
@@ -109,7 +109,7 @@ class PluginEvents:
         *arguments: object,
         data_bytes: int | None = None,
     ) -> None:
-        """Queue an event. One with `data_bytes` may be dropped."""
+        """Queue an event. If the queue is full, one that states `data_bytes` is dropped; others are always queued."""
         if data_bytes is not None and self._queued_bytes - self._fired_bytes > _BYTES_MAX:
             self.dropped += 1
             return

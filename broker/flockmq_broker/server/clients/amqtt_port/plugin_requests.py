@@ -49,7 +49,7 @@ class PluginRequests:
         self._is_closed = False
 
     def start(self, client: AdmittedClient) -> None:
-        """Begin to act, with the identity of an anonymous client of the port."""
+        """Begin to execute requests. Plugins publish with the identity of `client`, an anonymous client of the port."""
         self._publisher.client = client
         self._has_started.set()
 
@@ -102,7 +102,7 @@ class PluginRequests:
             self.crossing.retain(topic, payload, qos)
 
     async def restore_value(self, topic: str, payload: bytes, qos: int) -> None:
-        """Retain a value from a plugin's own store. It yields to any that the device has."""
+        """Retain a value that a persistence plugin has restored. A value that the device has takes precedence."""
         if is_publishable(topic) and topic not in self.crossing.values:
             self.crossing.retain(topic, payload, qos, is_old=True)
 
@@ -115,7 +115,7 @@ class PluginRequests:
             self._router.flush_session(session)
 
     async def restore(self, login: PluginSession, messages: Restored) -> None:
-        """Adopt a session that a plugin has restored. Its messages are repeats if the server has stored it, too."""
+        """Adopt a session that a plugin has restored. If the server has stored it too, skip its duplicate messages."""
         session = self._session_of(login)
         if session.client_id not in self._stored:
             self.queue_first(session, messages)

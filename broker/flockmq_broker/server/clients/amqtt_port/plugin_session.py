@@ -23,7 +23,7 @@ __all__ = ["PluginSession", "server_id"]
 
 
 def server_id(client_id: str) -> str:
-    """Return the id under which the server knows a client. amqtt accepts any, also one that looks like a link's."""
+    """Map a client id to one that the server accepts. amqtt also allows long ids, and those that links reserve."""
     if len(client_id.encode()) > CLIENT_ID_BYTES_MAX or forbidden_character(client_id):
         digest = blake2b(client_id.encode(), digest_size=16).hexdigest()
         return f"amqtt/{client_id[:20]!a}-{digest}"
@@ -31,7 +31,7 @@ def server_id(client_id: str) -> str:
 
 
 class _Transitions:
-    """Answers like amqtt's state machine, which takes 25 kB in reference cycles and most of a login's CPU time."""
+    """Replaces amqtt's session state machine, which takes 25 kB in reference cycles and most of a login's CPU time."""
 
     state = "new"
 
@@ -62,7 +62,7 @@ class PluginSession(AmqttSession):  # type: ignore[misc]  # amqtt ships no types
         if connect.will is not None:
             self.will_topic, self.will_message, self.will_qos, self.will_retain, *_ = connect.will
         self.identity = self.username, self.password, tls and tls.getpeercert(binary_form=True)
-        """The credentials. Only a login with the same inherits the session's `attributes`."""
+        """The credentials. A later login inherits the session's `attributes` only if its credentials are equal."""
         self.served: Session | None = None
         """The server's session, once there is one."""
 

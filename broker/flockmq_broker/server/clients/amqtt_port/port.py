@@ -7,11 +7,11 @@
 | `plugin_events.py` fires the plugins' events      | `crossing.py` applies `in` and `out` (`rules.py`)        |
 | the plugins publish, retain and subscribe         | `plugin_requests.py` passes that to the router           |
 
-Decides: a client id means the same session at both ports, so a client may move between them. But if plugins or rules
-make this port differ, its sessions are *apart*: they have names of their own, and stay on this device.
+Decides: a client id normally names the same session at both ports, so a client may move between them. If plugins or
+rules give the clients of amqtt's port other rights, a shared session would bypass those. The port's sessions are then
+*apart*: their names end with APART_SUFFIX, and they do not migrate to other devices.
 
-Assumes: it is created before the node starts, and `make_broker`, `log_in` and `attach` are called before that, too,
-in this order.
+Assumes: before the node starts, the caller creates the port, and calls `make_broker`, `log_in` and `attach` in order.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ __all__ = ["AmqttPort"]
 
 
 class AmqttPort:
-    """amqtt's port of one server.
+    """Creates, connects, starts and closes the components of amqtt's port.
 
     Args:
         server: The device's server, which starts and closes the port.
-        rules: What crosses between the port's clients and the fleet.
+        rules: Which topics are forwarded between the port's clients and the fleet.
         name: The name under which its backlog is stored.
-        messages_s: The most messages a second that cross from the fleet; None for no limit.
+        messages_s: The rate limit for messages from the fleet to the port's clients, per second; None for no limit.
         is_guarded: Whether the server's users, plugins, proxies and limits apply to the port's clients.
-        has_moved_server: Whether the port may have taken the server's usual port number.
+        has_moved_server: Whether `[amqtt]` sets `port`, which may be the number at which commands expect the server.
     """
 
     _context: PortContext
@@ -115,9 +115,10 @@ class AmqttPort:
         crossing.start(broker.events, self._name)
 
     async def log_in(self, broker: AmqttBroker, name: str | None, passwords: Sequence[str]) -> bool:
-        """Log the device's user in, whose rights then limit what crosses. Return False if its password is refused.
+        """Log in at the plugins as `username` of `[amqtt]`, and return False if they refuse its password.
 
-        Without a name, the rights are those of an anonymous client, if the plugins admit one.
+        Only the topics that this user may access are then forwarded to and from the fleet. Without a name, the rights
+        are those of an anonymous client, if the plugins admit one.
         """
         login, is_accepted = await broker.call(broker.identify(name, passwords))
         is_refused = bool(passwords) and not is_accepted

@@ -1,7 +1,9 @@
-"""Decides which topics cross between amqtt's clients and the fleet: by `in` and `out`, and by the device's user.
+"""Decides which topics *cross*, or are forwarded, between amqtt's clients and the fleet.
 
-The topic plugins are asked as if the device were a client with the id `flockmq`, which subscribes to the filters of
-`in` and publishes what `out` matches. That is how release 0.6.0 limited it.
+A topic must match a filter in `[amqtt]`: `in` for messages into the fleet, and `out` for messages from it. amqtt's
+topic plugins must also allow it. They are asked as if the device were a bridge with the client id `flockmq`, which
+subscribes to the filters of `in` and publishes what `out` matches. Release 0.6.0 had such a bridge, so ACLs that were
+written for it keep working.
 
 The topics below `local/` can release a robot. So they cross only by a filter that names them, or by the default filters
 if no listener is public.
@@ -58,9 +60,9 @@ class Rule(NamedTuple):
     outward_qos: int | None = None
     """The highest QoS at which the fleet's messages reach amqtt's clients; None if they do not."""
     is_kept: bool = False
-    """Whether those wait at any QoS behind a rate limit."""
+    """Whether the fleet's messages wait for the rate limit even at QoS 0, instead of being dropped."""
     is_retained: bool = False
-    """Whether those are all retained for amqtt's clients."""
+    """Whether each of the fleet's messages is retained for amqtt's clients, even without a retain flag."""
 
 
 _EVERYTHING: Final = (CrossingFilter("#", 2),)
@@ -74,7 +76,7 @@ class CrossingRules:
         inward: The entries of `in`; None for the default.
         outward: The entries of `out`; None for the default.
         is_public: Whether machines of an open network can reach a listener.
-        has_user: Whether the device has a user name at the plugins.
+        has_user: Whether `[amqtt]` sets `username`, under which the device logs in at the plugins.
     """
 
     def __init__(
@@ -111,7 +113,7 @@ class CrossingRules:
         self._rules.clear()
 
     def hide_statistics(self) -> None:
-        """Leave `$SYS` to a plugin, whose topics have the same names as the server's but other formats."""
+        """Stop forwarding the server's `$SYS` topics, since a plugin publishes the same topics in other formats."""
         if self._has_statistics:
             self._has_statistics = False
             self._rules.clear()
