@@ -30,7 +30,7 @@ class SavedClock(msgspec.Struct, frozen=True):
     ahead_ms: int = 0
     """How far the wall clock may have been ahead: the last power cut, and the steps since."""
     cut_ms: int = 0
-    """How much of the ages from before this boot is that power cut."""
+    """The estimated length of that power cut. The file's ages that date from before this boot include it."""
 
 
 class _Estimate(NamedTuple):
@@ -66,10 +66,10 @@ class Downtime:
         self._settled: _Estimate | None = None
 
     def settle(self, now_ms: int) -> bool:
-        """Freeze the estimate, and return whether it has changed.
+        """Fix the estimate of the downtime, or revise it after a clock step, and return whether it has changed.
 
-        It follows later steps of the clock, but never exceeds the first one. So a step back shortens the power cut,
-        and a step forward can only undo that.
+        A revision never exceeds the first estimate. So a step back shortens the power cut, and a step forward can only
+        undo that.
         """
         old, new = self._settled, self._estimate(now_ms)
         if old is None or self._first is None:

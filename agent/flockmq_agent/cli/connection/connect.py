@@ -299,7 +299,7 @@ async def _connected(
 
 
 async def _moved_port(target: Target) -> int:
-    """Return the port to which flockmq has moved from the default port; 0 if it has not."""
+    """Return flockmq's own port if amqtt listens at the default port and redirects commands; otherwise 0."""
     if target.port != _DEFAULT_PORT or target.tls is not None:
         return 0
     from flockmq_broker.api.node import ask_ports

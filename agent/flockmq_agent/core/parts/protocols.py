@@ -1,4 +1,4 @@
-"""What parts need from parts whose class they cannot name.
+"""Protocols by which a part finds and calls another part without importing its class.
 
 That class is in a higher layer, or the device may lack it, or the simulator replaces it. It derives from the protocol,
 so that mypy checks it and `PartSupervisor.find` finds it.

@@ -1,7 +1,7 @@
 """The part that publishes the fleet's merged values to this device's clients, and tells models and rules of changes.
 
 Totals, sets and the states of agents are retained below `local/flockmq/`. The list of obstacles is built only while a
-client subscribes to it. The part also copies the retained values that paths name from the node into the world.
+client subscribes to it. The part also copies each retained value that a model or rule reads into the world.
 
 Some values change without a message: a device falls silent, or a lifetime ends. So all are compared once a second, too.
 """
@@ -56,7 +56,7 @@ class MergedValuesPart(Part):
         self._published: dict[str, Any] = {}
         """By topic: the value that is retained there."""
         self._values: tuple[object, ...] = ()
-        """All that paths can read, at the last comparison."""
+        """The merged values that models and rules can read, as they were at the last comparison."""
         self._agents: dict[str, dict[str, str]] = {}
         """By device: the states of its agents at the last comparison."""
         self._obstacles_changed = asyncio.Event()

@@ -107,7 +107,7 @@ class SharedSets:
         return joined.join(self._unapplied[name][1]) if name in self._unapplied else joined
 
     def _publish(self, name: str, whole: OrSet, writers: Iterable[str]) -> None:
-        """Publish the part of a set that has these writers, and those of this device's last message."""
+        """Publish this device's replica: `whole`, restricted to `writers` and to the writers in its last replica."""
         here = self._here
         before = self._unapplied[name][1] if name in self._unapplied else self._own_replica(name)
         replica = whole.restricted({*before.context, *writers})

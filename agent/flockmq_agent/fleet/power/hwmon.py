@@ -2,7 +2,7 @@
 
 A sensor counts only if its driver is one of a power monitor. Those of a GPU, a CPU or a battery measure a part, which
 would pass for the whole. For the same reason, several monitors count as none, unless one is labelled as the supply.
-hwmon's numbers change when drivers are loaded, so nothing is remembered between two readings.
+hwmon's numbers change when drivers are loaded, so nothing is remembered between two samples.
 
 Source: Documentation/hwmon/sysfs-interface.rst of Linux; NVIDIA's Jetson Linux Developer Guide for the labels.
 """

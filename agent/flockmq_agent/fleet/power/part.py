@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 __all__ = ["PowerPart"]
 
 SAMPLE_S: Final = 0.97
-"""Interval between two readings. At a whole second, each would meet a periodic model in the same phase."""
+"""Interval between two samples. At a whole second, each would meet a periodic model in the same phase."""
 SAMPLES_MAX: Final = 32
-"""Number of readings in the mean: those of the last half minute."""
+"""Number of samples in the mean: those of the last half minute."""
 SEARCH_S: Final = 60.0
 """Interval at which a device without a sensor looks for one, whose driver may be loaded after the start."""
 

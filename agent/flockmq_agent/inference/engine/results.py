@@ -78,7 +78,7 @@ class ModelInfo(NamedTuple):
         return self.state is StateKind.KEPT
 
     def without_joined(self) -> ModelInfo:
-        """Return the model as the device with its first stage fills it."""
+        """Return the model without the inputs that the device with its last stage fills."""
         if not self.joined:
             return self
         inputs = tuple(each for each in self.inputs if each.name not in self.joined)
@@ -99,6 +99,7 @@ class Stream:
 
     def __init__(self) -> None:
         self.mark = object()
+        """Identifies the sequence since its last restart."""
 
     def restart(self) -> None:
         """Let the next inference begin from the model's initial state."""

@@ -87,7 +87,7 @@ class Usage(
         return None if self.softmax is None else (self.softmax, "")
 
     def state_of(self, found: StateKind) -> StateKind:
-        """Return the state of a model, given what its runtime has found."""
+        """Return the kind of state that the package declares, or else the kind that the runtime has `found`."""
         return found if self.state is StateKind.NONE else self.state
 
     def describe_inputs(self, inputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:

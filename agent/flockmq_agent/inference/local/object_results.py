@@ -1,6 +1,7 @@
 """Keeps the newest result of each object in sight, for a model that takes `objects`.
 
-Devices hold only a model's newest result. So each result also lists the other objects, and a rule sees all of them.
+Such a model runs on the picture of one detected object at a time, and devices hold only a model's newest result. So
+each result also repeats those of the other objects, and a rule sees all of them.
 """
 
 from __future__ import annotations

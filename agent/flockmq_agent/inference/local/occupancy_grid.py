@@ -39,7 +39,7 @@ class OccupancyGrid(NamedTuple):
         return Sector(math.hypot(*self.shape) * self.cell_m / 2)
 
     def values(self, moment: FloorMoment) -> FloatArray:
-        """Return the grid. The device must have a pose. With two, a cell is free only if it is free at both."""
+        """Return the grid. The device must have a pose; of two possible poses, both must show a cell as free."""
         grid, *others = (self._at(pose, moment) for pose in moment.poses)
         for other in others:
             np.copyto(grid, other, where=(other == 1) | (grid == 0))

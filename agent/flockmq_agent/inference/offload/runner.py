@@ -115,7 +115,7 @@ class InferenceJob(NamedTuple):
 
     @property
     def stream_key(self) -> tuple[str, str]:
-        """What the jobs of one stream have in common."""
+        """The model and the caller, which together identify a stream of requests to a streaming model."""
         return self.wanted, self.caller
 
     @property
@@ -261,7 +261,7 @@ class JobRunner:
     async def _run_here(
         self, served: ServedModel, job: InferenceJob
     ) -> tuple[PackedTensor, StageReport, bool]:
-        """Run one stage on this device, which also numbers the steps of senders up to release 0.7.0."""
+        """Run one stage on this device. Number a stream's request if its sender, of a release up to 0.7.0, has not."""
         if job.adapter is not None and (manifest := served.manifest) is not None:
             try:
                 job = await job.adapter.for_this_device(job, manifest)

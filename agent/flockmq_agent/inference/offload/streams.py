@@ -43,7 +43,7 @@ class OpenStreams:
     def step(
         self, key: tuple[str, str], device: str, *, streams: bool
     ) -> Iterator[StreamStep | None]:
-        """Yield the step of a request to a device, if its model `streams`. An exception ends the stream."""
+        """Yield the next request's position in its stream; None unless the model `streams`. An exception ends it."""
         before = self._streams.pop(key, None)
         if not streams:
             yield None

@@ -24,7 +24,7 @@ CHECKED_M: Final = 5.0
 
 
 def checked_range_m(ranges_m: Iterable[float]) -> float:
-    """Return the range of a release, given those of a robot's inputs. It is at most the longest measured detour."""
+    """Return the walking distance that an operator must check: CHECKED_M or the longest input range, up to a limit."""
     return min(max(filter(math.isfinite, (CHECKED_M, *ranges_m))), DETOUR_M_MAX)
 
 

@@ -1,4 +1,4 @@
-"""Lets the bundles that nobody waits for travel in shared frames, since each frame wakes a device, and costs airtime.
+"""Batches delay-tolerant bundles into shared frames, since each frame wakes a device, and costs airtime.
 
 They stay in the link's outbox until the next tick, or until anything else is sent. On any link these are relayed
 heartbeats and resources, and the samples of muted telemetry. Towards a leaf they are the samples of all muted topics,

@@ -101,7 +101,7 @@ CHANGES = {
     "silence": lambda drive, scene: drive.scans.pop(scene.observer),
     "silence of all": lambda drive, _: drive.scans.clear(),
     "lag": lambda drive, scene: with_fields(drive, scene.observer, delay_ms=700),
-    "doubt": lambda drive, scene: with_fields(drive, scene.observer, covers=None, is_partial=True),
+    "scan fault": lambda drive, scene: with_fields(drive, scene.observer, covers=None, is_partial=True),
     "blindness": lambda drive, scene: drive.sees(scene.observer, covers=None, is_partial=True),
     "no place": lambda drive, scene: drive.sees(scene.observer, covers=None, is_partial=True, unplaced=Unplaced()),
     "hidden ground": lambda drive, _: drive.sees("east", covers=area(8, 8, 9, 9)),

@@ -155,7 +155,7 @@ async def test_saved_hall_stays_unconfirmed_until_a_successor_is_signed(fleet):
         await until(lambda: state(a) == (4, True), "the hall of bert")
         await until((fleet.directory / "state-a" / "settings.json").exists, "the write")
         await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
-        await until(lambda: state(a) == (4, False), "the doubt")
+        await until(lambda: state(a) == (4, False), "the unconfirmed version")
     async with running(fleet, "a") as a:
         assert state(a) == (4, False), "also after a restart"
         await a.node.publish(topic, earlier)  # as a device does that never had the hall of bert

@@ -81,11 +81,11 @@ def test_shelf_in_a_zone_needs_no_watching_but_a_zone_in_a_shelf_does(shelf, bli
     ],
 )
 def test_no_coverage_cancels_a_detection_without_a_place(unplaced, is_watched):
-    seeing, doubting = (
+    seeing, partial = (
         report("a", covers=Coverage(spot(0, 0, 9))),
         report("b", is_partial=True, unplaced=unplaced),
     )
-    floor = floor_of(layout(press=box(0, 0, 4, 4)), seeing, doubting)
+    floor = floor_of(layout(press=box(0, 0, 4, 4)), seeing, partial)
     assert floor.zones["press"].is_watched("person") == is_watched
     assert floor.is_watched(1, 1, "person") == is_watched
     assert (not floor.survey(Sector(3).ground((0, 0, 0), NO_HALL), "person").gaps) == is_watched

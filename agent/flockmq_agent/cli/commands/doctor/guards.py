@@ -1,4 +1,4 @@
-"""Recommends the guards that a device.toml lacks on the way from a sighting to a motor.
+"""Recommends the safety settings ("guards") that a robot's device.toml lacks, from its sensors to its motor commands.
 
 Each guard needs a choice by the user, and files of earlier releases have none. So all findings are warnings.
 """

@@ -1,8 +1,8 @@
 """Feeds a recording to the world and the model inputs of one device, on the recording's clock.
 
 The model runs after a message with one of its values, and with floor inputs also after each FLOOR_PERIOD_NS. Unlike on
-the device, every change of the floor runs it, not only news. An inference takes no time here, so none is late or
-superseded. The models are loaded into this process, so their files must be the operator's own.
+the device, every change of the floor runs it, not only those that can change a decision. An inference takes no time
+here, so none is late or superseded. The models are loaded into this process, so their files must be the operator's own.
 
 A recording has no mesh headers. So messages count in the recorded order, and their ages lack the time in transit.
 """

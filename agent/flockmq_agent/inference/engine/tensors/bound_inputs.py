@@ -1,4 +1,4 @@
-"""Fills the inputs that a package binds: those with a constant, and those into which an output is fed back.
+"""Fills a model's *bound* inputs: those that its package sets to a constant, or feeds with the last run's output.
 
 Callers see neither these inputs nor the outputs that are fed back. Fed-back state begins as zeros.
 """

@@ -221,7 +221,7 @@ def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None
 
 
 def _read_model(descriptors: list[int], model_bytes: int) -> tuple[bytes, bytes]:
-    """Return the model in an attached file, and the bindings behind it. Raises ModelRejected."""
+    """Return the model in an attached file, and the JSON arguments of `bind` that follow it. Raises ModelRejected."""
     # Copy the bytes instead of mapping the file, since the sender could still change it.
     model = b"".join(os.pread(each, model_bytes, 0) for each in descriptors)
     if len(model) != model_bytes:

@@ -1,7 +1,8 @@
 """The mathematics of a refit: a device's update of the last layer, and the combination of updates. It does no I/O.
 
-A device minimises the cross-entropy of its examples plus a quadratic pull towards the weights with which the round
-began, as in FedProx (Li et al. 2020). The combination is the coordinate-wise trimmed mean (Yin et al. 2018).
+A device minimises the cross-entropy of its examples plus a proximal term, as in FedProx (Li et al. 2020): a quadratic
+*pull* towards the weights with which the round began. Updates are aggregated by the coordinate-wise trimmed mean (Yin
+et al. 2018).
 """
 
 from __future__ import annotations

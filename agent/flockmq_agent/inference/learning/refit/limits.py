@@ -14,7 +14,7 @@ HELD_BACK_MIN: Final = 2
 CLASS_EXAMPLES_MIN: Final = 5
 """Two classes need this many examples each, or the model would learn to give one answer. An estimate."""
 PROTECTED_FROM: Final = 4
-"""Number of devices from which the trimmed mean discards a liar's values."""
+"""Minimum number of devices with which the trimmed mean discards the values of one dishonest device."""
 CHANGE_VALUES_MAX: Final = 88_000
 """Maximum number of weights that a refit changes: 68 classes of MobileNet-V2. As float16 in base64, they fit into one
 signed message of 248 KiB."""

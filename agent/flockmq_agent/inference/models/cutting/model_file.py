@@ -103,7 +103,7 @@ class CuttableFile(ABC):
         return [key for key in self.graph.cuts if not self._problem(key)]
 
     def _problem(self, key: TensorKey) -> str:
-        """Return why the file cannot be cut at a tensor that crosses alone; empty if it can."""
+        """Return why the file cannot be cut at a tensor that is the only link between two parts; empty if it can."""
         if key in self.results:
             return "it is an output of the model"
         if self.joined and self.graph.reads(self.source, (key,)).intersection(self.joined):

@@ -1,4 +1,4 @@
-"""Finds the interface of the version that a helper runs.
+"""Finds the interface (input, pixel scaling and classes) of the model version that a helper runs.
 
 That is usually the published version, whose manifest every device has. During a rollout, or after a failed trial, the
 helper runs an earlier one. The caller then uses what it has seen before, or asks the helper. Helpers up to release

@@ -1,4 +1,4 @@
-"""Converts an input of the device's own model to the form that the asked device's version of another model takes.
+"""Converts an input of the device's own model for a teacher, gate or expert, in the version that its helper runs.
 
 A picture travels as JPEG at the other model's size, and the helper scales it. If either device lacks OpenCV, the helper
 is of a release up to 0.8.0, or `[ask.privacy]` adds noise, the caller scales it and sends a tensor. Any other input is

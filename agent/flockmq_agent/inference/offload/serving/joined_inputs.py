@@ -1,4 +1,7 @@
-"""What a last stage needs from the source of its device's own inputs (`local/stage_inputs.py`)."""
+"""The interface for *joined* inputs: those that the device with a split model's last stage fills from its own world.
+
+`local/stage_inputs.py` implements it.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
