@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import socket
 import ssl
 from datetime import timedelta
 from pathlib import Path
@@ -170,6 +171,47 @@ def test_machine_without_a_network_shows_an_address_that_it_has(monkeypatch):
     monkeypatch.setattr(invite, "own_addresses", own_addresses)
     assert asyncio.run(invite._addresses_to_show("0.0.0.0")) == ["127.0.0.1"]
     assert asyncio.run(invite._addresses_to_show("::1")) == ["::1"]
+
+
+@pytest.fixture
+def expired_invitation(tmp_path, monkeypatch, capsys):
+    """Returns what `invite` prints on a machine with these IPv4 addresses. It really listens on loopback."""
+    FleetIdentities(tmp_path, now_ms=wall_ms())
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(invite, "listen_on", lambda *_: socket.create_server(("127.0.0.1", 0)))
+    monkeypatch.setattr(invite, "_default_route_address", lambda: None)
+
+    def printed(host, ipv4):
+        async def own_addresses(_):
+            if not ipv4:
+                raise OSError("this machine has no IPv4 address except loopback")
+            return ipv4
+
+        monkeypatch.setattr(invite, "own_addresses", own_addresses)
+        invitee = invite.Invitee("cellar", Role.DEVICE, "home", (), (), days=1)
+        with pytest.raises(EnrolmentFailed, match="did not join"):
+            invite.invite(tmp_path / "ca", invitee, host, 0, minutes=0)
+        return capsys.readouterr().out
+
+    return printed
+
+
+@pytest.mark.parametrize(
+    ("host", "ipv4", "shown", "has_remedy"),
+    [
+        ("0.0.0.0", [], "127.0.0.1", True),
+        ("::", [], "[::1]", True),
+        ("2001:db8::5", [], "[2001:db8::5]", False),
+        ("0.0.0.0", ["192.0.2.5"], "192.0.2.5", False),
+        ("127.0.0.1", ["127.0.0.1"], "127.0.0.1", False),
+    ],
+)
+def test_invitation_names_the_remedy_for_ipv6_if_it_has_no_address_for_other_machines(
+    expired_invitation, host, ipv4, shown, has_remedy
+):
+    printed = expired_invitation(host, ipv4)
+    assert f" --at {shown}:" in printed
+    assert ("on IPv6, name this machine's address with --listen" in printed) == has_remedy
 
 
 @pytest.mark.slow

@@ -57,6 +57,8 @@ CONNECTIONS_MAX: Final = 8
 """Maximum concurrent connections, each limited to EXCHANGE_S. Only one device is expected."""
 DOCUMENTATION_ADDRESS: Final = ("198.51.100.1", 9)
 """An address reserved for documentation (RFC 5737). No machine has it, so it is reached by the default route."""
+LOOPBACK_OF_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - looked up, not bound
+"""The address to show for a wildcard, which nobody can dial, if the machine has no IPv4 network."""
 CLOSE_S: Final = 1.0
 """Time to send the rest of the answer before a connection is aborted."""
 
@@ -185,7 +187,7 @@ async def _serve(
             if is_loopback(first) and not is_loopback(host):
                 print_line(
                     "this machine has no IPv4 network, so only a device on it can join; "
-                    "on IPv6, add --listen with this machine's address"
+                    "on IPv6, name this machine's address with --listen"
                 )
             if others:
                 print_line(f"if it cannot reach that address, try {', '.join(others)}")
@@ -214,7 +216,7 @@ async def _addresses_to_show(host: str) -> list[str]:
     try:
         addresses = await own_addresses(host)
     except (OSError, ValueError):  # there is no network, or no IPv4
-        return ["127.0.0.1" if host == "0.0.0.0" else host]  # noqa: S104 - the address is compared, not bound
+        return [LOOPBACK_OF_WILDCARD.get(host, host)]
     default = _default_route_address()
     return sorted(addresses, key=lambda address: address != default)
 
