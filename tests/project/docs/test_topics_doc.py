@@ -1,6 +1,6 @@
-"""topics.md has the table of the code, and for each topic when it is sent and a payload that devices accept.
+"""topics.md has the table of the code. It or the protocol says when each topic is sent, with a valid payload.
 
-tests/project/docs/test_tutorial.py compares the payloads with those of running devices.
+tests/project/docs/guide/test_first_robot.py compares the payloads with those of running devices.
 """
 
 import json
@@ -23,8 +23,11 @@ from tests.project.docs.pages import blocks, section, topic_heading
 ROWS = [row for row in TABLE if row.pattern.startswith("flock/")]
 WITHOUT_EXAMPLE = {"picture", "chunk", "outdone", "unconfirmed-setting"}
 """Two are binary, and the others have the payload of another topic."""
-REPLICAS = {"count", "outdone-count", "task"}
-"""Users send operations instead, so the protocol has these payloads."""
+FOR_DEVICES = {
+    *("count", "outdone-count", "task", "lesson", "outdone", "unconfirmed-setting", "chunk"),
+    *("bridge", "wanted", "certificate", "retired-certificate", "revocation", "fleet-key"),
+}
+"""Programs neither write nor read these, so the protocol describes them."""
 OTHER_TYPES = {"bridge": Claim, "commands": CommandsClaim, "wanted": SubscriptionInterest}
 
 
@@ -70,10 +73,10 @@ def test_lifetimes_are_whole_seconds():
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
-    assert section("topics.md", topic_heading(row)).lstrip().startswith("Sent ")
+    page = "docs/developers/protocol.md" if row.name in FOR_DEVICES else "topics.md"
+    assert section(page, topic_heading(row)).lstrip().startswith("Sent ")
     if row.name in WITHOUT_EXAMPLE:
         return
-    page = "docs/developers/protocol.md" if row.name in REPLICAS else "topics.md"
     (example,) = blocks(page, topic_heading(row))
     fields = json.loads(example.text).keys()
     if row.name in OTHER_TYPES:
