@@ -31,7 +31,6 @@ from __future__ import annotations
 
 import re
 import struct
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import (
@@ -191,7 +190,6 @@ def lane_of(priority: int, *, kept: bool) -> int:
     return priority * 2 + kept
 
 
-@lru_cache(maxsize=1024)
 def bundles_between(after: Position, upto: Position) -> int:
     """Return how many bundles are in (after, upto] at least. Those of earlier incarnations cannot be counted."""
     return max(1, upto[1] - after[1] if after[0] == upto[0] else upto[1])
