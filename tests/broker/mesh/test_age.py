@@ -4,11 +4,12 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, MS
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.wire import frame
 from sim.network import Network
 from tests.broker.mesh.ages import Ages, send
+from tests.broker.mesh.graph import Graph
 
 
 def row(seed=0, **options):
@@ -97,3 +98,24 @@ def test_bound_holds_for_a_clock_with_another_origin_and_rate(rate):
 def test_timed_record_without_a_bundle_is_invalid(body):
     with pytest.raises(frame.InvalidFrameError):
         frame.decode_timed(body)
+
+
+def test_large_message_is_as_old_as_its_pieces():
+    network, ages = row()
+    network.run(4_000)
+    payload = (b"%d" % network.now_ns).ljust(MESSAGE_BYTES_MAX + 1)
+    network.publish("a", "t", payload, qos=1, lifetime_ms=5_000)
+    network.run(500)
+    ((true_ms, told_ms),) = ages.got
+    assert told_ms == pytest.approx(true_ms, abs=100)
+
+
+def test_message_that_does_not_expire_has_no_age():
+    graph = Graph({"a": "a", "b": "b"}, [("a", "b")])
+    graph.run(100)
+    a, b = graph.meshes.values()
+    a.publish("t", b"1", graph.now_ns)
+    a.finish_bundles(graph.now_ns)
+    for data in a.frames_to_send("b", 1 << 20, graph.now_ns):
+        b.receive("a", data, graph.now_ns)
+    assert [each.made_ns for each in (*a.events, *b.events)] == [0, 0]

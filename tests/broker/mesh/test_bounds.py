@@ -15,6 +15,7 @@ from flockmq_broker.mesh.events import (
 )
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
+    FORK_INCARNATIONS_MAX,
     INCARNATION_KNOWN_MAX,
     LOG_BUNDLES_MAX,
     MS,
@@ -22,7 +23,10 @@ from flockmq_broker.mesh.limits import (
     RETAINED_MERGED_BYTES_MAX,
     STREAMS_MAX,
     TURN_BYTES_MAX,
+    WORK_MAX,
+    WORK_REQUEST,
 )
+from flockmq_broker.mesh.repair.known_forks import KnownForks
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
 from flockmq_broker.mesh.state_machine import Mesh, MeshFullError
@@ -34,8 +38,21 @@ from flockmq_broker.mesh.wire.bundle import (
     encode_body,
     encode_header,
 )
-from flockmq_broker.mesh.wire.control import BundleRequest, Digest, Hello, encode_control
-from flockmq_broker.mesh.wire.frame import NO_EXPIRY, encode_bundle, encode_credit, encode_frame
+from flockmq_broker.mesh.wire.control import (
+    BundleRequest,
+    Digest,
+    Hello,
+    TallyRequest,
+    encode_control,
+)
+from flockmq_broker.mesh.wire.frame import (
+    DIGEST_REQUEST,
+    NO_EXPIRY,
+    encode_bundle,
+    encode_credit,
+    encode_frame,
+    encode_record,
+)
 from flockmq_broker.storage.store.state_store import Store
 
 NOW_NS = 10**12
@@ -279,3 +296,26 @@ def test_clock_before_1970_still_advances():
     clock = HybridClock()
     clock.set_wall_clock(-5_000, NOW_NS, synchronised=False)
     assert 0 < clock.tick(NOW_NS) < clock.tick(NOW_NS)
+
+
+def test_full_table_of_forks_takes_no_further_stream_but_follows_the_known_ones():
+    forks, streams_max = KnownForks(RestoredState()), STREAMS_MAX // FORK_INCARNATIONS_MAX
+    learnt = [forks.learn((f"o-{each}", 5), 2, (1, 1)) for each in range(streams_max + 1)]
+    assert learnt == [True] * streams_max + [False]
+    assert forks.learn(("o-0", 5), 2, (1, 2))
+
+
+@pytest.mark.parametrize(
+    ("record", "reason"),
+    [
+        (encode_record(DIGEST_REQUEST, b""), "too many digest requests"),
+        (TallyRequest([("a", 5)]), "too many tally requests"),
+    ],
+    ids=["digests", "totals"],
+)
+def test_requests_count_towards_the_work_that_a_neighbour_may_cause(record, reason):
+    mesh = mesh_with_neighbour()
+    mesh._state.peers["h"].work_budget.charge(WORK_MAX - 10 * WORK_REQUEST, "", NOW_NS)
+    for _ in range(11):
+        receive(mesh, record)
+    assert {event.reason for event in take_events(mesh)} == {reason}

@@ -107,3 +107,14 @@ def test_message_at_qos_2_is_stored_before_it_is_sent():
     network.run(500)
     assert new_payloads(network, "b") == [b"1"]
     assert len(network.devices["a"].disk.boot().own) == 1
+
+
+def test_program_can_have_a_turn_at_qos_1_stored_before_it_is_sent():
+    mesh = Network("a", []).devices["a"].running
+    for is_asked in False, True, False:
+        mesh.publish("t", b"1", 0, qos=1)
+        if is_asked:
+            mesh.store_before_sending()
+        mesh.finish_bundles(0)
+        assert mesh.must_store_before_sending is is_asked
+        mesh.take_changes()

@@ -3,8 +3,11 @@
 import pytest
 
 from flockmq_broker.mesh import departures, state
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import FORGET_INTERVAL_MS, ORIGIN_SILENT_MIN_MS, REBUILD_MS
-from sim.network import Network
+from flockmq_broker.mesh.wire.bundle import Header
+from sim.network import WALL_MS, Network
 from tests.broker.mesh.messages import new_payloads
 
 DAY_MS = 24 * 3600 * 1000
@@ -19,10 +22,10 @@ def fleet_with(guests):
     return network
 
 
-def visit(network, name):
+def visit(network, name, qos=1):
     network.restart(name)
     network.run(100)
-    network.publish(name, "t", name.encode(), qos=1)
+    network.publish(name, "t", name.encode(), qos=qos)
     network.run(100)
     network.kill(name)
 
@@ -77,3 +80,26 @@ def test_new_message_of_a_forgotten_name_is_fetched_after_an_absence():
     network.restart("b")
     network.run(2_000)
     assert new_payloads(network, "b") == [program.encode()] * 2
+
+
+@pytest.mark.interpreted
+def test_names_that_sent_only_at_qos_0_give_way_too(monkeypatch):
+    for module in (departures, state):
+        monkeypatch.setattr(module, "STREAMS_MAX", 3)
+    jobs = [f"job-{number}" for number in range(4)]
+    network = fleet_with(jobs)
+    for name in jobs:
+        visit(network, name, qos=0)
+        let_pass(network, 2 * ORIGIN_SILENT_MIN_MS)
+    assert new_payloads(network, "b") == [each.encode() for each in jobs]
+
+
+def test_old_history_does_not_hide_that_an_origin_was_active_until_this_device_joined():
+    known, joined = departures.Departures(RestoredState()), WALL_MS << LOGICAL_BITS
+    old, recent = (Header("o", 5, 1, 1, 1, clock, 0, 1) for clock in (1, joined - 1))
+    known.on_stream_started("o")
+    if known.is_news(old):
+        known.note("o", old.clock, joined)
+    known.choose({"o": 1}, 1, joined)
+    known.forget(["o"], MeshChanges())
+    assert known.may_be_repeat(recent)

@@ -1,5 +1,7 @@
 """Flow control: credit on every link, publishers that are refused, and neighbours that do not read."""
 
+from random import Random
+
 import pytest
 
 from flockmq_broker.mesh.events import MeshFullError
@@ -9,6 +11,7 @@ from flockmq_broker.mesh.limits import (
     DIGEST_INTERVAL_MAX_MS,
     DIGEST_INTERVAL_MIN_MS,
     DIGEST_LINKS_MAX,
+    MS,
     OUTBOX_BYTES_MAX,
     STALL_MS,
 )
@@ -16,6 +19,7 @@ from flockmq_broker.mesh.peer.credit import Credit
 from flockmq_broker.mesh.timers import DigestInterval
 from sim.network import Network
 from sim.path import PathConditions
+from tests.broker.mesh.graph import Graph
 
 KEPT = {"qos": 1, "priority": 2}
 
@@ -205,3 +209,25 @@ def test_neighbour_is_suspended_after_the_stall_limit():
     assert not peer.suspended
     network.run(200)
     assert peer.suspended
+
+
+def test_neighbour_is_not_suspended_for_the_time_in_which_this_process_was_paused():
+    graph = Graph({"a": "a", "b": "b"}, [("a", "b")])
+    mesh = graph.meshes["a"]
+    mesh.publish("t", b"1", graph.now_ns)
+    mesh.finish_bundles(graph.now_ns)
+    assert mesh.frames_to_send("b", 0, graph.now_ns) == []
+    mesh.handle_timer(graph.now_ns + 10 * STALL_MS * MS)
+    (peer,) = mesh.statistics().peers
+    assert (peer.suspended, peer.queued_bundles) == (False, 1)
+
+
+def test_congestion_ends_in_the_turn_that_sends_enough():
+    graph = Graph({"a": "a", "b": "b"}, [("a", "b")])
+    mesh, payload = graph.meshes["a"], Random(1).randbytes(30_000)
+    mesh.disable_window("b")
+    while not mesh.is_congested:
+        mesh.publish("t", payload, graph.now_ns, qos=1)
+        mesh.finish_bundles(graph.now_ns)
+    mesh.frames_to_send("b", 1 << 20, graph.now_ns)
+    assert not mesh.is_congested

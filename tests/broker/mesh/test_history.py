@@ -1,11 +1,14 @@
 """After a boot, a device gets the messages that it had already delivered back from its neighbours, as history."""
 
 from copy import deepcopy
+from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.events import RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_MESSAGES_MAX
-from sim.network import Network
+from flockmq_broker.mesh.state_machine import Mesh
+from sim.network import WALL_MS, Network
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
 
 
@@ -181,3 +184,19 @@ def test_restart_delivers_the_stored_retained_values_as_history():
     network.kill("a")
     network.boot("a")
     assert network.payloads("a", rebuild=True) == [b"1"]
+
+
+def test_relayed_bundle_on_the_disk_is_history_once_and_only_if_it_was_delivered():
+    relayed = []
+    for name in "known", "unknown":
+        origin = Mesh(name, Random(1), now_ns=0, wall_ms=WALL_MS)
+        for payload in b"delivered", b"behind a gap":
+            origin.publish(name, payload, 0, qos=1)
+            origin.finish_bundles(0)
+        relayed += [RelayedBundle(own.head, own.body, 0) for own in origin.take_changes().own]
+    passed = {("known", 5): (1, 1)}
+    restored = RestoredState(2, passed=passed, relayed=relayed * 2, keeps_relayed=True)
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=WALL_MS, restored=restored)
+    mesh.finish_bundles(0)
+    history = [(each.topic, each.payload) for event in mesh.events for each in event.messages]
+    assert (history, mesh.positions()) == ([("known", b"delivered")], passed)

@@ -13,9 +13,10 @@ from flockmq_broker.mesh.limits import (
     SEARCH_PAUSE_MAX_MS,
 )
 from flockmq_broker.mesh.repair.holes import Holes
+from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.bundle import Header
 from sim.faults.fault_mix import FaultMix
-from sim.network import Network
+from sim.network import WALL_MS, Network
 from sim.runs.simulation import Options, Simulation
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
 
@@ -51,7 +52,7 @@ def test_messages_come_as_soon_as_their_origin_is_linked_again(payloads):
     network = moved_past(payloads)
     network.heal()
     network.run(1_500)
-    assert new_payloads(network, "b") == payloads
+    assert network.payloads("b") == new_payloads(network, "b") == payloads
     assert not network.devices["b"].running.holes()
 
 
@@ -136,3 +137,11 @@ def test_gap_in_a_lost_start_does_not_block_the_messages_of_the_new_disk():
     network.publish("a", "t", b"new", qos=1)
     network.run(30_000)
     assert new_payloads(network, "b") == [b"waits", b"new"]
+
+
+def test_device_does_not_claim_to_hold_the_bundles_that_it_has_moved_past():
+    restored = RestoredState(2, passed={STREAM: (1, 2)}, first_boot=False)
+    mesh = Mesh("b", Random(1), now_ns=0, wall_ms=WALL_MS, restored=restored)
+    mesh._intake.skip_gap(STREAM, (1, 5), 0)
+    assert mesh.holes() == {STREAM: [((1, 2), (1, 5))]}
+    assert mesh._state.log.low_water_marks[STREAM] == (1, 5)

@@ -4,6 +4,7 @@ The neighbour `o` runs the present code, but its digests look like those of rele
 same stories with that release itself, and is slow.
 """
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -135,3 +136,27 @@ def test_deletion_reaches_the_origin_through_an_earlier_release(line):
     network.run(8_000)
     assert entries(network) == {None}
     assert network.payloads("a") == [b"1", b""]
+
+
+def test_republished_value_of_a_program_stays_off_the_control_lane(line):
+    network = line("ao")
+    streams = set(network.devices["o"].running._state.fresh)
+    pass_twelve_days(network)
+    drop_value(network)
+    network.run(TOMBSTONES_PAUSE_MS + 8_000)
+    assert network.payloads("o")
+    assert set(network.devices["o"].running._state.fresh) == streams
+
+
+def test_value_is_not_republished_while_tombstones_keep_arriving_for_those_that_wait(line):
+    """The next answer may be its own deletion. These are too old to delete it."""
+    network = line("ao")
+    pass_twelve_days(network)
+    drop_value(network)
+    answer = msgspec.msgpack.encode(["", [], [(1, text_hash("x"), 0)], []])
+    for _ in range(TOMBSTONES_PAUSE_MS // 1_000 + 8):
+        network.devices["a"].running._reconciler.on_inquiry(answer, network.now_ns)
+        network.run(1_000)
+    assert network.payloads("o") == []
+    network.run(TOMBSTONES_PAUSE_MS + 2_000)
+    assert set(network.payloads("o")) == {b"1"}

@@ -178,3 +178,21 @@ def test_mutes_outlast_the_time_for_which_one_list_holds():
     network = muted()
     network.run(HOLD_MS)
     assert scan(network, 10, "b") == 1
+
+
+def test_last_value_is_not_repeated_in_a_new_incarnation():
+    network = muted()
+    wish(network, "b")
+    scan(network, 5)
+    mesh(network, "a").raise_incarnation_above(mesh(network, "a").incarnation)
+    network.run(1_000)
+    assert network.payloads("b").count(network.payloads("a")[-1]) == 1
+
+
+@pytest.mark.interpreted
+def test_mute_ends_only_when_its_topic_has_been_silent_for_long(monkeypatch):
+    monkeypatch.setattr("flockmq_broker.mesh.interest.muting.FORGET_MS", 6_000)
+    network = muted()
+    for is_muted in True, False:
+        network.run(4_000)
+        assert mesh(network, "c").muting.is_unread("a", "t") == is_muted

@@ -3,6 +3,8 @@
 import pytest
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.wire.bundle import decode_header
+from flockmq_broker.mesh.wire.skip import Skip
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE
 from flockmq_broker.security.identity.revocations import Revocations
@@ -128,3 +130,12 @@ def test_backdated_value_of_a_revoked_key_never_beats_a_later_one(tmp_path, rank
     fleet.authenticators["r"]._revoked = fleet.authenticators["b"]._revoked
     network.run(20_000)
     assert network.retained("r") == {"x": b"mended"}
+
+
+def test_skip_is_resent_with_the_current_key(tmp_path):
+    fleet = split_during_three_changes(tmp_path, ("a", "r"))
+    old, log = fleet.newest_bundle("a"), fleet.mesh("a")._state.log
+    log.add_skip(old.stream, old.position, Skip(old.head, 1, 1))
+    heads = old.head, log.get_to_resend(old.stream, old.position).skip.head
+    has_earlier_key = fleet.authenticators["r"].has_earlier_key
+    assert [has_earlier_key(decode_header(each)) for each in heads] == [True, False]

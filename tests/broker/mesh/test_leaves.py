@@ -375,3 +375,17 @@ def test_planted_bug_is_found(name):
         assert any(
             any(LeafRun(seed, has_datagrams=has_datagrams).violations()) for seed in range(9)
         )
+
+
+def test_spare_keeps_samples_and_other_values_for_a_handover_but_no_echo_for_the_backbone():
+    def withheld(name, neighbour):
+        role = network.devices[name].running._state.peers[neighbour].role
+        return len(list(role.withheld.take("a", network.now_ns)))
+
+    network = hall(TWO_LEAVES)
+    network.devices["a"].running.sample("t", 2_000)
+    for _ in range(2):
+        network.publish("a", "t", b"1", lifetime_ms=2_500)
+        network.run(5)
+    assert uses(network) == {"a": "uplink", "b": "spare", "s": "spare"}
+    assert [withheld(*link) for link in ("br", "rs", "rb")] == [2, 2, 0]

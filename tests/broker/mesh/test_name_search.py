@@ -90,3 +90,20 @@ def test_first_frame_contains_the_boot_number():
     assert decode_boot(frame) == 0
     assert decode_boot(encode_frame([])) is None
     assert decode_boot(b"rubbish") is None
+
+
+def test_search_that_is_repeated_before_its_answer_still_finds_the_name():
+    graph = Graph(same_names("twin", "a", "b"), LINE[:2], {"twin": FIRST})
+    graph.meshes["a"].search_name("twin", SECOND, graph.now_ns)
+    assert graph.search_name("a", "twin", SECOND) == [True]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_link_that_is_replaced_answers_a_search_unless_that_was_cancelled(is_cancelled):
+    graph = Graph(same_names("a", "b"), [("a", "b")])
+    mesh = graph.meshes["a"]
+    mesh.search_name("twin", SECOND, graph.now_ns)
+    if is_cancelled:
+        mesh.cancel_name_search("twin", SECOND)
+    mesh.link_up("b", graph.now_ns)
+    assert len(mesh.events) == (not is_cancelled)

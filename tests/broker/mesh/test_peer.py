@@ -12,7 +12,10 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.peer import peer as peer_module
 from flockmq_broker.mesh.peer.peer import Peer, PeerProgress
 from flockmq_broker.mesh.repair.vector import entry_hash
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.mesh.wire.control import Digest
+from flockmq_broker.mesh.wire.parts import PART_HEAD_BYTES, PARTS_MAX
 
 pytestmark = pytest.mark.interpreted
 
@@ -137,3 +140,22 @@ def test_digest_of_several_records_is_checked_and_counted_at_its_end():
     assert (progress.apply_digest(first, {}, {}), progress.digests_received) == (True, 0)
     assert (progress.apply_digest(digest(4), {}, {}), progress.digests_received) == (False, 1)
     assert progress.apply_digest(digest(4, full=True), {}, {})
+
+
+@pytest.mark.parametrize(
+    ("lane", "excess_bytes", "is_hidden", "counted"),
+    [(5, 0, True, 0), (5, 1, False, 1), (9, 0, False, 0)],
+    ids=["longest that fits", "too long", "bulk"],
+)
+def test_steady_link_keeps_a_record_within_its_rate_unless_it_is_too_long_or_bulk(
+    lane, excess_bytes, is_hidden, counted
+):
+    peer, frames = answered(steady_bytes=1_000), []
+    head = encode_header(Header("a", lane, 1, 1, 1, 5, 0, 1))
+    size_bytes = PARTS_MAX * (1_000 - frame.HEAD_BYTES - PART_HEAD_BYTES) + excess_bytes
+    body = bytes(size_bytes - len(frame.encode_bundle(head, b"", frame.NO_EXPIRY, 0)))
+    peer.send_record(frame.encode_bundle(head, body, frame.NO_EXPIRY, 0))
+    while more := peer.frame_builder.build(500, None, None, NOW):
+        frames += more
+    assert sum(map(len, frames)) > size_bytes
+    assert (max(map(len, frames)) <= 1_000, peer.frame_builder.exceeded) == (is_hidden, counted)

@@ -236,3 +236,12 @@ def test_stored_proofs_are_limited_in_bytes(monkeypatch):
     assert held.prove("t20", (0, 1, "a"), Proof(bytes(50), bytes(50)))
     assert held.proof(control) is not None
     assert held._proofs[1].size_bytes == 100
+
+
+def test_each_of_the_signed_values_of_one_turn_has_its_proof(tmp_path):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    for topic in "xy":
+        fleet.mesh("a").publish(topic, b"1", fleet.network.now_ns, qos=1, retained=True)
+    fleet.network.turn("a")
+    fleet.network.run(100)
+    assert all(fleet.mesh("b").retained.proof(topic) for topic in "xy")

@@ -1,6 +1,6 @@
 """The range tree behaves like a plain dictionary."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.limits import RANGE_LIST_MAX
@@ -65,6 +65,7 @@ def test_present_keys_are_found_and_removed_ones_are_not(rows):
 
 
 @given(steps)
+@example([(key << 50, 1) for key in range(RANGE_LIST_MAX + 2)])
 def test_emptied_tree_equals_a_new_one(rows):
     tree, plain = build(rows)
     for key in plain:

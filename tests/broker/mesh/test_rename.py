@@ -1,9 +1,12 @@
 """A device gets a new name, and keeps its state."""
 
 import copy
+from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.events import RestoredState
+from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import WALL_MS, Network
 from tests.broker.security.identity.fleet import FleetIdentities
@@ -120,3 +123,33 @@ def test_revoked_former_name_costs_no_link_and_its_unsent_values_are_named(netwo
     assert jobs(network) == [b"renamed", b"sent"]
     assert network.devices["gate"].running.statistics().differing == {"office": ("mode", "plan")}
     assert not any(each.violations for each in network.devices.values())
+
+
+@pytest.mark.parametrize(("evicted", "position"), [(0, (1, 7)), (1, (1, 0))])
+def test_former_name_is_rewound_to_its_last_sent_position_if_that_is_known(evicted, position):
+    def boot(name, incarnation, **stored):
+        restored = RestoredState(incarnation, linked=1, first_boot=False, **stored)
+        return Mesh(name, Random(1), now_ns=0, wall_ms=WALL_MS, restored=restored)
+
+    door = boot("door", 2, passed={("door", 5): (1, 7)})
+    for _ in range(2):
+        door.publish("jobs", b"unsent", 0, qos=1)
+        door.finish_bundles(0)
+    changes = door.take_changes()
+    gate = boot("gate", 3, passed=changes.passed, own=changes.own[evicted:])
+    assert gate.positions()["door", 5] == position
+
+
+@pytest.mark.parametrize("network", [TagStrength.MAC], indirect=True)
+def test_new_name_republishes_only_what_it_may_publish(network):
+    network.partition([("office", "door")])
+    network.kill("door")
+    network.boot("door")
+    for topic in "flock/v1/town/sensor/office/light", "jobs":
+        network.publish("door", topic, b"unsent", qos=1)
+    network.kill("door")
+    start_as_gate(network, network.devices["door"].disk)
+    link_gate(network)
+    office = network.devices["office"]
+    assert jobs(network) == [b"renamed", b"sent", b"unsent"]
+    assert (office.running.statistics().refused_messages, office.violations) == ({}, [])

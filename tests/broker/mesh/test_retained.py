@@ -1,10 +1,17 @@
 """The retained map: which value wins, and how two maps find their differences."""
 
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from flockmq_broker.mesh.spread.will_deduplication import as_published
+from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.wire.bundle import Message
+from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mesh.wire.hashes import text_hash
 from sim.network import Network
 
@@ -162,3 +169,17 @@ def test_will_that_both_sides_of_a_split_publish_is_delivered_once(retained):
     network.heal()
     network.run(3_000)
     assert network.payloads("a") == network.payloads("b") == [b"offline"]
+
+
+def test_expired_value_can_be_deleted_before_the_timer_runs():
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
+    mesh.publish("t", b"1", 0, retained=True, properties=with_expiry(2))
+    for now_ms, payload in (1_900, b"1"), (2_100, b""):
+        mesh.expire_retained(now_ms * MS)
+        assert mesh.retained.get("t").payload == payload
+
+
+@pytest.mark.parametrize(("flags", "rank"), [(3, 7), (2, 0)], ids=["retained", "not retained"])
+def test_delivered_will_keeps_its_rank_unless_that_is_its_number(flags, rank):
+    will = as_published(Message(5, flags, 0, 7, "t", b"gone"), 9)
+    assert (will.clock, will.rank) == (9, rank)

@@ -1,11 +1,14 @@
 """Values that may have returned after a forgotten deletion are named for ten days."""
 
+from random import Random
+
 import pytest
 
 from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.retained import returned_values
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.retained.returned_values import ReturnedValues
+from flockmq_broker.mesh.state_machine import Mesh
 
 HORIZON, NOW = 100, 200
 
@@ -62,3 +65,10 @@ def test_only_the_last_arrivals_are_named(monkeypatch):
     for topic in "abc":
         arrive(held, returned, topic)
     assert returned.topics() == ("b", "c")
+
+
+def test_named_value_is_part_of_the_next_commit():
+    restored = RestoredState(tombstones_since=50)
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000, restored=restored)
+    arrive(mesh.retained, mesh._state.returned, "order")
+    assert list(mesh.take_changes().returned) == ["order"]

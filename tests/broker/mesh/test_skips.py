@@ -1,13 +1,16 @@
 """Expired and superseded bundles displace nothing, since skips replace them."""
 
 from itertools import pairwise
+from random import Random
 
 import msgspec
 import pytest
 
+from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.peer.peer import Peer
 from flockmq_broker.mesh.spread import log
+from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.mesh.wire.control import Hello
 from flockmq_broker.mesh.wire.frame import RECORD_BYTES, InvalidFrameError
@@ -204,3 +207,11 @@ def test_robot_gets_every_order_after_eight_hours_away_from_a_busy_hall():
     scene = Scene(0)
     stay_away(scene, orders=8 * 60, order_s=60, events_per_s=6, ttl_ms=10_000)
     assert scene.failures == []
+
+
+@pytest.mark.parametrize(("origin", "is_restored"), [("a", True), ("b", False)])
+def test_stored_skip_returns_to_the_log_only_if_its_streams_bundles_are_stored(origin, is_restored):
+    skip = Skip(encode_header(Header(origin, 5, 1, 9, 1, 5, 0, 10)), 3, 3)
+    restored = RestoredState(2, passed={(origin, 5): (1, 9)}, skips=[skip], first_boot=False)
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000, restored=restored)
+    assert (mesh._state.log.get((origin, 5), (1, 8)) is not None) == is_restored

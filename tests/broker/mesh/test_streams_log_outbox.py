@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flockmq_broker.mesh.clock import HybridClock
 from flockmq_broker.mesh.limits import (
     CONGESTED_BUNDLES,
     CONGESTED_BYTES,
@@ -19,6 +20,7 @@ from flockmq_broker.mesh.peer import outbox as outbox_module
 from flockmq_broker.mesh.peer.outbox import Outbox
 from flockmq_broker.mesh.spread import log as log_module
 from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+from flockmq_broker.mesh.spread.origin import BundleBuilder
 from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, ReliableStream
 from flockmq_broker.mesh.wire.bundle import Header, encode_header, lane_of
 from flockmq_broker.mesh.wire.skip import Skip
@@ -383,3 +385,25 @@ def test_forgotten_origin_leaves_nothing_in_the_log():
     log.forget({"o"})
     assert (len(log), log.size_bytes, log.take_skips(), log.last_skipped) == (0, 0, [], {})
     assert log.low_water_marks == {("other", KEPT): (1, 7)}
+
+
+def test_position_before_a_skip_that_the_log_lacks_is_not_taken_for_skipped():
+    log, stream, _ = log_of(1)
+    log.add_skip(stream, (1, 6), Skip(stored(1, 6).head, 2, 2))
+    held = [each for each in range(1, 8) if log.get(stream, (1, each)) is not None]
+    assert held == [1, 5, 6]
+
+
+@pytest.mark.interpreted
+def test_header_of_the_same_size_takes_nothing_from_the_quota(monkeypatch):
+    log, stream, (bundle,) = log_of(1)
+    monkeypatch.setattr(log_module, "LOG_STREAM_BYTES_MAX", log.size_bytes + 1)
+    log.add(stored(1, 1, lane=lane_of(1, kept=True)))
+    log.replace_header(bundle)
+    assert not log.is_over_quota(stream)
+
+
+def test_renumbered_bundle_still_waits_for_the_one_before_it():
+    (moved,) = BundleBuilder("o", 1, HybridClock()).restart_above(5, [stored(1, 3)])
+    stream, missed = ReliableStream((1, 1)), stored(1, 2)
+    assert [stream.accept(each)[1] for each in (moved, missed)] == [[], [missed, moved]]

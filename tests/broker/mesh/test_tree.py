@@ -270,3 +270,13 @@ def test_repair_for_poses_does_not_allow_for_shared_frames():
         network.publish("d00", "flock/v1/town/sensor/d00/pose", b"%d" % number, **FRESH)
         network.run(100)
     assert len(set(network.payloads("d04"))) >= 68
+
+
+def test_message_that_its_origin_has_only_announced_is_fetched():
+    network = Network("ab", [("a", "b")])
+    network.run(4_000)
+    prune = encode_frame([encode_control(GraftPrune([], ["a"]))])
+    network.devices["a"].mesh.receive("b", prune, network.now_ns)
+    network.publish("a", "t", b"1", **KEPT)
+    network.run(600)
+    assert (network.payloads("b"), network.devices["b"].violations) == ([b"1"], [])

@@ -4,9 +4,11 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.limits import LARGE_MESSAGE_BYTES_MAX
+from flockmq_broker.mesh.limits import LARGE_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
+from flockmq_broker.mesh.spread.large_messages import without_unfinished
+from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.pieces import PIECES_MAX, seems_piece
-from sim.network import Network
+from sim.network import WALL_MS, Network
 
 LARGE = bytes(range(256)) * (LARGE_MESSAGE_BYTES_MAX // 256)
 
@@ -141,3 +143,14 @@ def test_origin_that_is_killed_again_and_again_loses_nothing_acknowledged(seed):
     assert numbers == sorted(set(numbers)), "twice, or out of order"
     assert acknowledged <= set(numbers)
     assert not network.devices["c"].gaps
+
+
+def test_stored_pieces_are_dropped_at_a_boot_unless_the_last_is_among_them():
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=WALL_MS)
+    mesh.stop_pacing()
+    mesh.publish("t", LARGE[: MESSAGE_BYTES_MAX + 1], 0, qos=1)
+    while mesh.finish_bundles(0, 1):
+        pass
+    own = mesh.take_changes().own
+    assert not any(without_unfinished(own[:count]) for count in range(len(own)))
+    assert without_unfinished(own) == own != []
