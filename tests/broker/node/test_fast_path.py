@@ -254,3 +254,10 @@ async def test_pausing_device_delivers_at_once_and_still_batches_its_commits(row
 @pytest.mark.parametrize(("now_ms", "sleep_ms"), [(0, 1_000), (3, 997), (99, 1_001)])
 async def test_periodic_task_stays_on_the_tick(now_ms, sleep_ms):
     assert seconds_to_tick(1.0, now_ms * 1_000_000) == sleep_ms / 1_000
+
+
+async def test_own_report_of_a_pausing_device_ends_its_turn_without_being_asked(row):
+    row.b._schedule.pauses = True
+    row.b.publish_nowait(own := REPORT.replace("/a/", "/b/"), SCAN)
+    await asyncio.sleep(0.005)
+    assert own in row.steps

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_broker.base.errors import NotBelieved
 from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import with_expiry
@@ -243,3 +244,52 @@ def test_only_a_reading_at_qos_1_with_a_long_expiry_is_sent_reliably(topic, qos,
     local.publish(f"flock/v1/s/{topic}", b"1", qos, retained=False, properties=with_expiry(3_600))
     assert (options["qos"], options["lifetime_ms"] == 3_600_000) == (sent_qos, bool(sent_qos))
     assert not options["floods"]
+
+
+@pytest.mark.interpreted
+def test_withheld_will_takes_no_message_of_another_device_with_the_same_clock_along():
+    _, local = publisher()
+    local.leases.held["t"] = None
+    local.leases = SimpleNamespace(check_own=lambda *_, **__: False, admit=lambda *_: True)
+    clock = local.publish("t", b"1", 1, retained=False, will=1)
+    events = [DeliveryEvent(origin, 1, [message(clock, 1)], rebuild=False) for origin in "ab"]
+    assert [len(local.admit(each).messages) for each in events] == [0, 1]
+
+
+@pytest.mark.interpreted
+def test_only_a_message_that_needs_a_signature_is_refused_for_lack_of_one(monkeypatch):
+    monkeypatch.setattr("flockmq_broker.node.publisher.refusal_of", lambda *_: "it is not signed")
+    _, local = publisher()
+    assert local.publish("t", b"1", 1, retained=True)
+    with pytest.raises(NotBelieved, match="not signed"):
+        local.publish("flock/v1/s/model/m", b"{}", 1, retained=True)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("topic", "to"), [("flock/v1/s/reply/b/a/x", "b"), ("t", "")])
+def test_reply_goes_only_to_the_device_that_its_topic_names(topic, to):
+    (_, local), options = publisher(), {}
+    local._mesh.publish = lambda *_, **given: options.update(given)
+    local.publish(topic, b"1", 1, retained=False)
+    assert options["to"] == to
+
+
+@pytest.mark.interpreted
+def test_operation_on_a_local_topic_is_applied():
+    (_, local), applied = publisher(), {}
+    local.apply_operation = applied.__setitem__
+    for topic in "local/other", "local/flockmq/agent/driver/heartbeat":
+        local.publish(topic, b"3", 0, retained=False)
+    assert applied == {"local/flockmq/agent/driver/heartbeat": b"3"}
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("safest", "topics"), [(b"stop", ["speed"]), (None, [])])
+def test_claim_of_another_device_drops_the_waiting_commands_but_its_release_does_not(
+    safest, topics
+):
+    (sessions, local), dropped = publisher(), []
+    sessions.router.drop_waiting = dropped.append
+    local.leases.on_claim = lambda *_: None
+    local._on_claim("speed", "b", safest)
+    assert dropped == topics

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,8 @@ from flockmq_broker.base.errors import Refused
 from flockmq_broker.mesh.write_barrier import WriteBarrier
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import IDENTIFIER_SHIFT, NO_LOCAL, ConnectOptions
+from flockmq_broker.mqtt.user_properties.alert import AlertMark
+from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
@@ -335,3 +338,166 @@ async def test_slow_consumers_are_dropped_and_counted():
     router.ingress.retained = {"a": (b"1", 0), "b": (b"2", 0)}
     assert [Client(router, name, "+").dropped for name in "xy"] == ["slow consumer"] * 2
     assert (router.counters.slow_consumers, router.connected, router.connected_max) == (2, 2, 2)
+
+
+@pytest.mark.parametrize(("role", "is_allowed"), [(Role.DEVICE, False), (Role.OPERATOR, True)])
+async def test_alerts_mark_needs_its_right_also_on_a_topic_that_the_client_has_used(
+    role, is_allowed
+):
+    router = router_with()
+    session, identity = Client(router, "c").session, SimpleNamespace(role=role, name="other")
+    session.client = SimpleNamespace(identities=lambda _: [identity], described=str, amqtt=None)
+    for properties in b"", AlertMark("gas-1", "a", "a", "x", "on", 0).encoded():
+        router.publisher.publish(session, "t", b"1", 1, retained=False, properties=properties)
+    assert (len(router.ingress.published), router.counters.forbidden) == (
+        (2, 0) if is_allowed else (1, 1)
+    )
+
+
+async def test_no_local_withholds_an_own_message_that_is_routed_at_the_end_of_the_turn():
+    router = router_with()
+    client = Client(router, "c", "t", 1 | NO_LOCAL, options=ConnectOptions())
+    router.ingress.client_publish = lambda *_, **__: 7
+    router.publisher.publish(client.session, "t", b"1", 1, retained=True)
+    for payload, origin, clock in (b"1", "a", 7), (b"2", "b", 7), (b"3", "a", 8):
+        router.route("t", payload, 1, source=(origin, clock, False))
+    assert client.take() == [b"2", b"3"]
+
+
+async def test_own_message_that_only_a_filter_at_qos_0_wants_back_does_not_wait_in_the_log():
+    router = router_with()
+    client = Client(router, "c", "+", 1 | NO_LOCAL, options=ConnectOptions())
+    subscriptions.subscribe(router, client.session, "t", 0)
+    router.pause(client.session)
+    router.publisher.publish(client.session, "t", b"1", 1, retained=False)
+    assert (client.take(), client.session.reader) == ([b"1"], None)
+
+
+async def test_current_command_does_not_pose_as_a_retained_value():
+    router = router_with()
+    router.ingress.retained = {"command": (b"1", 0), "value": (b"2", 0)}
+    router.ingress.is_leased = "command".__eq__
+    client = Client(router, "c", "+")
+    router.writes.flush(TurnResult())
+    assert [(flags & 1, body[-1:]) for _, flags, body in client.packets] == [(0, b"1"), (1, b"2")]
+
+
+async def test_absent_clients_get_their_messages_through_the_log_while_memory_is_short():
+    router = router_with(queued_bytes_max=100_000)
+    clients = [Client(router, name, name, clean=False) for name in ("large", "small")]
+    for client in clients:
+        client.leave()
+    router.route("large", bytes(60_000), 1)
+    router.route("small", b"1", 1)
+    session = clients[1].session
+    assert (session.queued_bytes, session.reader is not None) == (0, True)
+
+
+async def test_only_open_connections_count_against_a_certificate():
+    router = router_with()
+    cart, desk = (SimpleNamespace(identity=SimpleNamespace(name=each)) for each in ("cart", "desk"))
+    clients = [Client(router, name, clean=False) for name in "abcde"]
+    clients[0].leave()
+    for client, holder in zip(clients, (cart, cart, cart, desk, None), strict=True):
+        client.session.client = SimpleNamespace(holder=holder)
+    assert (router.connections_of(cart), router.connections_of(desk)) == (2, 1)
+
+
+async def test_session_collects_messages_before_its_client_has_ever_connected():
+    router = router_with()
+    session = router.create_session("c", clean=False)
+    subscriptions.subscribe(router, session, "t", 1 | 7 << IDENTIFIER_SHIFT)
+    router.route("t", b"1", 1)
+    assert Client(router, "c", clean=False).take() == [b"1"]
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_refusal_of_the_plugins_holds_at_once_and_ends_with_the_connection(qos):
+    router = router_with()
+    client = Client(router, "c", "t", clean=False)
+    client.take()
+    access = SimpleNamespace(may_receive=lambda *_: False, is_asking=False, close=lambda: None)
+    client.session.restrict(access)
+    router.route("t", b"1", qos)
+    assert client.take() == []
+    client.leave()
+    assert router.all_access() == []
+
+
+@pytest.mark.parametrize(("flags", "is_reported"), [(2, True), (3, False), (0, False)])
+async def test_only_unsent_past_messages_above_qos_0_are_a_loss(flags, is_reported):
+    session = Client(router_with(), "c", clean=False).session
+    session.add_past([(flags, b"\0\1t", b"1")])
+    assert session.lacks_past == is_reported
+
+
+async def test_command_is_told_that_its_message_was_not_stored_and_gets_nothing_more():
+    router = router_with()
+    client = Client(router, "c", "t")
+    client.is_command = True
+    client.session.replies.acknowledge(packets.PUBACK, 1)
+    assert client.take(TurnResult(committed=False)) == []
+    assert "cannot store" in client.dropped
+    router.route("t", b"1", 0)
+    assert client.take() == []
+
+
+async def test_reply_to_a_client_that_has_left_is_not_written():
+    client = Client(router_with(), "c", clean=False)
+    client.leave()
+    client.session.replies.acknowledge(packets.PUBACK, 1)
+    assert client.take() == []
+
+
+async def test_values_that_exceed_one_write_follow_in_the_next_ones():
+    router = router_with(unsent_bytes_high=1)
+    router.ingress.retained = {"a": (b"1", 0), "b": (b"2", 0)}
+    client = Client(router, "c", "+")
+    assert [client.take() for _ in range(2)] == [[b"1"], [b"2"]]
+
+
+async def test_returning_client_lags_when_its_queue_grows_again_after_it_has_caught_up():
+    router = router_with(lag_messages=2, inflight_messages_min=1, inflight_messages_max=1)
+    Client(router, "c", "t", clean=False).leave()
+    for _ in range(4):
+        router.route("t", b"1", 1)
+    client = Client(router, "c", clean=False)
+    for packet_id in range(1, 5):
+        assert (client.take(), client.lagging) == ([b"1"], False)
+        client.session.on_acknowledgement(packets.PUBACK, packet_id)
+    for _ in range(4):
+        router.route("t", b"2", 1)
+    assert client.lagging
+
+
+async def test_acknowledgement_of_a_stored_message_still_waits_for_its_slowed_topic():
+    router = router_with()
+    client = Client(router, "c")
+    router.writes.slowed_topics.add("busy")
+    client.session.writable_topics.add("busy")
+    client.session.replies.acknowledge(packets.PUBACK, 1)
+    assert client.take() == []
+    router.writes.slowed_topics.clear()
+    router.writes.release_slowed()
+    assert len(client.packets) == 1
+
+
+async def test_message_at_the_barrier_is_written_when_that_moves_without_a_further_one():
+    router, barrier = router_with(), WriteBarrier()
+    client = Client(router, "c", "t")
+    barrier.turn, barrier.topics["t"] = 2, 2
+    router.route("t", b"1", 2)
+    assert client.take(TurnResult(barrier=barrier)) == []
+    barrier.move(0, 2)
+    router.writes.release_held()
+    router.writes.flush(TurnResult())
+    assert len(client.packets) == 1
+
+
+async def test_migration_learns_that_a_client_has_left_and_then_that_its_session_has_expired():
+    router = router_with()
+    router.migration = Mock()
+    Client(router, "c", clean=False, options=ConnectOptions(session_expiry_s=5)).leave()
+    await asyncio.sleep(10)
+    told = [name for name, *_ in router.migration.method_calls]
+    assert told == ["on_left", "on_expired", "on_removed"]

@@ -108,3 +108,12 @@ def test_packet_ids_wrap_around_and_skip_one_that_awaits_its_pubcomp() -> None:
     assert (window.is_empty, window.oldest_id) == (False, 65_535)
     assert window.restart(100) == [packets.encode_ack(packets.PUBREL, each) for each in (65_535, 1)]
     assert not InFlightWindow(Limits()).hold_released(1)
+
+
+def test_finished_job_of_a_shared_subscription_deletes_no_stored_message_of_the_session():
+    window = InFlightWindow(Limits(), "c", journal := SessionJournal())
+    window.send(2, b"\0\1t", b"own")
+    job = window.send_shared(2, b"\0\1t", b"job", lambda: None)
+    before = list(journal.changes)
+    window.acknowledge(packets.PUBACK, packet_id(job))
+    assert journal.changes == before

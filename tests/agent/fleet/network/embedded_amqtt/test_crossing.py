@@ -190,3 +190,25 @@ async def test_shared_subscription_ends_when_out_no_longer_covers_it(tmp_path):
             await device.node.publish(topic, b"1", qos=1)
         await asyncio.sleep(1)
     assert (len(worker.got), cart.got) == (2, [("t", b"1", 1, False)])
+
+
+async def test_in_does_not_apply_to_messages_and_wills_at_flockmqs_own_port(tmp_path):
+    async with (
+        node_with(tmp_path, amqtt={"in": [], "out": only("t")}) as device,
+        client_at(device, "t") as inside,
+        client_at(device, "t", port=device.port) as outside,
+    ):
+        async with client_at(device, port=device.port, will=("t", b"gone", 1, False)) as cart:
+            cart.send(publish("t", b"here"))
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(1)
+    assert inside.payloads("t") == outside.payloads("t") == [b"here", b"gone"]
+
+
+async def test_message_above_the_rate_is_retained_without_waiting_for_a_subscriber(tmp_path):
+    table = {"in": [], "out": only("t", retain=True, qos=1), "messages_s": 1}
+    async with node_with(tmp_path, WITH_VALUES, table) as device:
+        for payload in b"1", b"2":
+            await device.node.publish("t", payload, qos=1)
+        await asyncio.sleep(2)
+        assert Values.table["t"].data == b"2"

@@ -2,11 +2,12 @@
 
 import pytest
 
-from flockmq import Device
+from flockmq import Device, load_config
 from flockmq.member import join
 from flockmq_agent.apps.demo.fleet.identities import make_fleet
 from flockmq_agent.cli.connection import connect
 from flockmq_agent.contract.errors import NotAcceptedError
+from flockmq_agent.fleet.network.embedded_amqtt import settings
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.links import port_notice
 from tests.agent.fleet.network.embedded_amqtt.devices import client_at, device_with, port_of
@@ -83,3 +84,9 @@ async def test_nobody_moves_from_a_configured_or_forwarded_listener(tmp_path, mo
     monkeypatch.setattr(port_notice, "port_query_id", lambda *_: tunnelled)
     async with device_with_port(tmp_path / "a", **LIMITED) as device:
         assert await port_notice.ask_ports(HOST, port_of(device), 30) == (device.port, 0)
+
+
+def test_default_listener_takes_ipv4_too_where_flockmqs_port_does():
+    broker = {"host": "::", "plain_listen": True}
+    config = load_config({"device": "a", "broker": broker, "amqtt": {"port": 1884}})
+    assert settings._default(config.amqtt, config)["listeners"]["default"]["bind"] == ":1884"

@@ -214,6 +214,7 @@ async def test_packets_are_amqtts_objects(tmp_path):
         await asyncio.sleep(0.1)
         client.send(packets.DISCONNECT_PACKET)
         await asyncio.sleep(0.1)
+    assert not Recorder.latest.message.publish_packet.dup_flag
     seen = Recorder.latest.packets
     assert [each[1:] for each in seen if each[0] == "in"] == [("ConnectPacket", None)] + [
         (f"{name}Packet", "c")

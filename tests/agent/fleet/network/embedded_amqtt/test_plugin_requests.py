@@ -135,3 +135,11 @@ async def test_restored_messages_keep_their_order_and_restored_values_yield(tmp_
         await asyncio.sleep(0.1)
     assert cart.got == [("a", b"old", 1, False), ("b", b"old", 2, False), ("c", b"old", 1, False)]
     assert sorted(late.got) == [("own", b"new", 1, True), ("plain", b"old", 0, True)]
+
+
+async def test_restored_value_yields_to_that_of_the_fleet(tmp_path):
+    async with asking(tmp_path) as device:
+        await device.node.publish("plain", b"fleet", qos=1, retained=True)
+    async with asking(tmp_path, "Restorer") as device, client_at(device, "plain") as late:
+        await asyncio.sleep(0.1)
+    assert late.payloads("plain") == [b"fleet"]
