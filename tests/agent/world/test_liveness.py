@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from flockmq_agent.contract.limits import HEALTH_MAX, LAG_TOLERATED_NS, PEERS_MAX
 from flockmq_agent.world import liveness
 from flockmq_agent.world.liveness import Liveness, patience_ms, phi
+from tests.broker.mesh.hostile_neighbour import containers
 
 S = 1_000_000_000
 MS = 1_000_000
@@ -197,3 +198,11 @@ def test_peers_are_limited_and_the_longest_silent_is_forgotten():
     for number in range(PEERS_MAX + 1):
         detector.left(f"k-{number}", 1)
     assert len(detector._ended) == PEERS_MAX
+
+
+def test_forgotten_device_leaves_nothing_behind():
+    detector = Liveness()
+    _regular(detector)
+    detector.forget("j-2")
+    assert detector.alive(0) == ()
+    assert sorted(containers(detector)) == sorted(containers(Liveness()))

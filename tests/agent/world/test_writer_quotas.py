@@ -222,3 +222,22 @@ def test_only_the_first_devices_beyond_their_quotas_are_named(room_for_eight, mo
 )
 def test_costs_stay_as_they_are_so_that_all_devices_evict_alike(kind, payload, expected):
     assert ClassQuota(0, **kind).cost(payload) == expected
+
+
+def test_obstacles_of_a_revoked_key_leave_the_quota_to_its_successor(room_for_eight):
+    for first in 0, 8:
+        room_for_eight.hide_revoked(frozenset({"j-2"}), are_events_signed=True)
+        room_for_eight.hide_revoked(frozenset())
+        room_for_eight.apply_batch([SMALL["obstacle"](n, n) for n in range(first, first + 8)], 1)
+    assert (len(room_for_eight.snapshot().obstacles), room_for_eight.statistics().left_out) == (
+        8,
+        {},
+    )
+
+
+def test_forgotten_deletions_take_nothing_from_the_quota(room_for_eight):
+    for number in range(10):
+        message = FLOODS["model"](number)
+        room_for_eight.apply_batch([message, deletion(message, at=1)], 1)
+        room_for_eight.forget_deleted(message.topic)
+    assert room_for_eight.statistics().left_out == {}

@@ -7,8 +7,10 @@ import pytest
 
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.core.parts.events import LinkChangedEvent
-from tests.agent.fleet.operations.one_device import OneDevice
+from flockmq_agent.fleet.operations.agents import LocalAgents
+from tests.agent.fleet.operations.one_device import Disk, OneDevice
 from tests.agent.fleet.operations.swarm import merged, problems, send, swarm
+from tests.broker.mesh.hostile_neighbour import containers
 
 pytestmark = pytest.mark.virtual_time
 
@@ -104,3 +106,11 @@ async def test_agents_are_announced_again_for_a_new_link(has_agent, is_up, has_s
         device.part.listens()[LinkChangedEvent](SimpleNamespace(up=is_up))
         await asyncio.sleep(3)
     assert len(device.announced) == expected
+
+
+async def test_agent_that_has_said_goodbye_takes_no_memory():
+    agents = LocalAgents(Disk(), lambda: None)
+    before = sorted(containers(agents))
+    agents.heartbeat("job-1", 3)
+    agents.goodbye("job-1")
+    assert sorted(containers(agents)) == before

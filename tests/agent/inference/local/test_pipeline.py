@@ -23,6 +23,7 @@ from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
 from flockmq_agent.inference.local.pipeline import ORIGINALS_MAX, PUBLISHED_WITHIN_S
 from flockmq_agent.inference.local.reading_queue import STREAM_QUEUE
+from flockmq_agent.inference.local.saturation import SaturationCheck
 from flockmq_broker.api.topics import READING_MS
 from tests.agent.inference.local.rig import (
     MS,
@@ -426,3 +427,12 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
     assert origins == [InputOrigin(now_ns, MS, now_ns / 1e9, 0)]
     assert (remote.inferences, rig.worker.inferences) == (1, 0)
     assert rig.follower.describe_misfit(JOINED) == ""
+
+
+def test_saturation_is_found_in_any_quantised_input_that_is_given():
+    base = model()
+    quantised = [base.input._replace(name=each, dtype="int8", scale=1 / 128) for each in "yz"]
+    check = SaturationCheck("m")
+    check.examine({"x": [[200]], "z": [[200]]}, base._replace(inputs=(base.input, *quantised)))
+    (problem,) = check.problems()
+    assert "inputs.z " in str(problem)

@@ -7,6 +7,7 @@ import pytest
 
 from flockmq_agent.contract.messages import DetectedObject
 from flockmq_agent.inference.engine.results import Provenance
+from flockmq_broker.api.errors import Refused
 from tests.agent.inference.local.rig import OUTPUT, Rig, fields, model
 
 pytestmark = pytest.mark.virtual_time
@@ -62,6 +63,7 @@ async def test_empty_scene_is_published_once_and_then_only_on_request():
         rig.follower.active = None
         rig.own.note_objects(frozenset(), repeats=True)
     assert [each["classes"] for each in rig.published] == [{"owl": 0}, {"jay": 4}, {"jay": 0}]
+    assert (rig.published[-1]["horizon_s"], rig.published[-1]["state_age_ms"]) == (0, 0)
     assert rig.own.report()["forecast"] is None
 
 
@@ -91,3 +93,31 @@ async def test_results_without_their_output_are_counted_and_logged_by_version(mo
             await rig.send(1, 2, 3)
             assert rig.problems["m/outputs"].times == 3
     assert caplog.text.count("too large to be published") == 2
+
+
+async def test_other_objects_take_their_room_from_the_outputs(monkeypatch):
+    monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.OUTPUTS_BYTES_MAX", 50)
+    async with Rig(fields({"objects": "door"}), BIRDS) as rig:
+        rig.own.note_objects(frozenset("ab"), repeats=False)
+        for name in "ab":
+            await see(rig, name)
+    assert ["outputs" in each for each in rig.published] == [True, False]
+
+
+async def test_object_without_a_class_is_listed_last():
+    async with Rig(fields({"objects": "door"}), BIRDS) as rig:
+        rig.own.note_objects(frozenset("abc"), repeats=False)
+        await see(rig, "a", 0)
+        rig.worker.provenance = Provenance("far", "1", "full", further_classes={"owl": 0.7})
+        await see(rig, "b", 0)
+        assert await see(rig, "c") == ("c", ["b", "a"])
+
+
+async def test_result_that_the_node_refuses_is_logged(caplog):
+    def refuse(*_):
+        raise Refused("the mesh is full")
+
+    async with Rig() as rig:
+        rig.own._here.node.publish_nowait = refuse
+        await rig.send(1)
+    assert "was not published: the mesh is full" in caplog.text

@@ -1,16 +1,25 @@
 """Windows and their outages, as the model and the status see them."""
 
 import asyncio
+import json
 
 import numpy as np
 import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.outages import Outages
-from flockmq_agent.inference.local.windows import reshape_window
+from flockmq_agent.inference.local.windows import (
+    LastReadings,
+    ResampledReadings,
+    SampleWindow,
+    reshape_window,
+)
+from flockmq_agent.world.reducer import World
+from flockmq_agent.world.values.paths import parse_path
 from tests.agent.inference.local.rig import PATH, Rig, fields, model
-from tests.agent.world.world_inputs import S, measurement
+from tests.agent.world.world_inputs import SITE, S, measurement
 
 PAIR = model((1, 2))
 
@@ -23,6 +32,7 @@ PAIR = model((1, 2))
         ([0, 60, 61, 62], {61: 2}),
         ([0, 60, 120, 240, 421], {421: 1}),
         ([0, 20, 80, 140], {}),
+        ([0, 1, 2, 22, 42, 62], {22: 1, 42: 1}),
     ],
 )
 def test_outage_is_found_once_with_the_number_of_readings_behind_it(seconds, found):
@@ -82,3 +92,52 @@ async def test_row_has_the_values_of_all_paths_also_behind_an_array():
     async with Rig(fields({"last": 1, "of": [PATH, "sensor/pi/s/y"]}), model((1, 3))) as rig:
         rig.deliver(measurement("pi", "s", x=[1, 20], y=300))
         assert await rig.results() == [321]
+
+
+def add(window, value, at_s=1, name="sensor/pi/s"):
+    """Give a window a reading, and return whether the model is to run."""
+    return window.add_message(name, json.dumps({"x": value}).encode(), at_s * S)
+
+
+def test_window_runs_the_model_only_for_readings_of_its_own_kind_and_topic():
+    path = parse_path(PATH)
+    last, signal = LastReadings("x", [path], 1), SampleWindow("x", path, 1, 1)
+    for window in last, signal:
+        assert (add(window, 1, name="sensor/pi/other"), window.sample(None, S)) == (False, False)
+        assert add(window, 1)
+    assert not add(ResampledReadings("x", [path], 1, every_ns=S), 1)
+
+
+def test_full_window_runs_the_model_once_for_each_step():
+    window = LastReadings("x", [parse_path(PATH)], 2, step=3)
+    assert [number for number in range(1, 10) if add(window, number)] == [1, 2, 5, 8]
+
+
+def test_resampled_window_says_at_once_why_it_takes_no_value():
+    window = ResampledReadings("x", [parse_path(PATH)], 1, step=5, every_ns=S)
+    world = World(SITE, "pi")
+    runs = []
+    for at_s, value in enumerate([1, 2, None], 1):
+        world.apply(measurement("pi", "s", at_s, x=value), at_s * S)
+        runs.append(window.sample(world.snapshot(), at_s * S))
+    assert runs == [True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("values", "names", "texts"),
+    [(["a", "b"], (), ["a", "b"]), ([[True], [False]], ("off", "on"), ["on", "off"])],
+)
+def test_window_of_texts_holds_python_strings_also_for_named_booleans(values, names, texts):
+    window = LastReadings("x", [parse_path(PATH)], 2, names=names)
+    for value in values:
+        add(window, value)
+    given = window.values(TensorInfo((1, 2), "str"), alone=True)
+    assert (given.dtype, given.tolist()) == (object, [texts])
+
+
+def test_window_that_pauses_empty_again_and_again_names_their_limit():
+    window = LastReadings("x", [parse_path(PATH)], 5)
+    for at_s in 1, 2, 3, 101, 102, 103, 201:
+        add(window, 1, at_s)
+    with pytest.raises(InputRefused, match=r"never fills.* pauses of more than 10000 ms"):
+        window.values(None, alone=True)

@@ -12,6 +12,7 @@ from flockmq_agent.world.crdt.counters import GCounter, PnCounter
 from flockmq_agent.world.crdt.maps import SPARE_ITEMS, JoinMap, NewestMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
+from tests.broker.mesh.hostile_neighbour import containers
 
 REPLICAS = st.sampled_from(["a:1", "a:2", "b:1", "c:1"])
 NUMBERS = st.integers(0, 5)
@@ -315,3 +316,9 @@ def test_pop_until_respects_raised_weights():
     assert "z" in entries
     assert list(entries.pop_until(100)) == ["z"]
     assert len(entries) == 0
+
+
+def test_key_without_replicas_takes_no_memory():
+    joined = JoinMap()
+    joined.put("key", "a", None)
+    assert sorted(containers(joined)) == sorted(containers(JoinMap()))
