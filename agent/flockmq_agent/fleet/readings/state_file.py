@@ -41,11 +41,18 @@ UNCERTAIN_AGE_MS: Final = 3 * STATE_AGE_MAX_MS
 """The least age at which readings are restored by a clock that may lag: well above what models accept by default."""
 
 
-class _File(msgspec.Struct):
+class _Batch(msgspec.Struct):
+    """Readings whose ages were taken at the same moment."""
+
     at_ms: int
     """When the ages were taken, by the hybrid clock."""
     readings: list[Reading]
     clock: SavedClock = SavedClock()
+
+
+class _File(_Batch):
+    waiting: list[_Batch] = []
+    """The readings that were not restored yet, as they were found. A clock that may lag cannot update their ages."""
 
 
 class ReadingsFile:
@@ -64,8 +71,9 @@ class ReadingsFile:
         self._replica = replica
         stored = self._file.stored
         self._downtime = Downtime(stored.at_ms, stored.clock)
-        self._earlier = stored.readings
-        """The readings of earlier starts, with the ages that they were saved with."""
+        self._earlier = [(each, Downtime(each.at_ms, each.clock)) for each in stored.waiting]
+        """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
+        self._earlier.append((stored, self._downtime))
         self._is_restored = False
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_S)
         self._recent: Versions = {}
@@ -82,7 +90,8 @@ class ReadingsFile:
         node = self._here.node
         if not (self._is_restored or self._may_restore()):
             return
-        if self._downtime.settle(self._here.now_ms()):
+        changes = [downtime.settle(self._here.now_ms()) for _, downtime in self._earlier]
+        if any(changes):
             held = self._replica.versions(node.device)
             for each in self._aged():
                 if each.device != node.device or each.version[0] >= node.incarnation:
@@ -134,26 +143,33 @@ class ReadingsFile:
         device, now_ns = self._here.device, time.monotonic_ns()
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
         readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
-        if not (self._is_restored or self._replica.is_full(device)):
-            held = self._replica.versions(device)
-            readings += [
-                each for each in self._aged() if each.version > held.get(each.name, (-1, 0))
-            ]
-        if has_stepped or _versions(readings) != _versions(stored.readings):
-            state = _File(now_ms, readings, self._downtime.to_save(now_ms))
+        state = _File(now_ms, readings, self._downtime.to_save(now_ms), self._waiting())
+        if has_stepped or _versions(state) != _versions(stored):
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
             if not await self._file.save(state):
                 return
         self._saved = versions
 
+    def _waiting(self) -> list[_Batch]:
+        """Return the readings of earlier starts that are neither restored nor replaced."""
+        if self._is_restored or self._replica.is_full(self._here.device):
+            return []
+        held, waiting = self._replica.versions(self._here.device), []
+        for batch, _ in self._earlier:
+            left = [each for each in batch.readings if each.version > held.get(each.name, (-1, 0))]
+            if left:
+                waiting.append(_Batch(batch.at_ms, left, batch.clock))
+        return waiting
+
     def _aged(self) -> list[Reading]:
         """Return the readings of earlier starts with their present age."""
         now_ms = self._here.now_ms()
         return [
-            msgspec.structs.replace(each, age_ms=self._downtime.age_ms(each.age_ms, now_ms))
-            for each in self._earlier
+            msgspec.structs.replace(each, age_ms=downtime.age_ms(each.age_ms, now_ms))
+            for batch, downtime in self._earlier
+            for each in batch.readings
         ]
 
 
-def _versions(readings: list[Reading]) -> Versions:
-    return {each.name: each.version for each in readings}
+def _versions(file: _File) -> Versions:
+    return {each.name: each.version for batch in (*file.waiting, file) for each in batch.readings}

@@ -119,3 +119,18 @@ async def test_reading_from_a_boot_years_ahead_is_too_old_by_at_most_the_power_c
         await cellar.restart(0, reboots=True)
 
     assert 0 <= await cellar_with(story) <= OFF_S + 2
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+@pytest.mark.parametrize("lag_s", [OFF_S, 3 * 86_400])
+async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, lag_s, reboots):
+    async def story(cellar):
+        cellar._clocks.is_synchronised = False
+        await cellar.restart(-lag_s, reboots=True)
+        await cellar._fleet.device("cellar").publish("flock/v1/home/sensor/cellar/air", {"ppm": 1})
+        await asyncio.sleep(2)  # the file is written again
+        await cellar.restart(-lag_s - OFF_S * reboots, reboots=reboots)
+        cellar._clocks.is_synchronised = True
+        await cellar.set_clock(0)
+
+    assert await cellar_with(story) == 0
