@@ -13,6 +13,7 @@ from sim.devices.disk import Disk
 from sim.devices.machines import Process
 from sim.devices.tcp import PORT
 from sim.lives.agents import AgentClient
+from sim.lives.clocks import ClockRecord, WrongTime
 from sim.lives.programs import DOOR_RULE, OrderReader, Turnstile
 from sim.lives.system import TLS_PORT
 from sim.lives.view import origins_reported_missing, written_values
@@ -73,18 +74,21 @@ class Board:
         self.longest_absence_s = 0.0
         """The longest time for which the device was off or cut off from all others, or that a backup has lacked."""
         self.met_others_s = fleet.ledger.now()
+        self.met_s: dict[str, float] = {}
+        """By another board: when both last ran while the network connected them."""
+        self.reunited_s: dict[str, float] = {}
+        """By another board: when the two last met after more than ten days."""
+        self.has_missed_key_change = False
+        """Whether the board was off or cut off when the key changed, or has lost its state since."""
         self.dropped_keys: set[Key] = set()
         """What a defect of the present process drops."""
         self.undated: list[Write] = []
         """The writes of a clock that is behind, until the device learns the time."""
         self.can_notice_lag = True
         """Whether the device can tell that its clock is behind: it has booted so, and its disk has a later time."""
-        self.clock_set_s = self.set_back_s = -inf
-        """When the clock was last set, and when it last stepped back by mistake while the device ran."""
-        self.started_ahead_s = self.started_behind_s = -inf
-        """When the device last started with a clock that was ahead, and with one of which it cannot tell the lag."""
-        self.cut_misdated_s = -inf
-        """When the device last lost power with a wrong time."""
+        self.clock_set_s = -inf
+        """When the clock was last set."""
+        self.clock = ClockRecord()
         self.first_heard_s: dict[str, float] = {}
         """By another device: when this one first heard it, since it lost its state."""
         self._fleet = fleet
@@ -108,18 +112,23 @@ class Board:
         """By how much the wall clock is ahead."""
         return self.machine.wall_offset_ns / 1e9
 
+    def wrong_time(self) -> WrongTime:
+        """Return the present error of the clock, for its record."""
+        return WrongTime(self._fleet.ledger.now(), abs(self.clock_error_s))
+
     async def start(self) -> None:
         """Start the device and its programs."""
+        now_s = self._fleet.ledger.now()
         if not self.machine.has_power:
             if self.clock_error_s < 0:  # a clock without a battery has stood still
-                off_s = self._fleet.ledger.now() - self._ended_s
-                self.machine.wall_offset_ns -= round(off_s * 1e9)
+                self.machine.wall_offset_ns -= round((now_s - self._ended_s) * 1e9)
+            elif self.clock_error_s > 0:
+                self.clock.boots_ahead.append(self.wrong_time())
             self.machine.restore_power()
-        self.process, self.started_s = Process(self.machine), self._fleet.ledger.now()
-        if self.clock_error_s > 0:
-            self.started_ahead_s = self.started_s
-        elif self.clock_error_s < 0 and not self.can_notice_lag:
-            self.started_behind_s = self.started_s
+            self.clock.boots_s.append(now_s)
+        self.process, self.started_s = Process(self.machine), now_s
+        if self.clock_error_s < 0 and not self.can_notice_lag:
+            self.clock.starts_behind.append(self.wrong_time())
         await self.process.spawn(self._start())
         self.is_running = True
 
@@ -132,7 +141,7 @@ class Board:
             self.clock_error_s < 0 and self.can_notice_lag and self.hears()
         )
         if how == "power" and not has_time:
-            self.cut_misdated_s = self._fleet.ledger.now()
+            self.clock.power_cuts.append(self.wrong_time())
         if how == "stop":
             await self.process.spawn(self.device.stop())
             await asyncio.sleep(0)  # the transports report their ends
@@ -224,6 +233,7 @@ class Board:
         self.met_others_s = self.lost_state_s if image is None else image.met_others_s
         self.reader = self._new_reader()
         self.can_notice_lag, self.first_heard_s = False, {}
+        self.has_missed_key_change |= self._fleet.office.key_changed_s > -inf
         self._fleet.history.settled_alerts = {}
         self._fleet.history.misdated.update(self.undated)
 

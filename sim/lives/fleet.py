@@ -15,7 +15,7 @@ from sim.devices.logs import LogRecorder
 from sim.devices.machines import Machine, running
 from sim.devices.releases import PRESENT, release
 from sim.devices.tcp import Network
-from sim.lives.board import Board
+from sim.lives.board import UNSTORED_S, Board
 from sim.lives.history import History
 from sim.lives.office import Office
 from sim.lives.system import simulated_system
@@ -30,11 +30,12 @@ if TYPE_CHECKING:
     from sim.lives.history import Write
     from sim.lives.programs import OrderReader
 
-__all__ = ["DAY_S", "Fleet", "run_fleet"]
+__all__ = ["DAY_S", "TEN_DAYS_S", "Fleet", "run_fleet"]
 
 T = TypeVar("T")
 
 DAY_S: Final = 86_400
+TEN_DAYS_S: Final = 10 * DAY_S
 ALL_LINKED_MAX: Final = 8
 STEP_DAYS: Final = 7
 """The most days that pass in one step. After a longer one, a device that runs could take itself for long absent."""
@@ -129,15 +130,12 @@ class Fleet:
 
     async def wait(self, seconds: float) -> None:
         """Let the devices run, and then note what they show."""
+        if self.ledger.now() <= self.office.key_changed_s + UNSTORED_S["power"]:
+            self._note_missed_key_change()
         await asyncio.sleep(seconds)
         for each in self.running:
             each.observe()
-            others = (other for other in self.running if other is not each)
-            if not all(self.network.cuts[each.name, other.name] for other in others):
-                each.in_reach_s += seconds
-                absent_s = self.ledger.now() - each.met_others_s
-                each.longest_absence_s = max(each.longest_absence_s, absent_s)
-                each.met_others_s = self.ledger.now()
+            self._note_meetings(each, seconds)
 
     def all_hear_each_other(self) -> bool:
         """Return whether each running board has all the others alive."""
@@ -149,7 +147,7 @@ class Fleet:
         board.machine.wall_offset_ns = error_s * 10**9
         board.can_notice_lag, board.clock_set_s = not board.is_running, self.ledger.now()
         if error_s < 0 and board.is_running:
-            board.set_back_s = board.clock_set_s
+            board.clock.setbacks.append(board.wrong_time())
         self.has_had_wrong_clock |= bool(error_s)
         if board.is_running:
             await self.wait(CLOCK_READ_S)
@@ -173,6 +171,30 @@ class Fleet:
     def skip_days(self, days: float) -> None:
         """Let days pass in one step."""
         cast("MachineLoop", self.network.loop).skip(days * DAY_S)
+
+    def _note_meetings(self, board: Board, seconds: float) -> None:
+        """Note which others a running board has been able to reach in the last seconds."""
+        now_s, others = self.ledger.now(), (each.name for each in self.running if each is not board)
+        reached = [each for each in others if not self.network.cuts[board.name, each]]
+        for name in reached:
+            if now_s - board.met_s.get(name, 0) > TEN_DAYS_S:
+                board.reunited_s[name] = now_s
+            board.met_s[name] = now_s
+        if reached:
+            board.in_reach_s += seconds
+            board.longest_absence_s = max(board.longest_absence_s, now_s - board.met_others_s)
+            board.met_others_s = now_s
+
+    def _note_missed_key_change(self) -> None:
+        """Note the boards that may not get a key that has just changed, or may not have stored it."""
+        via = self.office.messenger
+        for each in self.boards:
+            each.has_missed_key_change |= (
+                via is None
+                or not (each.is_running and via.is_running)
+                or max(each.started_s, via.started_s) >= self.office.key_changed_s
+                or self._parts.get(each.name) != self._parts.get(via.name)
+            )
 
     def _cut(self) -> None:
         for one, other in permutations(self._disks, 2):

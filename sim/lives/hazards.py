@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.outcomes import Applied
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
-    from sim.lives.board import Board
+    from sim.lives.board import Board, Image
 
 __all__ = ["HAZARDS", "Hazard", "with_hazards"]
 
@@ -84,7 +84,12 @@ class Hazard(Step):
         self._tell(f"{board.name} deletes {TOMBSTONES_MAX} further topics")
         for request in range(TOMBSTONES_MAX):
             await board.publish(f"requests/{number}/{request}", b"", retain=True, qos=0)
-        fleet.history.mass_deletions_s.append(fleet.ledger.now())
+        disks: list[Board | Image] = [
+            *fleet.boards,
+            *(each.backup for each in fleet.boards if each.backup),
+        ]
+        everywhere = set(board.holdings).intersection(*(each.holdings for each in disks))
+        fleet.history.mass_deletions.append((fleet.ledger.now(), everywhere))
         await fleet.wait(STORED_S)
         for each in self._pick([[], fleet.running]):
             await self._end(each)

@@ -34,8 +34,13 @@ class Write:
     operator: str = ""
     clock_error_s: float = 0
     """By how much the device's clock was ahead."""
-    replaces: object = None
-    """The value that the device showed before; only known for retained values."""
+    seen: frozenset[int] = frozenset()
+    """The `order` of the earlier writes that the device is known to have had; only for retained values."""
+
+    @property
+    def dated_s(self) -> float:
+        """When it was written, by the device's clock."""
+        return self.at_s + self.clock_error_s
 
     def __str__(self) -> str:
         return f"{'the deletion' if self.value is None else self.value} from {self.device}"
@@ -55,8 +60,8 @@ class History:
         """The messages that are not retained, by their number."""
         self.set_operations: dict[Key, list[SetOperation]] = defaultdict(list)
         """By element, oldest first."""
-        self.mass_deletions_s: list[float] = []
-        """When more topics were deleted than a retained map holds tombstones."""
+        self.mass_deletions: list[tuple[float, set[Write]]] = []
+        """When more topics were deleted than a map holds tombstones, and what all disks and backups had then."""
         self.misdated: set[Write] = set()
         """The writes of a clock that was behind, and whose device could not correct their stamps."""
         self.settled_alerts: dict[Key, Alert] = {}
@@ -68,6 +73,27 @@ class History:
         return next(
             (each for each in reversed(self.writes.get(key, [])) if each.value == value), None
         )
+
+    def surely_held(self, key: Key, holdings: Holdings) -> list[Write]:
+        """Return the writes that a disk has for certain. Several deletions of a topic look the same."""
+        writes = self.writes.get(key, [])
+        is_ambiguous = sum(each.value is None for each in writes) > 1
+        return [
+            each
+            for each in writes
+            if each in holdings and not (each.value is None and is_ambiguous and holdings[each])
+        ]
+
+    def stamp_bounds_s(self, write: Write) -> tuple[float, float]:
+        """Return the earliest and the latest time that the stamp of a retained value can have.
+
+        A write gets a later stamp than all that its device has had, and it may have had any earlier write.
+        """
+        earliest_s: dict[int, float] = {}
+        writes = self.writes[write.key][: write.order + 1]
+        for each in writes:
+            earliest_s[each.order] = max([each.dated_s, *(earliest_s[seen] for seen in each.seen)])
+        return earliest_s[write.order], max(write.at_s, *(each.dated_s for each in writes))
 
     def has_full_table(self, view: View, origin: str) -> bool:
         """Return whether a device may have no room for another reading of an origin. A deletion takes room, too."""

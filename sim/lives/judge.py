@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
 from sim.lives.agents import allowed_presence
+from sim.lives.fleet import DAY_S
 from sim.lives.programs import is_open
 from sim.lives.view import (
     Key,
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from sim.lives.fleet import Fleet
     from sim.lives.history import Write
 
-__all__ = ["Finding", "Judge"]
+__all__ = ["AGE_ERROR_S", "Finding", "Judge"]
 
 AGE_ERROR_S: Final = 3.0
 """By how much a reading's age may be wrong: the time that it may spend on its way."""
@@ -47,6 +48,8 @@ class Finding(NamedTuple):
     """The write that these boards should show."""
     shown: Write | None = None
     """The write that they show instead."""
+    age_error_s: float = 0
+    """By how much a reading looks too old; negative if it looks too young."""
 
     @property
     def check(self) -> str:
@@ -146,20 +149,32 @@ class Judge:
 
     def _wrong_warnings(self) -> Iterator[Finding]:
         """Yield the topics with a stamp from the future that a status omits, and warnings without any cause."""
-        fleet, now_s = self._fleet, self._fleet.ledger.now()
+        fleet = self._fleet
         has_cause = fleet.has_had_wrong_clock or any(
             each.ran_old_release_s > 0 for each in fleet.all_boards
         )
-        for board, view in self._views.items():
+        for board in self._views:
             problems = board.read(value_warnings)
             if problems and not has_cause:
                 yield Finding("false", Key("status", board.name), [board], problems[0])
-            for key in (each for each in view if each.kind == "retained"):
-                write = self._history.write_of(key, view[key])
-                is_ahead = write and write.at_s + write.clock_error_s > now_s + AHEAD_S
-                if is_ahead and not _is_named(key.name, problems):
+            for key in (each for each in self._history.writes if each.kind == "retained"):
+                if self._needs_warning(board, key) and not _is_named(key.name, problems):
                     text = f"the status of {board.name} omits the stamp from the future"
                     yield Finding("unreported", key, [board], text)
+
+    def _needs_warning(self, board: Board, key: Key) -> bool:
+        """Return whether a board has had a stamp from the future on a topic, which all its successors inherit.
+
+        A deleted topic is named only for a day.
+        """
+        history, now_s = self._history, self._fleet.ledger.now()
+        held = history.surely_held(key, board.holdings)
+        if not any(history.stamp_bounds_s(each)[0] > now_s + AHEAD_S for each in held):
+            return False
+        return key in self._views[board] or not any(
+            each.value is None and each.at_s < now_s - DAY_S < history.stamp_bounds_s(each)[1]
+            for each in history.writes[key]
+        )
 
     def _wrong_alerts(self) -> Iterator[Finding]:
         """Compare each alert with the reading of a running board, and with the alert at the last check."""
@@ -202,9 +217,8 @@ class Judge:
                     and abs((true_s := self._fleet.ledger.now() - write.at_s) - age_s) > AGE_ERROR_S
                 ):
                     text = f"{board.name} shows the age {age_s:.1f} s instead of {true_s:.1f} s"
-                    yield Finding(
-                        "too-young" if age_s < true_s else "too-old", key, [board], text, write
-                    )
+                    verdict = "too-young" if age_s < true_s else "too-old"
+                    yield Finding(verdict, key, [board], text, write, age_error_s=age_s - true_s)
 
     def _missing_orders(self) -> Iterator[Finding]:
         for number, write in self._history.orders.items():

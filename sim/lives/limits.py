@@ -12,8 +12,10 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
-from sim.lives.fleet import DAY_S
-from sim.lives.view import written_values
+from sim.lives.clocks import ClockRecord
+from sim.lives.fleet import TEN_DAYS_S
+from sim.lives.judge import AGE_ERROR_S
+from sim.lives.view import whole_view, written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +29,8 @@ __all__ = ["LIMITS", "limit_of"]
 
 BRIEF_LINK_S: Final = 2.0
 """The longest time in reach of others that gives a link of "about a second", since dialling takes time too."""
-TEN_DAYS_S: Final = 10 * DAY_S
+STAMP_ERROR_S: Final = 1.0
+"""By how much a stamp may differ from its device's clock, which the device reads once a second."""
 
 
 class _WriteCase(NamedTuple):
@@ -37,6 +40,7 @@ class _WriteCase(NamedTuple):
     write: Write
     boards: list[Board]
     shown: Write | None
+    age_error_s: float
 
     def precedes_joining(self) -> bool:
         write = self.write
@@ -53,10 +57,15 @@ class _WriteCase(NamedTuple):
         return was_passed_on and not is_in_memory and self._was_reported()
 
     def was_missing_for_ten_days(self) -> bool:
-        return self._was_reported(ago_s=TEN_DAYS_S)
+        write = self.write
+        holders = [each.name for each in self.fleet.all_boards if write in each.holdings]
+        return self._was_reported(ago_s=TEN_DAYS_S) and all(
+            any(each.reunited_s.get(name, -inf) > write.at_s for name in holders)
+            for each in self.boards
+        )
 
     def was_refused_and_reported(self) -> bool:
-        return self.is_of_revoked_device() and self._was_reported()
+        return self._is_of_revoked_device() and self._was_reported()
 
     def _was_reported(self, ago_s: float = 0) -> bool:
         by_s = self.fleet.ledger.now() - ago_s
@@ -64,47 +73,79 @@ class _WriteCase(NamedTuple):
             each.reader.reported_s.get(self.write.order, inf) <= by_s for each in self.boards
         )
 
-    def is_of_revoked_device(self) -> bool:
+    def is_gone_with_revoked_device(self) -> bool:
+        return self._is_of_revoked_device() and (self.shown is None or self.shown.value is None)
+
+    def _is_of_revoked_device(self) -> bool:
         return self.write.at_s <= self.fleet.office.revoked_s.get(self.write.device, -inf)
 
     def is_unsigned_copy(self) -> bool:
-        origins = (each for each in self.fleet.running if each.name == self.write.device)
-        return self.fleet.tags == "signed" and not any(
-            self.write in each.holdings for each in origins
+        """Return whether a reading has ended with its origin's disk, or was missed and its origin is off."""
+        write, origin = self.write, self._origin
+        was_missed = not any(write in each.holdings for each in self.boards)
+        return self.fleet.tags == "signed" and (
+            write not in origin.holdings or (was_missed and not origin.is_running)
         )
 
     def was_evicted_while_signed(self) -> bool:
         write = self.write
         return self.fleet.tags == "signed" and any(
-            write.at_s + write.clock_error_s <= at_s < write.at_s + TEN_DAYS_S
-            for at_s in self.fleet.history.mass_deletions_s
+            write.dated_s <= at_s < write.at_s + TEN_DAYS_S and write not in everywhere
+            for at_s, everywhere in self.fleet.history.mass_deletions
         )
+
+    # Retained values and wrong clocks. The judge asks separately that the status names a stamp from the future.
 
     def follows_clock_ahead(self) -> bool:
-        at_s, writes = self.write.at_s, self.fleet.history.writes[self.write.key]
-        return self._lost_to_unseen_write() and any(
-            each.at_s < at_s < each.at_s + each.clock_error_s for each in writes
-        )
+        return self.write not in self.fleet.history.misdated and self._lost_by_wrong_clock()
 
     def is_misdated(self) -> bool:
-        return self._lost_to_unseen_write() and self.write in self.fleet.history.misdated
+        return self.write in self.fleet.history.misdated and self._lost_by_wrong_clock()
 
-    def _lost_to_unseen_write(self) -> bool:
-        """Return whether all boards agree on another write than the one that this write has replaced."""
-        was_seen = self.shown and self.shown.value and self.shown.value == self.write.replaces
-        return self.boards == self.fleet.running and not was_seen
-
-    def was_fetched_with_clock_ahead(self) -> bool:
-        return self._origin not in self.boards and self.write.at_s < self._origin.started_ahead_s
-
-    def was_dated_with_clock_behind(self) -> bool:
-        origin, at_s = self._origin, self.write.at_s
-        return at_s < origin.started_behind_s or (
-            origin not in self.boards and at_s < origin.set_back_s
+    def _lost_by_wrong_clock(self) -> bool:
+        """Return whether all boards agree on an older write, which a wrong clock may have put above all later ones."""
+        history, running, key = self.fleet.history, self.fleet.running, self.write.key
+        if self.shown is None or self.boards != running:
+            return False
+        held = {self.write}.union(*(history.surely_held(key, each.holdings) for each in running))
+        return any(
+            all(self._may_lose(each, winner) for each in held if each.order > winner.order)
+            for winner in history.writes[key][: self.write.order]
+            if winner.value == self.shown.value
         )
 
+    def _may_lose(self, write: Write, older: Write) -> bool:
+        """Return whether a write can have a lower stamp than an older one, which its device has not seen."""
+        history = self.fleet.history
+        _, latest_s = history.stamp_bounds_s(older)
+        stamp_s = write.dated_s - STAMP_ERROR_S if write in history.misdated else write.at_s
+        return stamp_s < latest_s and older.order not in write.seen
+
+    # The ages of readings. The errors of several limits add up.
+
+    def was_fetched_with_clock_ahead(self) -> bool:
+        return self._explains_age(ClockRecord.excess_s)
+
+    def was_dated_with_clock_behind(self) -> bool:
+        return self._explains_age(ClockRecord.shortfall_s)
+
     def precedes_misdated_cut(self) -> bool:
-        return self.write.at_s <= self._origin.cut_misdated_s
+        return self._explains_age(ClockRecord.uncertainty_s)
+
+    def _explains_age(self, limit: Callable[[ClockRecord, float, float | None], float]) -> bool:
+        """Return whether a limit allows an error, and the age is within what all limits allow together."""
+        (board,), write, clock = self.boards, self.write, self._origin.clock
+        fetched_s: float | None = board.holdings.get(write, self.fleet.ledger.now())
+        if board is self._origin and board.lost_state_s < write.at_s:
+            fetched_s = None
+        elif board is self._origin:  # it has the reading from a backup, or from another board
+            fetched_s = inf
+        either_s = clock.uncertainty_s(write.at_s, fetched_s) + AGE_ERROR_S
+        return limit(clock, write.at_s, fetched_s) > 0 and (
+            -either_s - clock.shortfall_s(write.at_s, fetched_s)
+            <= self.age_error_s
+            <= either_s + clock.excess_s(write.at_s, fetched_s)
+        )
 
     def precedes_unseen_step(self) -> bool:
         write = self.write
@@ -126,7 +167,12 @@ class _Case(NamedTuple):
     finding: Finding
 
     def had_only_brief_link(self) -> bool:
-        return any(each.in_reach_s <= BRIEF_LINK_S for each in self._named(self.finding.key.name))
+        key = self.finding.key
+        states = {each.read(whole_view).get(key) for each in self.fleet.running}
+        return states <= {"lost", "unheard", None} and any(
+            each.in_reach_s <= BRIEF_LINK_S and not each.is_running
+            for each in self._named(key.name)
+        )
 
     def is_removal_unknown(self) -> bool:
         """Return whether no running board has removed a retired device, or has been seen without it since."""
@@ -162,11 +208,16 @@ class _Case(NamedTuple):
         )
 
     def follows_lost_disk(self) -> bool:
-        return any(each.ran_old_release_s > 0 and each.lost_state_s > 0 for each in self._writers())
+        write = self.finding.write
+        return write is not None and any(
+            each.ran_old_release_s > 0 and each.lost_state_s >= write.at_s
+            for each in self._writers()
+        )
 
     def follows_key_change(self) -> bool:
-        return self.fleet.office.has_changed_key and (
-            self.is_at_old_release() or any(each.ran_old_release_s > 0 for each in self._writers())
+        writers = self._writers()
+        return any(each.has_missed_key_change for each in (*writers, *self.finding.boards)) and (
+            self.is_at_old_release() or any(each.ran_old_release_s > 0 for each in writers)
         )
 
     def is_earlier_hall(self) -> bool:
@@ -249,7 +300,7 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
     ),
     "the origin of a reading was revoked": (
         _checks("reading", "lost"),
-        _WriteCase.is_of_revoked_device,
+        _WriteCase.is_gone_with_revoked_device,
     ),
     "all is signed, and a reading's origin is off or has lost it": (
         _checks("reading", "lost back"),
@@ -316,7 +367,10 @@ _OF_OLD_RELEASES: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]
         _checks("count order", "lost"),
         _Case.follows_lost_disk,
     ),
-    "an earlier release has met a key change": (_checks("order", "lost"), _Case.follows_key_change),
+    "an earlier release has missed a key change": (
+        _checks("order", "lost"),
+        _Case.follows_key_change,
+    ),
     "an earlier release takes a revoked operator's hall wrongly": (
         _checks("hall", "lost differs"),
         _Case.is_earlier_hall,
@@ -347,7 +401,7 @@ def limit_of(fleet: Fleet, finding: Finding) -> str:
     A fleet that runs only earlier releases is held to the present promises, which shows that the judge finds faults.
     """
     if finding.write is not None:
-        case = _WriteCase(fleet, finding.write, finding.boards, finding.shown)
+        case = _WriteCase(fleet, finding.write, finding.boards, finding.shown, finding.age_error_s)
         for name, (checks, covers) in _OF_WRITES.items():
             if finding.check in checks and covers(case):
                 return name

@@ -514,9 +514,7 @@ class Step:
                 self._fleet.ledger.now(),
                 operator,
                 board.clock_error_s,
-                board.read(written_values).get(key)
-                if key.kind == "retained" and board.is_running
-                else None,
+                self._seen(board, key),
             )
         )
         if board.clock_error_s < 0 and board.can_notice_lag:
@@ -526,6 +524,13 @@ class Step:
         signed = f", by {operator} with counter {counter}" if operator else ""
         self._tell(f"{key} = {value} at {board.name}{signed}")
         return writes[-1]
+
+    def _seen(self, board: Board, key: Key) -> frozenset[int]:
+        if key.kind != "retained" or not board.is_running:
+            return frozenset()
+        history, holdings = self._fleet.history, dict(board.holdings)
+        history.observe(holdings, board.read(written_values), self._fleet.ledger.now())
+        return frozenset(each.order for each in history.surely_held(key, holdings))
 
     async def _pause(self) -> None:
         await self._fleet.wait(self._pick(PAUSES_S))

@@ -1,0 +1,59 @@
+"""The record of a board's wrong clocks, and the errors in the ages of its readings that the stated limits allow.
+
+Each method returns the largest error of one limit, in seconds. Its arguments are when the reading was made, and when
+the board that shows it has fetched it: None for the origin, which has it from its own disk.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+__all__ = ["ClockRecord", "WrongTime"]
+
+
+class WrongTime(NamedTuple):
+    """A moment at which a clock was wrong."""
+
+    at_s: float
+    size_s: float
+    """By how much, without a sign."""
+
+    def affects(self, made_s: float, fetched_s: float | None) -> bool:
+        """Return whether a reading was made before this moment, and is no copy from before it."""
+        return made_s <= self.at_s and (fetched_s is None or self.at_s <= fetched_s)
+
+
+@dataclass(slots=True)
+class ClockRecord:
+    """What has happened to the clock of one board."""
+
+    boots_s: list[float] = field(default_factory=list)
+    """When the machine was switched on again."""
+    boots_ahead: list[WrongTime] = field(default_factory=list)
+    setbacks: list[WrongTime] = field(default_factory=list)
+    """The mistaken steps back while the device ran."""
+    starts_behind: list[WrongTime] = field(default_factory=list)
+    """The starts with a lag that the device cannot notice."""
+    power_cuts: list[WrongTime] = field(default_factory=list)
+    """The power cuts at which the device had a wrong time."""
+
+    def excess_s(self, made_s: float, fetched_s: float | None) -> float:
+        """Return by how much a boot with a clock that was ahead leaves a copy too old, once the clock is right."""
+        errors = [] if fetched_s is None else self.boots_ahead
+        return max((each.size_s for each in errors if each.affects(made_s, fetched_s)), default=0)
+
+    def shortfall_s(self, made_s: float, fetched_s: float | None) -> float:
+        """Return by how much a clock that was behind leaves a reading too young, once the clock is right."""
+        errors = self.starts_behind + ([] if fetched_s is None else self.setbacks)
+        shortfalls_s = (
+            min(each.size_s, boot_s - made_s)
+            for each in errors
+            for boot_s in self.boots_s
+            if each.affects(made_s, fetched_s) and made_s <= boot_s <= each.at_s
+        )
+        return max(shortfalls_s, default=0)
+
+    def uncertainty_s(self, made_s: float, fetched_s: float | None) -> float:
+        """Return by how much power cuts with a wrong time can change an age, in either direction."""
+        return sum(each.size_s for each in self.power_cuts if each.affects(made_s, fetched_s))

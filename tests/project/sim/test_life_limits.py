@@ -1,0 +1,264 @@
+"""Each stated limit excuses a case inside it, and leaves a case just outside it as a violation.
+
+The boards of these fleets never start. A test writes down what has happened to them, and what they show.
+"""
+
+from functools import wraps
+from types import SimpleNamespace
+
+import pytest
+
+from sim.devices.releases import PRESENT, release
+from sim.lives import judge, limits
+from sim.lives.clocks import WrongTime
+from sim.lives.fleet import DAY_S, run_fleet
+from sim.lives.history import Write
+from sim.lives.view import Key
+
+pytestmark = pytest.mark.interpreted
+
+DOOR, MODE = Key("reading", "a/door"), Key("retained", "kept/mode")
+NOW_S = 100 * DAY_S
+EARLIER_RELEASE = SimpleNamespace(name="0.7.0")
+
+
+class Scene:
+    """A fleet of three boards, at the time NOW_S."""
+
+    def __init__(self, fleet):
+        self.fleet, self.history = fleet, fleet.history
+        self.a, self.b, self.c = (fleet.add(n, release(PRESENT), is_leaf=False) for n in "abc")
+        self.views = {each: {} for each in fleet.boards}
+        self.ages_s = {each: {} for each in fleet.boards}
+        self.warnings = []
+        for each in fleet.boards:
+            each.is_running, each.joined_s, each.read = True, 0, self._reader(each)
+        fleet.has_had_wrong_clock = True
+        fleet.skip_days((NOW_S - fleet.ledger.now()) / DAY_S)
+
+    def _reader(self, board):
+        return lambda reader: {
+            "whole_view": self.views[board],
+            "written_values": self.views[board],
+            "reading_ages_s": self.ages_s[board],
+            "value_warnings": self.warnings,
+            "disagreements": [f"they differ on {DOOR.name} and 9 more"] * self._differ(),
+        }[reader.__name__]
+
+    def _differ(self):
+        first, *others = (self.views[each] for each in self.fleet.running)
+        return any(each != first for each in others)
+
+    def write(self, board, key, value, *, ago_s, error_s=0, seen=()):
+        writes, orders = self.history.writes[key], frozenset(each.order for each in seen)
+        write = Write(key, value, len(writes), board.name, NOW_S - ago_s, "", error_s, orders)
+        writes.append(write)
+        board.holdings[write] = 0
+        return write
+
+    def show(self, write, *boards):
+        for each in boards or self.fleet.boards:
+            self.views[each].pop(write.key, None)
+            self.views[each] |= {} if write.value is None else {write.key: write.value}
+            each.holdings.setdefault(write, write.at_s)
+
+    def lose_order(self, *, ago_s):
+        """Let b lack a message of a, and report it at once."""
+        order = Write(Key("order", "1"), 1, 1, "a", NOW_S - ago_s)
+        self.history.orders[1], self.a.holdings[order] = order, 0
+        self.b.reader.owed, self.b.reader.reported_s = {1}, {1: order.at_s}
+        return order
+
+    def mix_releases(self):
+        self.fleet.releases = [release(PRESENT), EARLIER_RELEASE]
+        self.a.ran_old_release_s = NOW_S
+
+    def violations(self):
+        findings = judge.Judge(self.fleet).findings()
+        return {each.check for each in findings if not limits.limit_of(self.fleet, each)}
+
+    def allows_age(self, board, write, error_s):
+        self.ages_s[board][write.key] = NOW_S - write.at_s + error_s
+        violations = self.violations()
+        self.ages_s[board].clear()
+        return not violations
+
+
+def scene(test):
+    """Run a test in a `Scene`, which is its only argument."""
+
+    async def story(fleet):
+        test(Scene(fleet))
+
+    def run():
+        run_fleet(story, 1, [release(PRESENT)], tags="")
+
+    del wraps(test)(run).__wrapped__  # otherwise pytest would look for a fixture
+    return run
+
+
+@scene
+def test_copy_is_too_old_by_at_most_what_the_clock_was_ahead_at_the_boot(s):
+    s.show(reading := s.write(s.a, DOOR, 1, ago_s=5_000))
+    s.a.clock.boots_ahead.append(WrongTime(NOW_S - 100, 600))
+    s.b.holdings[reading] = NOW_S - 90
+    assert [s.allows_age(s.b, reading, each) for each in (600, 604, -4)] == [True, False, False]
+    assert not s.allows_age(s.a, reading, 600), "the origin's clock is right again"
+    assert not s.allows_age(s.c, reading, 600), "its copy is from before the boot"
+
+
+@scene
+def test_reading_is_too_young_by_at_most_the_lag_and_its_age_at_the_boot(s):
+    s.show(reading := s.write(s.a, DOOR, 1, ago_s=5_000))
+    s.a.clock.starts_behind.append(WrongTime(NOW_S - 100, 600))
+    assert not s.allows_age(s.a, reading, -4), "the uptime measures an age within one boot"
+    s.a.clock.boots_s.append(reading.at_s + 50)
+    assert [s.allows_age(s.a, reading, each) for each in (-50, -54, 4)] == [True, False, False]
+    s.a.clock.boots_s.append(NOW_S - 100)
+    assert [s.allows_age(s.a, reading, each) for each in (-600, -604)] == [True, False]
+
+
+@scene
+def test_setback_without_a_start_leaves_only_copies_too_young(s):
+    s.show(reading := s.write(s.a, DOOR, 1, ago_s=5_000))
+    s.a.clock.boots_s.append(NOW_S - 200)
+    s.a.clock.setbacks.append(WrongTime(NOW_S - 100, 600))
+    s.b.holdings[reading] = NOW_S - 90
+    assert [s.allows_age(each, reading, -600) for each in (s.a, s.b, s.c)] == [False, True, False]
+
+
+@scene
+def test_power_cut_changes_an_age_by_at_most_the_error_of_the_clock(s):
+    s.show(reading := s.write(s.a, DOOR, 1, ago_s=5_000))
+    s.a.clock.power_cuts += [WrongTime(NOW_S - 6_000, 9_000), WrongTime(NOW_S - 100, 600)]
+    allowed = [s.allows_age(s.a, reading, each) for each in (-604, -600, 600, 604)]
+    assert allowed == [False, True, True, False]
+    assert not s.allows_age(s.b, reading, 600), "its copy is from before the power cut"
+
+
+@scene
+def test_older_write_wins_only_until_its_date(s):
+    s.show(s.write(s.a, MODE, 1, ago_s=1_000, error_s=600))
+    s.write(s.b, MODE, 2, ago_s=401)
+    assert not s.violations()
+    s.write(s.b, MODE, 3, ago_s=399)
+    assert s.violations() == {"retained-lost"}
+
+
+@scene
+def test_write_from_before_the_wrong_clock_does_not_win(s):
+    s.show(s.write(s.c, MODE, 1, ago_s=2_000))
+    s.write(s.a, MODE, 2, ago_s=1_000, error_s=600)
+    s.write(s.b, MODE, 3, ago_s=900)
+    assert s.violations() == {"retained-lost"}
+
+
+@scene
+def test_deletion_from_the_future_does_not_beat_a_write_that_has_seen_it(s):
+    s.show(deletion := s.write(s.a, MODE, None, ago_s=1_000, error_s=600))
+    s.write(s.b, MODE, 1, ago_s=900)
+    assert not s.violations()
+    s.write(s.b, MODE, 2, ago_s=800, seen=[deletion])
+    assert s.violations() == {"retained-lost"}
+
+
+@scene
+def test_older_write_does_not_win_in_silence_with_an_inherited_stamp(s):
+    ahead = s.write(s.a, MODE, 1, ago_s=1_000, error_s=DAY_S)
+    s.a.holdings.clear()
+    s.show(s.write(s.b, MODE, 2, ago_s=20, seen=[ahead]))
+    s.write(s.c, MODE, 3, ago_s=15)
+    assert s.violations() == {"retained-unreported"}
+    s.warnings.append(f"an older write can win on {MODE.name}")
+    assert not s.violations()
+
+
+@scene
+def test_deletion_with_a_stamp_from_the_future_is_named_for_a_day(s):
+    s.show(s.write(s.a, MODE, None, ago_s=DAY_S - 10, error_s=9 * DAY_S))
+    assert s.violations() == {"retained-unreported"}
+    s.fleet.skip_days(20 / DAY_S)
+    assert not s.violations()
+
+
+@scene
+def test_misdated_write_loses_only_against_writes_within_its_lag(s):
+    s.show(s.write(s.a, MODE, 1, ago_s=1_000))
+    s.history.misdated.add(s.write(s.b, MODE, 2, ago_s=410, error_s=-600))
+    assert not s.violations()
+    s.history.misdated.add(s.write(s.b, MODE, 3, ago_s=390, error_s=-600))
+    assert s.violations() == {"retained-lost"}
+
+
+@scene
+def test_misdated_write_does_not_hide_the_loss_of_another(s):
+    s.show(s.write(s.a, MODE, 1, ago_s=100))
+    s.write(s.c, MODE, 2, ago_s=90)
+    s.history.misdated.add(s.write(s.b, MODE, 3, ago_s=80, error_s=-600))
+    assert s.violations() == {"retained-lost"}
+
+
+@scene
+def test_evicted_deletion_is_undone_only_if_a_disk_had_missed_it(s):
+    s.fleet.tags, everywhere = "signed", set()
+    s.show(s.write(s.a, MODE, 1, ago_s=100))
+    deletion = s.write(s.a, MODE, None, ago_s=90)
+    s.history.mass_deletions.append((NOW_S - 80, everywhere))
+    assert not s.violations()
+    everywhere.add(deletion)
+    assert s.violations() == {"retained-back"}
+
+
+@scene
+def test_revoked_device_leaves_no_older_reading(s):
+    older, _ = (s.write(s.a, DOOR, number, ago_s=100 - number) for number in (1, 2))
+    s.fleet.office.revoked_s["a"] = NOW_S - 50
+    assert not s.violations()
+    s.show(older)
+    assert s.violations() == {"reading-lost"}
+
+
+@scene
+def test_signed_reading_of_an_absent_origin_is_missing_only_where_it_never_was(s):
+    s.fleet.tags, s.a.is_running = "signed", False
+    s.show(reading := s.write(s.a, DOOR, 1, ago_s=100), s.b)
+    assert not s.violations()
+    s.c.holdings[reading] = reading.at_s
+    assert s.violations() == {"reading-lost"}
+
+
+@scene
+def test_message_is_given_up_only_if_a_holder_was_away_for_ten_days(s):
+    order = s.lose_order(ago_s=11 * DAY_S)
+    s.b.reunited_s = {"a": order.at_s - 1, "c": NOW_S}
+    assert s.violations() == {"order-lost"}
+    s.b.reunited_s["a"] = NOW_S
+    assert not s.violations()
+
+
+@scene
+def test_board_with_a_brief_link_is_lost_or_unknown(s):
+    state, s.a.is_running = Key("state", "a"), False
+    s.views[s.b][state] = "lost"
+    assert not s.violations()
+    s.views[s.b][state] = "up"
+    assert s.violations() == {"state-differs"}
+
+
+@scene
+def test_earlier_release_loses_only_what_was_on_its_lost_disk(s):
+    s.mix_releases()
+    s.a.lost_state_s = s.lose_order(ago_s=100).at_s + 1
+    assert not s.violations()
+    s.a.lost_state_s -= 2
+    assert s.violations() == {"order-lost"}
+
+
+@scene
+def test_earlier_release_is_excused_only_by_a_key_change_that_was_missed(s):
+    s.mix_releases()
+    s.lose_order(ago_s=100)
+    s.fleet.office.key_changed_s = NOW_S - 200
+    assert s.violations() == {"order-lost"}
+    s.a.has_missed_key_change = True
+    assert not s.violations()
