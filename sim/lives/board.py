@@ -86,11 +86,7 @@ class Board:
         """The writes of a clock that is behind, until the device learns the time."""
         self.can_notice_lag = True
         """Whether the device can tell that its clock is behind: it has booted so, and its disk has a later time."""
-        self.clock_set_s = -inf
-        """When the clock was last set."""
         self.clock = ClockRecord()
-        self.first_heard_s: dict[str, float] = {}
-        """By another device: when this one first heard it, since it lost its state."""
         self._fleet = fleet
         self.reader = self._new_reader()
 
@@ -180,9 +176,7 @@ class Board:
             self.joined_s = min(self.joined_s, now_s)
         if self.has_old_release:
             self.ran_old_release_s = now_s
-        heard = self.hears()
-        self.first_heard_s = dict.fromkeys(heard, now_s) | self.first_heard_s
-        if heard:
+        if self.hears():
             self.undated = [
                 each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
             ]
@@ -232,7 +226,7 @@ class Board:
         self.joined_s = inf if image is None else image.joined_s
         self.met_others_s = self.lost_state_s if image is None else image.met_others_s
         self.reader = self._new_reader()
-        self.can_notice_lag, self.first_heard_s = False, {}
+        self.can_notice_lag = False
         self.has_missed_key_change |= self._fleet.office.key_changed_s > -inf
         self._fleet.history.settled_alerts = {}
         self._fleet.history.misdated.update(self.undated)
@@ -243,11 +237,6 @@ class Board:
         self.holdings = {each: at_s for each, at_s in former.holdings.items() if self._stores(each)}
         self.joined_s, self.met_others_s = former.joined_s, former.met_others_s
         self.reader = former.reader
-        former.clock_set_s = (
-            self._fleet.ledger.now() if former.clock_error_s else former.clock_set_s
-        )
-        for each in self._fleet.boards:  # the unsent messages get the new name as their origin
-            each.first_heard_s.pop(former.name, None)
         self._fleet.history.misdated.update(former.undated)
 
     def _new_reader(self) -> OrderReader:

@@ -145,7 +145,7 @@ class Fleet:
     async def set_clock(self, board: Board, error_s: int) -> None:
         """Set a board's clock ahead or back, and wait until its device has read it."""
         board.machine.wall_offset_ns = error_s * 10**9
-        board.can_notice_lag, board.clock_set_s = not board.is_running, self.ledger.now()
+        board.can_notice_lag = not board.is_running
         if error_s < 0 and board.is_running:
             board.clock.setbacks.append(board.wrong_time())
         self.has_had_wrong_clock |= bool(error_s)

@@ -147,14 +147,6 @@ class _WriteCase(NamedTuple):
             <= either_s + clock.excess_s(write.at_s, fetched_s)
         )
 
-    def precedes_unseen_step(self) -> bool:
-        write = self.write
-        return (
-            bool(self.fleet.tags)
-            and write.at_s < self._origin.clock_set_s
-            and all(write.at_s < each.first_heard_s.get(write.device, inf) for each in self.boards)
-        )
-
     @property
     def _origin(self) -> Board:
         return next(each for each in self.fleet.all_boards if each.name == self.write.device)
@@ -317,10 +309,6 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
     "a clock was behind, and its write kept that time": (
         _checks("retained", "lost back"),
         _WriteCase.is_misdated,
-    ),
-    "a new board first hears a message's origin after its clock has stepped": (
-        _checks("order", "lost"),
-        _WriteCase.precedes_unseen_step,
     ),
     "a clock that was behind has dated a stored reading": (
         _checks("reading", "too-young"),

@@ -38,8 +38,6 @@ class _NewestStamp(NamedTuple):
     """The first stamp after the origin's clock stepped forward; 0 if it never did."""
     before: _NewestStamp | None
     """The newest stamp from before that step."""
-    first_incarnation: int
-    """The earliest incarnation that was observed."""
 
     def age_ms(self, clock: int, now_ns: int) -> int:
         """Return how long before `now_ns` a bundle with this stamp was published."""
@@ -60,7 +58,7 @@ class OriginClocks:
 
     def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
         self._newest = {
-            origin: _NewestStamp(incarnation, clock, now_ns, 0, None, incarnation)
+            origin: _NewestStamp(incarnation, clock, now_ns, 0, None)
             for origin, (incarnation, clock) in heard.items()
         }
         self._unstored: set[str] = set()
@@ -85,8 +83,7 @@ class OriginClocks:
             since, before = newest.since, newest.before
             if newest.age_ms(clock, now_ns) < -REPLAY_MARGIN_MS:
                 since, before = clock, newest.with_steps(_STEPS_MAX - 1)
-        first = incarnation if newest is None else newest.first_incarnation
-        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, since, before, first)
+        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, since, before)
         self._unstored.add(origin)
         self.has_unstored = True
         self._last_arrival_ns = now_ns
@@ -98,11 +95,6 @@ class OriginClocks:
         if newest is None or header.clock > newest.clock:
             return 0
         return newest.age_ms(header.clock, now_ns)
-
-    def is_of_later_start(self, header: Header) -> bool:
-        """Return whether a bundle's origin has started after it was first observed, whatever its clock showed then."""
-        newest = self._newest.get(header.origin)
-        return newest is not None and header.incarnation > newest.first_incarnation
 
     def incarnation(self, origin: str) -> int:
         """Return the latest observed incarnation of a device; 0 for none."""

@@ -357,6 +357,51 @@ def test_replayed_bundle_is_history_to_a_device_without_stored_state(fleet):
     assert network.payloads("b", rebuild=False) == [b"beat", b"news"]
 
 
+def join_with_empty_disk(network, name):
+    network.kill(name, disk_lost=True)
+    network.restart(name)
+
+
+def publish_alone_with_old_time(fleet, *, behind_ms):
+    """Boot a without a link and let it publish. Then set its clock, and let b hear it before the message arrives."""
+    network = fleet.network
+    network.partition([("a", "r")])
+    network.set_wall_clock("a", skew_ms=-behind_ms, synchronised=False)
+    network.restart("a")
+    network.publish("a", "t", b"order", qos=1)
+    network.run(200)
+    network.set_wall_clock("a", skew_ms=0, synchronised=True)
+    network.partition([("r", "b")])
+    network.connect(("a", "r"))
+    network.run(2_000)
+    fleet.reconnect_until_hello()
+    fleet.send_bundle(*heartbeat(fleet, b"beat", 1), 3_000)
+    network.run(5_000)
+
+
+def test_new_board_delivers_message_of_a_device_whose_clock_was_set_before_it_was_heard(fleet):
+    network = fleet.network
+    network.kill("a")
+    network.run(100_000)
+    join_with_empty_disk(network, "b")
+    network.run(5_000)
+    publish_alone_with_old_time(fleet, behind_ms=100_000)
+    assert network.payloads("b", rebuild=False) == [b"beat", b"order"]
+
+
+def test_new_board_delivers_message_of_a_known_device_that_has_restarted_with_an_old_time(fleet):
+    network = fleet.network
+    network.run(100_000)
+    network.kill("b", disk_lost=True)
+    network.boot("b")
+    fleet.reconnect_until_hello()
+    fleet.send_bundle(*heartbeat(fleet, b"earlier beat", 1), 3_000)
+    network.run(5_000)
+    network.kill("a")
+    publish_alone_with_old_time(fleet, behind_ms=100_000)
+    assert network.payloads("b", rebuild=False) == [b"earlier beat", b"beat", b"order"]
+
+
 def test_bundle_stamped_after_its_certificate_expired_is_refused(fleet):
     fleet.network.publish("a", CONTROL, b"up", qos=1, priority=0)
     fleet.network.run(200)

@@ -17,9 +17,10 @@ must stay complete, and every receiver refuses the same messages.
 derived from its origin's own stamps (`mesh/origin_clocks.py`), which the tag covers; the remaining lifetime is not
 covered. A bundle that is REPLAY_MARGIN_MS past its lifetime fills its position in the sequence and is not delivered. A
 best-effort bundle of that age, or of an outdated incarnation, is dropped. A device without stored state treats bundles
-created more than REPLAY_MARGIN_MS before it joined as history, not as new messages, unless it has heard an earlier
-incarnation of their origin. This device's own clock is not involved. A forward step of the origin's clock makes bundles
-look older only to a device that has not heard the origin before that step.
+created more than REPLAY_MARGIN_MS before it joined as history, not as new messages. It can tell that only for the
+incarnations that it heard while it joined, and for earlier ones. Any other origin may have had its clock set forward
+before it was first heard, so that a new message looks old. This device's own clock is not involved, so a wrong clock
+on either side loses no message.
 
 Without an `Authenticator` nothing is checked here, since stamps could be forged too.
 """
@@ -28,7 +29,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.limits import KEY_CHANGE_MS, KEY_CHANGE_QUIET_MS, MS, REPLAY_MARGIN_MS
+from flockmq_broker.mesh.limits import (
+    KEY_CHANGE_MS,
+    KEY_CHANGE_QUIET_MS,
+    MS,
+    REPLAY_MARGIN_MS,
+    STREAMS_MAX,
+)
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
@@ -50,7 +57,15 @@ _ANYBODY: Final = ""
 class BundleGuard:
     """Checks the bundles that one device receives."""
 
-    __slots__ = ("_authenticator", "_clocks", "_joined_ns", "_other_key_ns", "_state", "checks")
+    __slots__ = (
+        "_authenticator",
+        "_clocks",
+        "_heard_on_joining",
+        "_joined_ns",
+        "_other_key_ns",
+        "_state",
+        "checks",
+    )
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
@@ -60,6 +75,8 @@ class BundleGuard:
         self._clocks = state.origin_clocks
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
+        self._heard_on_joining: dict[str, int] = {}
+        """By origin: its latest incarnation that this device heard while it joined."""
         self._other_key_ns: tuple[int, int] | None = None
         """The first and the last refusal in the latest series of bundles with another fleet key."""
 
@@ -235,6 +252,8 @@ class BundleGuard:
         if self._authenticator is None or not header.lifetime_ms:
             return False
         age_ms = self._clocks.observe(header.origin, header.incarnation, header.clock, now_ns)
+        if self._state.joining:
+            self._note_heard_on_joining(header.origin, now_ns)
         return remaining_ms > 0 and self._is_old(header, age_ms)
 
     def is_replayed(self, header: Header, now_ns: int) -> bool:
@@ -258,12 +277,19 @@ class BundleGuard:
         if self._authenticator is None:
             return
         self._clocks.observe(hello.device, hello.incarnation, hello.clock, now_ns)
-        if self._state.joining and self._joined_ns is None:
+        if self._state.joining:
+            self._note_heard_on_joining(hello.device, now_ns)
+
+    def _note_heard_on_joining(self, origin: str, now_ns: int) -> None:
+        if self._joined_ns is None:
             self._joined_ns = now_ns
+        if len(self._heard_on_joining) < STREAMS_MAX:
+            self._heard_on_joining[origin] = self._clocks.incarnation(origin)
 
     def predates_join(self, header: Header, now_ns: int) -> bool:
         """Return whether a bundle was created so long before this device joined that it counts as history."""
-        if self._joined_ns is None or self._clocks.is_of_later_start(header):
+        heard = self._heard_on_joining.get(header.origin, 0)
+        if self._joined_ns is None or header.incarnation > heard:
             return False
         here_ms = (now_ns - self._joined_ns) // MS
         return self._clocks.age_ms(header, now_ns) > here_ms + REPLAY_MARGIN_MS
