@@ -180,7 +180,8 @@ class Board:
             self.undated = [
                 each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
             ]
-        history.observe(self.holdings, self.read(written_values), now_s)
+        history.note_evictions(self.name, view := self.read(written_values))
+        history.observe(self.holdings, view, now_s)
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):
                 self.holdings.setdefault(removal, now_s)

@@ -62,6 +62,8 @@ class History:
         """By element, oldest first."""
         self.mass_deletions: list[tuple[float, set[Write]]] = []
         """When more topics were deleted than a map holds tombstones, and what all disks and backups had then."""
+        self.evicted: set[Write] = set()
+        """The readings that their origin has dropped from a full table. The others then drop them too."""
         self.misdated: set[Write] = set()
         """The writes of a clock that was behind, and whose device could not correct their stamps."""
         self.settled_alerts: dict[Key, Alert] = {}
@@ -106,12 +108,24 @@ class History:
             >= READINGS_MAX
         )
 
+    def note_evictions(self, origin: str, view: View) -> None:
+        """Note the readings for which their origin has no room."""
+        if self.has_full_table(view, origin):
+            self.evicted.update(
+                writes[-1]
+                for key, writes in self.writes.items()
+                if key.kind == "reading" and key.origin == origin and key not in view
+                if writes[-1].value is not None
+            )
+
     def observe(self, holdings: Holdings, view: View, now_s: float) -> None:
         """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion."""
         for key, writes in self.writes.items():
             if key in view:
                 shown = self.write_of(key, view[key])
-            elif key.kind == "reading" and self.has_full_table(view, key.origin):
+            elif key.kind == "reading" and (
+                writes[-1] in self.evicted or self.has_full_table(view, key.origin)
+            ):
                 shown = None  # it may have been evicted
                 for each in writes:
                     holdings.pop(each, None)

@@ -13,6 +13,7 @@ from sim.lives import judge, limits
 from sim.lives.clocks import WrongTime
 from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.history import Write
+from sim.lives.small_tables import READINGS_MAX
 from sim.lives.view import Key
 
 pytestmark = pytest.mark.interpreted
@@ -262,3 +263,17 @@ def test_earlier_release_is_excused_only_by_a_key_change_that_was_missed(s):
     assert s.violations() == {"order-lost"}
     s.a.has_missed_key_change = True
     assert not s.violations()
+
+
+@scene
+def test_board_with_room_may_drop_only_a_reading_that_its_origin_has_evicted(s):
+    s.b.holdings[s.write(s.a, DOOR, 1, ago_s=100)] = 0
+    s.a.holdings.clear()
+    for others, violations in ((READINGS_MAX - 1, {"reading-lost"}), (READINGS_MAX, set())):
+        keys = [Key("reading", f"a/tag-{number}") for number in range(others)]
+        for key in keys:
+            s.write(s.a, key, 1, ago_s=50)
+        s.a.holdings.clear()
+        s.history.note_evictions("a", dict.fromkeys(keys, 1))
+        s.history.observe(s.b.holdings, {}, NOW_S)
+        assert s.violations() == violations
