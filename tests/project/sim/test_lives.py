@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from sim.devices.releases import PRESENT, release
@@ -17,7 +18,7 @@ from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
 from sim.lives.simulation import Options, simulate
 from sim.lives.steps import Step
-from sim.lives.view import PREFIX
+from sim.lives.view import PREFIX, alerts
 from tests.support.paths import ROOT
 
 
@@ -287,5 +288,28 @@ def test_setting_that_has_lost_a_tie_applies_once_the_winner_is_revoked(monkeypa
         await fleet.office.revoke(operators[won], new)
         await fleet.wait(5)
         assert speed(new) == 1 - won
+
+    run_fleet(story, 1, [release(PRESENT)], tags="signed")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_alert_outlasts_the_removal_of_the_device_that_has_raised_it():
+    async def story(fleet):
+        fleet.has_rule = True
+        retired, cellar = await start_boards(fleet, "ac")
+        await cellar.publish(f"{PREFIX}/sensor/c/door", b'{"number": 1, "open": 1}')
+        await fleet.wait(10)
+        (successor,) = await start_boards(fleet, "b")
+        raised = successor.read(alerts)
+        assert [(each.state, each.by) for each in raised.values()] == [("on", "a")]
+        await retired.end("stop")
+        await fleet.wait(8)
+        await cellar.publish(REMOVE_TOPIC, b"a")
+        await fleet.wait(10)
+        assert successor.read(alerts) == raised
+        await cellar.publish(f"{PREFIX}/sensor/c/door", b'{"number": 3, "open": 0}')
+        await fleet.wait(2)
+        assert [each.state for each in successor.read(alerts).values()] == ["off"]
 
     run_fleet(story, 1, [release(PRESENT)], tags="signed")

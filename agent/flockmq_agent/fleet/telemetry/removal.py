@@ -14,7 +14,7 @@ from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.snapshot import Snapshot
@@ -28,7 +28,7 @@ def remove_device(
     """Delete the retained topics about a removed device, and return a summary.
 
     If the device is still alive, only its link topics are deleted, because these are the only ones that it would
-    republish.
+    republish. An alert that it has raised about another device stays if a live device has the rule, and can end it.
 
     Args:
         here: This device.
@@ -46,10 +46,11 @@ def remove_device(
     ]
     if not alive:
         topics += home_assistant_topics(here.node, site, device)
+        rules = _rules_of(world, {*world.alive(time.monotonic_ns()), here.device})
         topics += [
             topic_names.alert_topic(site=site, rule=rule, device=about, name=value)
             for (rule, about, value), heard in world.alerts.items()
-            if device in {about, heard.message.by}
+            if device == about or (device == heard.message.by and rule not in rules)
         ]
         if topic_names.is_id(device):
             claim = topic_names.commands_topic(site=site, device=device)
@@ -78,13 +79,18 @@ def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]
     own = [key for key, heard in world.alerts.items() if heard.message.by == here.device]
     if not own:
         return
-    heard_of = map(world.resources.get, world.alive(time.monotonic_ns()))
-    rules = own_rules.union(*(each.message.rules for each in heard_of if each is not None))
+    rules = own_rules | _rules_of(world, world.alive(time.monotonic_ns()))
     for rule, device, name in own:
         if rule not in rules:
             here.delete(
                 topic_names.alert_topic(site=here.site, rule=rule, device=device, name=name)
             )
+
+
+def _rules_of(world: Snapshot, devices: Iterable[str]) -> set[str]:
+    """Return the names of the rules that these devices have announced."""
+    heard_of = map(world.resources.get, devices)
+    return {rule for each in heard_of if each is not None for rule in each.message.rules}
 
 
 def _named(world: Snapshot, site: str, device: str) -> Iterator[tuple[str, str, str]]:

@@ -42,6 +42,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
     world = SimpleNamespace(
         links={("a", "b"): None},
         status={"b": None},
+        resources={},
         model_status={("b", "m"): None},
         hourly={("b", "visitors"): None, ("c", "visitors"): None},
         lessons={("b", "m"): None, ("c", "m"): None},
