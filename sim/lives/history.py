@@ -118,8 +118,13 @@ class History:
                 if writes[-1].value is not None
             )
 
-    def observe(self, holdings: Holdings, view: View, now_s: float) -> None:
-        """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion."""
+    def observe(
+        self, holdings: Holdings, view: View, now_s: float, waiting_origin: str = ""
+    ) -> None:
+        """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion.
+
+        That does not follow for the readings of `waiting_origin`, which are stored but may wait for the time.
+        """
         for key, writes in self.writes.items():
             if key in view:
                 shown = self.write_of(key, view[key])
@@ -129,6 +134,8 @@ class History:
                 shown = None  # it may have been evicted
                 for each in writes:
                     holdings.pop(each, None)
+            elif key.kind == "reading" and key.origin == waiting_origin:
+                shown = None
             else:
                 had = [each.order for each in writes if each in holdings and each.value is not None]
                 deletions = (each for each in writes if each.value is None)

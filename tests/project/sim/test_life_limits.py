@@ -277,3 +277,13 @@ def test_board_with_room_may_drop_only_a_reading_that_its_origin_has_evicted(s):
         s.history.note_evictions("a", dict.fromkeys(keys, 1))
         s.history.observe(s.b.holdings, {}, NOW_S)
         assert s.violations() == violations
+
+
+@scene
+def test_own_reading_that_waits_for_the_time_is_no_evidence_of_its_deletion(s):
+    s.show(reading := s.write(s.a, DOOR, 1, ago_s=100))
+    s.write(s.a, DOOR, None, ago_s=50)
+    for waiting_origin, violations in (("a", set()), ("b", {"reading-back"})):
+        s.a.holdings = {reading: 0}  # a power cut has taken the deletion
+        s.history.observe(s.a.holdings, {}, NOW_S, waiting_origin)
+        assert s.violations() == violations
