@@ -65,7 +65,8 @@ class _Mismatch:
     difference: int = 0
     """Its checksum minus this device's. Readings that both have do not change it."""
     fetched: int = 0
-    """The difference at the last exchange that was completed."""
+    """The difference at the last exchange that was completed with the device's present incarnation."""
+    incarnation: int = 0
     before: Version = ALL_QUIET
     is_queued: bool = False
     topics: list[str] = field(default_factory=list)
@@ -138,20 +139,22 @@ class ReadingsPart(Part):
             difference = resources.quiet - self._replica.checksum(device, before)
             if not difference:
                 self._world.readings.verify(device, message.made_ns)
-            self._compare(device, difference, before)
+            self._compare(message, difference, before)
             has_absent = resources.absent and self._absent
             self._compare(
-                device, resources.absent - self._absent_checksum if has_absent else 0, ALL_QUIET
+                message, resources.absent - self._absent_checksum if has_absent else 0, ALL_QUIET
             )
 
-    def _compare(self, device: str, difference: int, before: Version) -> None:
+    def _compare(self, message: Delivered, difference: int, before: Version) -> None:
         """Queue an exchange, unless messages in flight may explain the difference."""
-        is_of_absent, now_s = before == ALL_QUIET, time.monotonic()
+        device, is_of_absent, now_s = message.origin, before == ALL_QUIET, time.monotonic()
         key, difference = (device, is_of_absent), difference % CHECKSUM_MODULUS
         if not difference:
             self._mismatches.pop(key, None)
             return
         mismatch = self._mismatches.setdefault(key, _Mismatch(*key, now_s + RETRY_S))
+        if mismatch.incarnation != message.incarnation:  # a restart can undo an exchange
+            mismatch.incarnation, mismatch.fetched = message.incarnation, 0
         # A recent reading may have overtaken the checksum, and devices notice an absence at different times.
         may_pass = is_of_absent or any(
             each >= before for each in self._replica.versions(device).values()

@@ -110,6 +110,17 @@ async def test_origin_gets_back_what_its_disk_lacks_and_keeps_what_is_later(
     )
 
 
+async def test_origin_that_loses_a_returned_reading_again_gets_it_back_as_quickly(fleet):
+    await replace_disk(fleet, "cellar", beside=["office"])
+    for _ in range(2):
+        async with asyncio.timeout(10):
+            while doors(fleet, "cellar") == {None}:
+                await asyncio.sleep(0.01)
+        await fleet.kill("cellar")  # before it has stored the reading, or announced that it has it
+        await fleet.restart("cellar")
+        assert doors(fleet, "cellar") == {None}
+
+
 async def test_readings_that_keep_coming_cause_no_repair_and_no_writes(fleet, monkeypatch):
     fetches, files = [], set()
     monkeypatch.setattr(ReadingsExchange, "fetch", lambda *call: fetches.append(call))
