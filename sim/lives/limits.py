@@ -31,6 +31,8 @@ BRIEF_LINK_S: Final = 2.0
 """The longest time in reach of others that gives a link of "about a second", since dialling takes time too."""
 STAMP_ERROR_S: Final = 1.0
 """By how much a stamp may differ from its device's clock, which the device reads once a second."""
+UNCORRECTED_LAG_S: Final = 0.5
+"""The largest lag that a device leaves in its stamps when it learns the time."""
 
 
 class _WriteCase(NamedTuple):
@@ -97,10 +99,10 @@ class _WriteCase(NamedTuple):
     # Retained values and wrong clocks. The judge asks separately that the status names a stamp from the future.
 
     def follows_clock_ahead(self) -> bool:
-        return self.write not in self.fleet.history.misdated and self._lost_by_wrong_clock()
+        return self.write.clock_error_s >= 0 and self._lost_by_wrong_clock()
 
     def is_misdated(self) -> bool:
-        return self.write in self.fleet.history.misdated and self._lost_by_wrong_clock()
+        return self.write.clock_error_s < 0 and self._lost_by_wrong_clock()
 
     def _lost_by_wrong_clock(self) -> bool:
         """Return whether all boards agree on an older write, which a wrong clock may have put above all later ones."""
@@ -118,7 +120,10 @@ class _WriteCase(NamedTuple):
         """Return whether a write can have a lower stamp than an older one, which its device has not seen."""
         history = self.fleet.history
         _, latest_s = history.stamp_bounds_s(older)
-        stamp_s = write.dated_s - STAMP_ERROR_S if write in history.misdated else write.at_s
+        if write in history.misdated:
+            stamp_s = write.dated_s - STAMP_ERROR_S
+        else:
+            stamp_s = write.at_s - UNCORRECTED_LAG_S * (write.clock_error_s < 0)
         return stamp_s < latest_s and older.order not in write.seen
 
     # The ages of readings. The errors of several limits add up.
@@ -179,6 +184,32 @@ class _Case(NamedTuple):
         return not self._running(origin) and all(
             history.has_full_table(each.read(written_values), origin)
             for each in self.finding.boards
+        )
+
+    def is_dated_after_revocation(self) -> bool:
+        """Return whether boards differ because some have missed a signed value that is dated after its revocation."""
+        fleet, key, boards = self.fleet, self.finding.key, self.finding.boards
+        write, shown = self.finding.write, self.finding.shown
+        if fleet.tags != "signed" or boards == fleet.running:
+            return False
+        revoked_s = fleet.office.revoked_s
+        postdated = [
+            each
+            for writes in fleet.history.writes.values()
+            for each in writes
+            if each.at_s <= revoked_s.get(each.device, -inf) <= each.dated_s
+        ]
+        if key.kind == "retained":
+            return any(
+                each.key == key and each.order <= value.order and each.device == value.device
+                for value, lacking in ((write, boards), (shown, set(fleet.running) - set(boards)))
+                if value and not all(value in board.holdings for board in lacking)
+                for each in postdated
+            )
+        # A device has one topic for all its changes of a counter or a set, and that topic keeps a future stamp.
+        owner = write.device if write else key.name.partition("/")[2].partition("/")[0]
+        return any(each.device == owner for each in postdated) and any(
+            each.joined_s >= revoked_s[owner] for each in (boards if write else fleet.running)
         )
 
     def is_defect(self) -> bool:
@@ -340,6 +371,10 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
     "an absent origin has the most readings": (
         _checks("reading", "differs unreported"),
         _Case.is_full_and_absent,
+    ),
+    "all is signed, and a revoked device's clock was ahead": (
+        _checks("retained", "lost back") | _checks("count set", "lost") | {"topic-differs"},
+        _Case.is_dated_after_revocation,
     ),
     "the step `defect` makes a board drop the value": (
         _checks("retained reading model", "lost"),

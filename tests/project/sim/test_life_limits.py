@@ -200,6 +200,38 @@ def test_misdated_write_does_not_hide_the_loss_of_another(s):
 
 
 @scene
+def test_corrected_write_loses_only_against_writes_within_half_a_second(s):
+    s.show(s.write(s.a, MODE, 1, ago_s=100))
+    s.write(s.b, MODE, 2, ago_s=99.6, error_s=-600)
+    assert not s.violations()
+    s.write(s.b, MODE, 3, ago_s=99.4, error_s=-600)
+    assert s.violations() == {"retained-lost"}
+
+
+@scene
+def test_signed_value_is_refused_only_if_it_is_dated_after_the_revocation(s):
+    s.fleet.tags, s.a.is_running = "signed", False
+    s.show(value := s.write(s.a, MODE, 1, ago_s=1_000, error_s=600), s.b)
+    s.fleet.office.revoked_s["a"] = value.dated_s + 1
+    assert s.violations() == {"retained-lost"}
+    s.fleet.office.revoked_s["a"] = value.dated_s - 1
+    assert not s.violations()
+    s.c.holdings[value] = value.at_s
+    assert s.violations() == {"retained-lost"}, "a board keeps what it has had"
+
+
+@scene
+def test_share_that_is_dated_after_the_revocation_is_missing_only_on_new_boards(s):
+    s.fleet.tags, s.a.is_running = "signed", False
+    s.show(s.write(s.a, Key("count", "gate/0"), 1, ago_s=1_000, error_s=600), s.b)
+    s.views[s.b][Key("topic", "count/a/gate")] = b"share"
+    s.fleet.office.revoked_s["a"] = NOW_S - 900
+    assert s.violations() == {"count-lost", "topic-differs"}
+    s.c.joined_s = NOW_S - 800
+    assert not s.violations()
+
+
+@scene
 def test_evicted_deletion_is_undone_only_if_a_disk_had_missed_it(s):
     s.fleet.tags, everywhere = "signed", set()
     s.show(s.write(s.a, MODE, 1, ago_s=100))
