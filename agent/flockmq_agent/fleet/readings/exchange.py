@@ -35,6 +35,8 @@ PAGES_MAX: Final = 64
 """Maximum calls about the same origins: 3.6 MB. A later exchange fetches the rest."""
 ORIGINS_MAX: Final = 4
 """Maximum origins in one call. Each call lists all their versions again, which then take at most one page."""
+LATE_NS: Final = 2 * 10**9
+"""The wait for an answer adds to its ages, so a later answer is requested once more. An estimate."""
 
 
 class _Query(msgspec.Struct):
@@ -84,6 +86,7 @@ class ReadingsExchange:
 
     async def _fetch_pages(self, device: str, origins: list[str], before: Version) -> list[str]:
         replica, returned = self._replica, list[Reading]()
+        may_repeat = True
         for _ in range(PAGES_MAX):
             query = _Query({each: replica.versions(each) for each in origins}, returned)
             asked_ns = time.monotonic_ns()  # ages count from here, so they are never too low
@@ -91,6 +94,9 @@ class ReadingsExchange:
                 device, SERVICE, msgspec.msgpack.encode(query), binary=True, repeatable=True
             )
             answer = msgspec.msgpack.decode(body, type=_Answer)
+            if may_repeat and answer.newer and time.monotonic_ns() - asked_ns > LATE_NS:
+                may_repeat = False  # on a slow link, every answer is late
+                continue
             declined = {each.name: each.version for each in returned if each.name in answer.lacks}
             replica.discard(device, declined)
             listed = replica.listed(origins)  # a device may have been removed during the call

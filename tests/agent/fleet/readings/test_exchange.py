@@ -1,7 +1,10 @@
 """The exchange of readings between two worlds, without a network."""
 
+import asyncio
 import time
 from types import SimpleNamespace
+
+import pytest
 
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.replica import ALL_QUIET, Reading, ReadingsReplica
@@ -61,3 +64,20 @@ def test_emptied_device_that_gets_an_old_deletion_first_still_takes_its_later_re
     side.replica.merge_own(Reading("cellar", "door", (1, CLOCK), b"", 3_000), now_ns)
     side.replica.merge_own(Reading("cellar", "door", (1, CLOCK + 1), b"{}", 90_000), now_ns)
     assert side.world.reading("cellar", "door") is not None
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("delays_s", "error_s"), [([7, 0], 0), ([5, 5], 5)])
+async def test_wait_for_an_answer_adds_to_an_age_only_if_the_link_stays_slow(delays_s, error_s):
+    old = Side("old", ["cellar"], 1)
+    new, delays = Side("new", ["cellar"], called=old), iter(delays_s)
+    call = new.call
+
+    async def delayed_call(*arguments, **options):
+        await asyncio.sleep(next(delays))
+        return await call(*arguments, **options)
+
+    new.call = delayed_call
+    await new.exchange.fetch("old", ["cellar"], ALL_QUIET)
+    true_ns, shown_ns = (each.world.reading("cellar", "door-0").made_ns for each in (old, new))
+    assert round((true_ns - shown_ns) / 1e9) == error_s
