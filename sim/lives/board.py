@@ -138,6 +138,9 @@ class Board:
         )
         if how == "power" and not has_time:
             self.clock.power_cuts.append(self.wrong_time())
+        now_s = self._fleet.ledger.now()
+        if how == "power" and (error_s := self.clock.unstored_error_s(now_s)):
+            self.clock.power_cuts.append(WrongTime(now_s, error_s))
         if how == "stop":
             await self.process.spawn(self.device.stop())
             await asyncio.sleep(0)  # the transports report their ends

@@ -7,9 +7,12 @@ the board that shows it has fetched it: None for the origin, which has it from i
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 __all__ = ["ClockRecord", "WrongTime"]
+
+STEP_UNSTORED_S: Final = 2.5
+"""A device reads its clock once a second, and then stores its readings with the new time within a second."""
 
 
 class WrongTime(NamedTuple):
@@ -37,6 +40,13 @@ class ClockRecord:
     """The starts with a lag that the device cannot notice."""
     power_cuts: list[WrongTime] = field(default_factory=list)
     """The power cuts at which the device had a wrong time."""
+    correction: WrongTime | None = None
+    """When the clock was last set while the device ran, and by how much it was wrong until then."""
+
+    def unstored_error_s(self, now_s: float) -> float:
+        """Return the error of the time that the disk may still have, since the clock has only just been set."""
+        last = self.correction
+        return last.size_s if last and now_s - last.at_s < STEP_UNSTORED_S else 0
 
     def excess_s(self, made_s: float, fetched_s: float | None) -> float:
         """Return by how much a boot with a clock that was ahead leaves a copy too old, once the clock is right."""

@@ -144,6 +144,8 @@ class Fleet:
 
     async def set_clock(self, board: Board, error_s: int) -> None:
         """Set a board's clock ahead or back, and wait until its device has read it."""
+        if board.is_running:
+            board.clock.correction = board.wrong_time()
         board.machine.wall_offset_ns = error_s * 10**9
         board.can_notice_lag = not board.is_running
         if error_s < 0 and board.is_running:

@@ -319,3 +319,10 @@ def test_own_reading_that_waits_for_the_time_is_no_evidence_of_its_deletion(s):
         s.a.holdings = {reading: 0}  # a power cut has taken the deletion
         s.history.observe(s.a.holdings, {}, NOW_S, waiting_origin)
         assert s.violations() == violations
+
+
+@scene
+def test_power_cut_counts_as_misdated_until_the_set_clock_can_be_stored(s):
+    s.a.clock.correction = WrongTime(NOW_S - 10, 600)
+    assert s.a.clock.unstored_error_s(NOW_S - 8) == 600
+    assert s.a.clock.unstored_error_s(NOW_S - 7) == 0
