@@ -4,7 +4,8 @@ Within one boot of the machine, its uptime measures that time exactly. Across a 
 long the machine was off, and that clock may have been wrong before the reboot or after it. So beside its wall time, a
 file records a lower bound: the wall time without the last power cut and without the clock steps since. If the next
 start finds the clock between that bound and the file's wall time, the clock was ahead when the file was written, and
-the time is counted from the bound. A file must be rewritten after a step, since its wall time is of the old clock.
+the time is counted from the bound; if the steps alone explain the difference, only they are taken back.
+A file must be rewritten after a step, since its wall time is of the old clock.
 """
 
 from __future__ import annotations
@@ -116,9 +117,12 @@ class Downtime:
             cut_ms = start_ms - earliest_ms - passed_ms
             cut_ms = cut_ms if 0 <= cut_ms < saved.cut_ms - STEP_MS else saved.cut_ms
             return _Estimate(passed_ms, saved.cut_ms - cut_ms, cut_ms, earliest_ms + passed_ms)
-        if earliest_ms <= start_ms < self._at_ms - STEP_MS:
+        at_ms, unstepped_ms = self._at_ms, earliest_ms + saved.cut_ms
+        if unstepped_ms <= start_ms < at_ms - STEP_MS:
+            at_ms = unstepped_ms
+        if earliest_ms <= start_ms < at_ms - STEP_MS:
             return _Estimate(
                 start_ms - earliest_ms, saved.cut_ms, start_ms - earliest_ms, earliest_ms
             )
-        passed_ms = start_ms - self._at_ms
-        return _Estimate(passed_ms, 0, max(0, passed_ms), min(start_ms, self._at_ms))
+        passed_ms = start_ms - at_ms
+        return _Estimate(passed_ms, 0, max(0, passed_ms), min(start_ms, at_ms))

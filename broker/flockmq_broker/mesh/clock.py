@@ -166,18 +166,21 @@ class HybridClock:
         behind_ms = self._set_offset(offset_ms, now_ns)
         return behind_ms if lagged else 0
 
-    def resume(self, now_ns: int, *, rebooted: bool = False, slept_ms: int = 0) -> int:
+    def resume(
+        self, now_ns: int, *, rebooted: bool = False, has_new_boot: bool = False, slept_ms: int = 0
+    ) -> int:
         """Resume the clock after a start, and return by how many ms it has stepped forward since the last stamp.
 
         Call `set_wall_clock` first. `rebooted` says that the machine is known to have been restarted. The time for
         which it was off counts as a step only if the clock may have lagged before, since the time is then unknown.
-        `slept_ms` is how long the machine was suspended meanwhile, which is no step.
+        `slept_ms` is how long the machine was suspended meanwhile, which is no step. `has_new_boot` says that the
+        kernel's boot id has changed. Without it, only a lower uptime shows that the stored offset is outdated.
         """
         now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)
         stored, wall_offset_ms = self._stored_offset, self._wall_offset_ms
         is_old, since = self.may_lag, 0
         uptime_ms = stored.uptime_ms(self.bound) if stored else 0
-        is_same_boot = now_ms >= uptime_ms - CLOCK_STEP_MS
+        is_same_boot = not has_new_boot and now_ms >= uptime_ms - CLOCK_STEP_MS
         if stored and is_same_boot:
             # Only the process was restarted, not the machine. Any lag is detected when the clock is next set.
             known_offset_ms, since = stored.offset_ms, stored.since

@@ -404,6 +404,8 @@ class RestoredState:
     """Whether the incarnation is persisted. False if the disk could not be written at boot."""
     retained_expiries: dict[str, int] = field(default_factory=dict)
     """By topic: the stamp at which the retained value expires. Releases up to 0.4.0 stored none."""
+    has_new_boot: bool = False
+    """Whether the kernel's boot id differs from a stored one."""
     rebooted: bool = False
     """Whether the machine, and not only the process, is known to have been restarted."""
     slept_ms: int = 0

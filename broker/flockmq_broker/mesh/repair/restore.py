@@ -48,7 +48,12 @@ def restore(
     state: MeshState, guard: BundleGuard, restored: RestoredState, changes: MeshChanges, now_ns: int
 ) -> None:
     """Fill a new mesh with the stored state, and resume its clock. `changes` begin its first commit."""
-    step_ms = state.clock.resume(now_ns, rebooted=restored.rebooted, slept_ms=restored.slept_ms)
+    step_ms = state.clock.resume(
+        now_ns,
+        rebooted=restored.rebooted,
+        has_new_boot=restored.has_new_boot,
+        slept_ms=restored.slept_ms,
+    )
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
     state.changes = changes

@@ -82,6 +82,7 @@ def resume_clocks(values: dict[str, bytes], mesh: RestoredState) -> StoredClock 
         mesh.slept_ms = max(0, wall_clock.suspended_ms() - slept_before_ms)
         return stored
     mesh.rebooted = True
+    mesh.has_new_boot = bool(stored and stored.boot and not is_same_boot)
     if run and _has_run_while_off(wall_ms_of(mesh.clock_bound)):
         run = mesh.clock_run = run._replace(since=0)
     if stored is None or run is None or not run.since:

@@ -134,3 +134,31 @@ async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, la
         await cellar.set_clock(0)
 
     assert await cellar_with(story) == 0
+
+
+async def test_step_that_is_undone_during_a_power_cut_does_not_add_the_cut_before(cellar_with):
+    async def story(cellar):
+        weeks_s = 12 * 86_400
+        await cellar.restart(weeks_s, reboots=True)  # as after a long power cut
+        await cellar.sense()
+        await cellar.set_clock(weeks_s + 600)
+        await cellar.restart(weeks_s, reboots=True)
+
+    assert await cellar_with(story) == 0
+
+
+async def test_old_time_is_noticed_after_two_reboots_in_quick_succession(cellar_with):
+    async def story(cellar):
+        await cellar._fleet.kill("cellar")
+        cellar._clocks.reboot()
+        await cellar._fleet.restart("cellar")
+        await cellar._fleet.kill("cellar")
+        cellar._clocks.reboot(uptime_s=25)
+        cellar._clocks.skew_s, cellar._clocks.is_synchronised = -3 * 86_400, False
+        await cellar._fleet.restart("cellar")
+        await asyncio.sleep(2)
+        assert cellar._fleet.device("cellar").world.reading("cellar", "door") is None
+        cellar._clocks.is_synchronised = True
+        await cellar.set_clock(0)
+
+    assert await cellar_with(story) == 0
