@@ -12,9 +12,12 @@ from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
 
-def split_during_three_changes(folder, link):
+def split_during_three_changes(folder, link, earlier=()):
     """Return a fleet in which a has published behind a broken link, with a key that no device has any more."""
     fleet = TaggedFleet(folder)
+    for payload in earlier:
+        fleet.network.publish("a", "t", payload, qos=1)
+        fleet.network.run(500)
     fleet.network.partition([link])
     fleet.network.publish("a", "t", b"old", qos=1)
     fleet.network.run(500)
@@ -50,6 +53,20 @@ def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tm
     del holder.has_earlier_key
     network.run(45_000)
     assert network.payloads("b") == [b"new", b"old"]
+
+
+def test_refused_message_is_reported_missing_although_no_later_one_follows(tmp_path):
+    fleet = split_during_three_changes(tmp_path, ("r", "b"), earlier=[b"first"])
+    network, holder = fleet.network, fleet.authenticators["r"]
+    holder.has_earlier_key = lambda _: False
+    network.heal()
+    network.run(25_000)
+    assert network.payloads("b") == [b"first"]
+    assert fleet.mesh().statistics().missing["a"].messages == 1
+    del holder.has_earlier_key
+    network.run(45_000)
+    assert network.payloads("b") == [b"first", b"old"]
+    assert not fleet.mesh().statistics().missing
 
 
 @pytest.mark.parametrize(("seconds", "is_reported"), [(5, False), (40, True)])

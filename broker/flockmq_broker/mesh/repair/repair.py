@@ -298,6 +298,9 @@ def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:
     if first is not None:
         low_water_marks.append(first.header.previous)
     behind = min((low_water for low_water in low_water_marks if low_water > position), default=None)
+    if behind is None and all(gap.refused.get(name) == position for name in ahead):
+        # The claims are true, but no copy is acceptable, as after a revocation. The hole reports the loss.
+        behind = min((reached for reached, _ in ahead.values()), default=None)
     if behind is None:
         # All neighbours that are ahead claim to hold the bundles. Either the claims are false or frames were lost, so
         # all are asked again.
