@@ -77,6 +77,8 @@ class Fleet:
         """The boards that stay off until the last check."""
         self.retired: dict[str, Write] = {}
         """By name: the removal of a device."""
+        self.removed_starts: dict[str, int] = {}
+        """By name: the incarnation in the status that its removal has deleted; 0 if there was none."""
         self.readers: list[tuple[str, OrderReader]] = []
         """All readers that there ever were, each with its board."""
         self.has_rule = False

@@ -15,7 +15,7 @@ from sim.devices.releases import PRESENT
 from sim.lives.clocks import ClockRecord
 from sim.lives.fleet import TEN_DAYS_S
 from sim.lives.judge import AGE_ERROR_S
-from sim.lives.view import whole_view, written_values
+from sim.lives.view import status_incarnations, whole_view, written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -175,6 +175,14 @@ class _Case(NamedTuple):
         """Return whether no running board has removed a retired device, or has been seen without it since."""
         removal = self.fleet.retired[self.finding.key.origin]
         return not any(removal in each.holdings for each in self.fleet.running)
+
+    def is_status_newer_than_removal(self) -> bool:
+        """Return whether the boards show a start of a retired device whose status its removal had not seen."""
+        name = self.finding.key.origin
+        return not self.fleet.tags and all(
+            each.read(status_incarnations).get(name, 0) > self.fleet.removed_starts.get(name, inf)
+            for each in self.finding.boards
+        )
 
     def is_signed_and_absent(self) -> bool:
         return self.fleet.tags == "signed" and not self._running(self.finding.key.origin)
@@ -363,6 +371,10 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
     "no reachable device remembers a removal": (
         _checks("state zones reading", "of-retired"),
         _Case.is_removal_unknown,
+    ),
+    "the status of a device's last start arrives after its removal": (
+        _checks("state", "of-retired"),
+        _Case.is_status_newer_than_removal,
     ),
     "all is signed, and boards differ on an absent origin's reading": (
         _checks("reading", "differs unreported"),

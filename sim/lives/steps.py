@@ -19,7 +19,15 @@ from sim.lives.agents import SetOperation
 from sim.lives.board import UNSTORED_S
 from sim.lives.history import Write
 from sim.lives.programs import ORDERS, is_open
-from sim.lives.view import AGENT_BASE, AGENT_COUNTER, COUNT_BASE, Key, topic_of, written_values
+from sim.lives.view import (
+    AGENT_BASE,
+    AGENT_COUNTER,
+    COUNT_BASE,
+    Key,
+    status_incarnations,
+    topic_of,
+    written_values,
+)
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -399,6 +407,7 @@ class Step:
             await self._office.revoke(board.name, via)
         await fleet.wait(SILENCE_S)
         self._tell(f"{board.name} is retired at {via.name}")
+        fleet.removed_starts[board.name] = via.read(status_incarnations).get(board.name, 0)
         await via.publish(REMOVE_TOPIC, board.name.encode())
         removal = Write(Key("state", board.name), None, 0, via.name, fleet.ledger.now())
         fleet.retired[board.name], via.holdings[removal] = removal, 0

@@ -27,6 +27,7 @@ __all__ = [
     "disagreements",
     "origins_reported_missing",
     "reading_ages_s",
+    "status_incarnations",
     "topic_of",
     "value_warnings",
     "whole_view",
@@ -161,6 +162,11 @@ def origins_reported_missing(device: Device, client_id: str) -> list[str]:
         for origin, missed in json.loads(report).get("missing", {}).items()
         if f"client {client_id}" in missed["subscribers"]
     ]
+
+
+def status_incarnations(device: Device) -> dict[str, int]:
+    """Return, by name, which start of each device its status describes."""
+    return {name: each.incarnation for name, each in device.world.snapshot().status.items()}
 
 
 def reading_ages_s(device: Device) -> dict[Key, float]:

@@ -31,7 +31,7 @@ class Scene:
         self.a, self.b, self.c = (fleet.add(n, release(PRESENT), is_leaf=False) for n in "abc")
         self.views = {each: {} for each in fleet.boards}
         self.ages_s = {each: {} for each in fleet.boards}
-        self.warnings = []
+        self.warnings, self.starts = [], {}
         for each in fleet.boards:
             each.is_running, each.joined_s, each.read = True, 0, self._reader(each)
         fleet.has_had_wrong_clock = True
@@ -43,6 +43,7 @@ class Scene:
             "written_values": self.views[board],
             "reading_ages_s": self.ages_s[board],
             "value_warnings": self.warnings,
+            "status_incarnations": self.starts,
             "disagreements": [f"they differ on {DOOR.name} and 9 more"] * self._differ(),
         }[reader.__name__]
 
@@ -326,3 +327,16 @@ def test_power_cut_counts_as_misdated_until_the_set_clock_can_be_stored(s):
     s.a.clock.correction = WrongTime(NOW_S - 10, 600)
     assert s.a.clock.unstored_error_s(NOW_S - 8) == 600
     assert s.a.clock.unstored_error_s(NOW_S - 7) == 0
+
+
+@scene
+def test_removed_device_is_listed_again_only_by_the_status_of_a_later_start(s):
+    state = Key("state", "gone")
+    s.fleet.retired["gone"] = removal = Write(state, None, 0, "a", NOW_S - 100)
+    s.a.holdings[removal], s.fleet.removed_starts["gone"] = 0, 7
+    for view in s.views.values():
+        view[state] = "stopped"
+    s.starts["gone"] = 7
+    assert s.violations() == {"state-of-retired"}
+    s.starts["gone"] = 8
+    assert not s.violations()
