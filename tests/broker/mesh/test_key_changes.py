@@ -55,17 +55,18 @@ def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tm
     assert network.payloads("b") == [b"new", b"old"]
 
 
-def test_refused_message_is_reported_missing_although_no_later_one_follows(tmp_path):
-    fleet = split_during_three_changes(tmp_path, ("r", "b"), earlier=[b"first"])
+@pytest.mark.parametrize("earlier", [[], [b"first"]])
+def test_refused_message_is_reported_missing_although_no_later_one_follows(tmp_path, earlier):
+    fleet = split_during_three_changes(tmp_path, ("r", "b"), earlier)
     network, holder = fleet.network, fleet.authenticators["r"]
     holder.has_earlier_key = lambda _: False
     network.heal()
     network.run(25_000)
-    assert network.payloads("b") == [b"first"]
+    assert network.payloads("b") == earlier
     assert fleet.mesh().statistics().missing["a"].messages == 1
     del holder.has_earlier_key
     network.run(45_000)
-    assert network.payloads("b") == [b"first", b"old"]
+    assert network.payloads("b") == [*earlier, b"old"]
     assert not fleet.mesh().statistics().missing
 
 

@@ -102,8 +102,9 @@ class GapRepair:
     def on_refused(self, stream: Stream, previous: Position, name: str) -> None:
         """Record that a neighbour has sent the bundle after `previous` with a tag that this device does not accept."""
         gap, mine = self._gaps.get(stream), self._streams.get(stream)
-        if gap is not None and mine is not None and previous <= mine.position:
-            gap.refused[name] = mine.position
+        position = START if mine is None else mine.position
+        if gap is not None and previous <= position:
+            gap.refused[name] = position
 
     def on_digest_rows(
         self, peer: Peer, streams: Iterable[Stream], now_ns: int, *, at_once: bool
