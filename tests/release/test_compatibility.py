@@ -384,7 +384,7 @@ def test_state_of_release_0_4_0_is_restored(tmp_path):
         (session,) = store.sessions
     assert restored.retained["home/fan/set"].payload == b"ON"
     assert [message.payload for message in session.messages] == [b"open", b"ON", b"shut"]
-    (value,), _ = RuleStateFile(state).recall(0)
+    (value,), _ = RuleStateFile(state).restore(0)
     assert (value.rule, value.name, value.value, value.holds) == (
         "gas", "house-hall-gas", 12_000, True,
     )  # fmt: skip

@@ -63,8 +63,8 @@ async def test_zone_and_remembered_object_are_on_the_map(folders):
         await until(lambda: "press" in device.world.floor("hall").zones, "the zone")
 
 
-def test_alert_of_a_floor_rule_is_recalled(folders):
-    (value,), _ = RuleStateFile(folders / "state-r1").recall(0)
+def test_alert_of_a_floor_rule_is_restored(folders):
+    (value,), _ = RuleStateFile(folders / "state-r1").restore(0)
     assert (value.when, value.value, value.holds) == ("floor/hall/zones.press.person", 1, True)
 
 
