@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 __all__ = ["ClockRecord", "WrongTime"]
 
-STEP_UNSTORED_S: Final = 2.5
+STEP_UNSTORED_S: Final = 2.0
 """A device reads its clock once a second, and then stores its readings with the new time within a second."""
 
 
@@ -46,7 +46,7 @@ class ClockRecord:
     def unstored_error_s(self, now_s: float) -> float:
         """Return the error of the time that the disk may still have, since the clock has only just been set."""
         last = self.correction
-        return last.size_s if last and now_s - last.at_s < STEP_UNSTORED_S else 0
+        return last.size_s if last and now_s - last.at_s <= STEP_UNSTORED_S else 0
 
     def excess_s(self, made_s: float, fetched_s: float | None) -> float:
         """Return by how much a boot with a clock that was ahead leaves a copy too old, once the clock is right."""

@@ -216,6 +216,9 @@ class _Case(NamedTuple):
             )
         # A device has one topic for all its changes of a counter or a set, and that topic keeps a future stamp.
         owner = write.device if write else key.name.partition("/")[2].partition("/")[0]
+        if write:
+            prefix = key.name.partition("/")[0] + "/"
+            postdated = [each for each in postdated if each.key.name.startswith(prefix)]
         return any(each.device == owner for each in postdated) and any(
             each.joined_s >= revoked_s[owner] for each in (boards if write else fleet.running)
         )

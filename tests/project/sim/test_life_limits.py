@@ -230,6 +230,8 @@ def test_share_that_is_dated_after_the_revocation_is_missing_only_on_new_boards(
     assert s.violations() == {"count-lost", "topic-differs"}
     s.c.joined_s = NOW_S - 800
     assert not s.violations()
+    s.show(s.write(s.a, Key("count", "stock/0"), 1, ago_s=2_000), s.b)
+    assert s.violations() == {"count-lost"}, "another counter has a topic of its own"
 
 
 @scene
@@ -326,7 +328,7 @@ def test_own_reading_that_waits_for_the_time_is_no_evidence_of_its_deletion(s):
 def test_power_cut_counts_as_misdated_until_the_set_clock_can_be_stored(s):
     s.a.clock.correction = WrongTime(NOW_S - 10, 600)
     assert s.a.clock.unstored_error_s(NOW_S - 8) == 600
-    assert s.a.clock.unstored_error_s(NOW_S - 7) == 0
+    assert s.a.clock.unstored_error_s(NOW_S - 7.9) == 0
 
 
 @scene
