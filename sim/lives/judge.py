@@ -189,7 +189,9 @@ class Judge:
             )
             text = f"the alert is {alert.state if alert else 'absent'}, and the reading {number}"
             if isinstance(number, int):
-                if is_open(number) != (alert is not None and alert.state == "on"):
+                # A rule may remember the sensor's true state, although a kill has taken that reading.
+                states = {is_open(number), is_open(newest.value or number)}
+                if (alert is not None and alert.state == "on") not in states:
                     yield Finding("lost" if is_open(number) else "back", key, [board], text)
                 elif (
                     alert

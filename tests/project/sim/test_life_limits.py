@@ -31,7 +31,7 @@ class Scene:
         self.a, self.b, self.c = (fleet.add(n, release(PRESENT), is_leaf=False) for n in "abc")
         self.views = {each: {} for each in fleet.boards}
         self.ages_s = {each: {} for each in fleet.boards}
-        self.warnings, self.starts = [], {}
+        self.warnings, self.starts, self.alerts = [], {}, {}
         for each in fleet.boards:
             each.is_running, each.joined_s, each.read = True, 0, self._reader(each)
         fleet.has_had_wrong_clock = True
@@ -42,6 +42,7 @@ class Scene:
             "whole_view": self.views[board],
             "written_values": self.views[board],
             "reading_ages_s": self.ages_s[board],
+            "alerts": self.alerts,
             "value_warnings": self.warnings,
             "status_incarnations": self.starts,
             "disagreements": [f"they differ on {DOOR.name} and 9 more"] * self._differ(),
@@ -342,3 +343,15 @@ def test_removed_device_is_listed_again_only_by_the_status_of_a_later_start(s):
     assert s.violations() == {"state-of-retired"}
     s.starts["gone"] = 8
     assert not s.violations()
+
+
+@scene
+def test_alert_may_differ_from_the_shown_reading_only_if_it_has_the_true_state(s):
+    opened, closed = 1, 3
+    s.fleet.has_rule, s.alerts[Key("alert", "a/door")] = True, SimpleNamespace(state="on")
+    s.show(s.write(s.a, DOOR, closed, ago_s=100))
+    assert s.violations() == {"alert-back"}
+    del s.a.holdings[s.write(s.a, DOOR, opened, ago_s=90)]  # a kill has taken it
+    assert not s.violations()
+    del s.a.holdings[s.write(s.a, DOOR, 2 * closed, ago_s=80)]
+    assert s.violations() == {"alert-back"}
