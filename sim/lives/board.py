@@ -37,6 +37,9 @@ OLD_RELEASES: Final = "0.6.0", "0.7.0"
 """The releases that forget deletions, join no shares of a count, repair no readings, and report no differences."""
 UNSTORED_S: Final = {"stop": 0.0, "kill": 1.5, "power": 6.0}
 """By the way in which a process ends: for how long a device may have shown a value without having stored it."""
+BOOT_S: Final = 0.3
+"""The time for a boot without the right time. The device then continues 250 ms after its last stamp, since no real
+board reboots faster; an instant boot would put its clock ahead."""
 
 
 class Image(NamedTuple):
@@ -114,6 +117,8 @@ class Board:
 
     async def start(self) -> None:
         """Start the device and its programs."""
+        if not self.machine.has_power and self.clock_error_s < 0:
+            await asyncio.sleep(BOOT_S)
         now_s = self._fleet.ledger.now()
         if not self.machine.has_power:
             if self.clock_error_s < 0:  # a clock without a battery has stood still
