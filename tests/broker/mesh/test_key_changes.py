@@ -12,12 +12,9 @@ from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
 
-def split_during_three_changes(folder, link, earlier=()):
+def split_during_three_changes(folder, link):
     """Return a fleet in which a has published behind a broken link, with a key that no device has any more."""
     fleet = TaggedFleet(folder)
-    for payload in earlier:
-        fleet.network.publish("a", "t", payload, qos=1)
-        fleet.network.run(500)
     fleet.network.partition([link])
     fleet.network.publish("a", "t", b"old", qos=1)
     fleet.network.run(500)
@@ -56,18 +53,37 @@ def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tm
 
 
 @pytest.mark.parametrize("earlier", [[], [b"first"]])
-def test_refused_message_is_reported_missing_although_no_later_one_follows(tmp_path, earlier):
-    fleet = split_during_three_changes(tmp_path, ("r", "b"), earlier)
-    network, holder = fleet.network, fleet.authenticators["r"]
-    holder.has_earlier_key = lambda _: False
+def test_last_messages_of_a_revoked_device_are_reported_missing(tmp_path, earlier):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = fleet.network
+    for payload in earlier:
+        network.publish("a", "t", payload, qos=1)
+    network.run(500)
+    network.partition([("r", "b")])
+    for topic in "xy":
+        network.publish("a", topic, topic.encode(), qos=1, retained=topic == "x")
+        network.run(500)
+    revoke_a(fleet, tmp_path, "b")
     network.heal()
     network.run(25_000)
-    assert network.payloads("b") == earlier
-    assert fleet.mesh().statistics().missing["a"].messages == 1
-    del holder.has_earlier_key
+    assert network.payloads("b") == [*earlier, b"x"], "only the retained value stays valid"
+    assert fleet.mesh().statistics().missing["a"].messages == 2
+
+
+def test_device_that_gets_the_new_key_late_keeps_the_order_of_messages(tmp_path):
+    fleet = TaggedFleet(tmp_path)
+    network, now_ms = fleet.network, fleet.identities.now_ms
+    with Authority.at(fleet.identities.authority, now_ms) as authority:
+        authority.rotate_key(now_ms)
+        notice = authority.fleet_key_notice(now_ms)
+    for name in "ar":
+        assert fleet.authenticators[name].adopt_key(notice)
+    network.publish("a", "t", b"go", qos=1)
+    network.run(25_000)
+    assert fleet.authenticators["b"].adopt_key(notice)
+    network.publish("a", "t", b"stop", qos=1)
     network.run(45_000)
-    assert network.payloads("b") == [*earlier, b"old"]
-    assert not fleet.mesh().statistics().missing
+    assert network.payloads("b") == [b"go", b"stop"]
 
 
 @pytest.mark.parametrize(("seconds", "is_reported"), [(5, False), (40, True)])

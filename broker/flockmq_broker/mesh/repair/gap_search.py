@@ -35,6 +35,7 @@ class OpenGap:
         "requested_ns",
         "requested_upto",
         "resent_upto",
+        "revoked_upto",
         "source",
         "unanswered_upto",
         "unfillable_since_ns",
@@ -62,6 +63,8 @@ class OpenGap:
         """By neighbour asked at this position: its unanswered requests (possibly 0) for bundles it claimed to hold."""
         self.refused: dict[str, Position] = {}
         """By neighbour: the stream's position when the next bundle from there was refused for its tag."""
+        self.revoked_upto = START
+        """The highest position that was refused since its origin is revoked. Unlike a missing key, that is final."""
         self.unfillable_since_ns: int | None = None
         """Since when no neighbour has claimed to hold the missing bundles."""
 

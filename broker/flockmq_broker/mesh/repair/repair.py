@@ -40,8 +40,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.streams import ReliableStream
-    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
+    from flockmq_broker.mesh.wire.tags import TagFault
 
 __all__ = ["GapRepair", "RepairActions"]
 
@@ -99,12 +100,15 @@ class GapRepair:
             gap.resent_upto = position
             gap.due_ns = min(gap.due_ns, now_ns + REPAIR_DELAY_MS * MS)
 
-    def on_refused(self, stream: Stream, previous: Position, name: str) -> None:
+    def on_refused(self, header: Header, previous: Position, name: str, fault: TagFault) -> None:
         """Record that a neighbour has sent the bundle after `previous` with a tag that this device does not accept."""
-        gap, mine = self._gaps.get(stream), self._streams.get(stream)
-        position = START if mine is None else mine.position
-        if gap is not None and previous <= position:
-            gap.refused[name] = position
+        gap, mine = self._gaps.get(header.stream), self._streams.get(header.stream)
+        if gap is None:
+            return
+        if mine is not None and previous <= mine.position:
+            gap.refused[name] = mine.position
+        if fault.is_revoked:
+            gap.revoked_upto = max(gap.revoked_upto, header.position)
 
     def on_digest_rows(
         self, peer: Peer, streams: Iterable[Stream], now_ns: int, *, at_once: bool
@@ -299,9 +303,8 @@ def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:
     if first is not None:
         low_water_marks.append(first.header.previous)
     behind = min((low_water for low_water in low_water_marks if low_water > position), default=None)
-    if behind is None and all(gap.refused.get(name) == position for name in ahead):
-        # The claims are true, but no copy is acceptable, as after a revocation. The hole reports the loss.
-        behind = min((reached for reached, _ in ahead.values()), default=None)
+    if behind is None and gap.revoked_upto > position:
+        behind = gap.revoked_upto  # no later bundle will end the gap, and the hole reports the loss
     if behind is None:
         # All neighbours that are ahead claim to hold the bundles. Either the claims are false or frames were lost, so
         # all are asked again.

@@ -307,7 +307,7 @@ class Reconciler:
             self._dequeue(peer, topic, version)
             return
         record_body = encode_control_body(Proofs([(topic, head, body)]))
-        if not guard.is_authentic(peer, frame.PROOFS, record_body, header, head, body, now_ns):
+        if guard.find_fault(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
         is_void = guard.is_void(topic, entry_of(origin, message), Proof(head, body))
         if is_void or guard.is_too_late(header, message):

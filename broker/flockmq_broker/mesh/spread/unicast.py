@@ -201,7 +201,7 @@ class Unicast:
         if not 0 < header.lifetime_ms <= UNICAST_LIFETIME_MAX_MS:
             raise InvalidFrameError("unicast without a lifetime, or with one over the limit")
         guard = self._guard
-        if not guard.is_authentic(peer, frame.UNICAST, data, header, head, body, now_ns):
+        if guard.find_fault(peer, frame.UNICAST, data, header, head, body, now_ns):
             return
         if guard.is_expired(header, remaining_ms, now_ns):
             remaining_ms, body = 0, b""

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Message
     from flockmq_broker.mesh.wire.control import Hello
+    from flockmq_broker.mesh.wire.tags import TagFault
 
 __all__ = ["BundleGuard"]
 
@@ -80,7 +81,7 @@ class BundleGuard:
         self._other_key_ns: tuple[int, int] | None = None
         """The first and the last refusal in the latest series of bundles with another fleet key."""
 
-    def is_authentic(
+    def find_fault(
         self,
         peer: Peer,
         kind: int,
@@ -89,8 +90,8 @@ class BundleGuard:
         head: bytes,
         body: bytes,
         now_ns: int,
-    ) -> bool:
-        """Check a bundle's tag. If this returns False, the bundle was dropped or waits for a certificate.
+    ) -> TagFault | None:
+        """Check a bundle's tag. If this returns a fault, the bundle was dropped or waits for a certificate.
 
         Args:
             peer: The neighbour that sent it.
@@ -106,23 +107,23 @@ class BundleGuard:
         """
         authenticator, state = self._authenticator, self._state
         if authenticator is None:
-            return True
+            return None
         fault = authenticator.check_tag(header, covered_bytes(header, head), body)
         if fault is None or (fault.is_revoked and kind == PROOFS and peer.exchange.is_direct):
-            return True
+            return None
         if fault.signer:
             state.counters["tags_waiting"] += 1
             state.certificate_requests.park(peer, fault.signer, kind, data, now_ns)
-            return False
+            return fault
         state.counters["tags_refused"] += 1
         if fault.blamed:
             raise InvalidFrameError(f"bundle of {header.origin}: {fault.reason}")
         if fault.is_of_other_key and self._is_key_changing(now_ns):
-            return False
+            return fault
         # Neighbours keep offering what a replaced board has left behind, and nobody can remedy that.
         if not fault.is_revoked or _is_made_by(peer, header):
             state.refused_tags[fault.reason] += 1
-        return False
+        return fault
 
     def _is_key_changing(self, now_ns: int) -> bool:
         """Note a bundle with another fleet key. Return whether the new key may still be on its way.
