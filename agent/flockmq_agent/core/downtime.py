@@ -82,7 +82,7 @@ class Downtime:
         return self._settled is not old
 
     def passed_ms(self, now_ms: int) -> int:
-        """Return the time since the writing, which is never too low unless the clock lags or was set back."""
+        """Return the time since the writing, which can be too low only if the clock was wrong across a reboot."""
         estimate = self._settled or self._estimate(now_ms)
         return max(0, estimate.passed_ms) + self._running_ms()
 

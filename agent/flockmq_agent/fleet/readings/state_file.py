@@ -52,7 +52,10 @@ class _Batch(msgspec.Struct):
 
 class _File(_Batch):
     waiting: list[_Batch] = []
-    """The readings that were not restored yet, as they were found. A clock that may lag cannot update their ages."""
+    """The readings that were not restored yet, as they were found. A clock that may lag cannot update their ages.
+
+    Release 0.8.0 ignores this field, so `readings` has them too, with the ages by that clock.
+    """
 
 
 class ReadingsFile:
@@ -73,7 +76,9 @@ class ReadingsFile:
         self._downtime = Downtime(stored.at_ms, stored.clock)
         self._earlier = [(each, Downtime(each.at_ms, each.clock)) for each in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
-        self._earlier.append((stored, self._downtime))
+        waiting = _versions(*stored.waiting)
+        others = [each for each in stored.readings if waiting.get(each.name) != each.version]
+        self._earlier.append((_Batch(stored.at_ms, others, stored.clock), self._downtime))
         self._is_restored = False
         self._budget = TokenBucket(BURST_BYTES, BYTES_PER_S)
         self._recent: Versions = {}
@@ -143,7 +148,10 @@ class ReadingsFile:
         device, now_ns = self._here.device, time.monotonic_ns()
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
         readings = [each for each in copies if len(each.payload) <= STORED_BYTES_MAX]
-        state = _File(now_ms, readings, self._downtime.to_save(now_ms), self._waiting())
+        batches = self._waiting()
+        if waiting := _versions(*batches):
+            readings += [each for each in self._aged() if waiting.get(each.name) == each.version]
+        state = _File(now_ms, readings, self._downtime.to_save(now_ms), batches)
         if has_stepped or _versions(state) != _versions(stored):
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
             if not await self._file.save(state):
@@ -171,5 +179,5 @@ class ReadingsFile:
         ]
 
 
-def _versions(file: _File) -> Versions:
-    return {each.name: each.version for batch in (*file.waiting, file) for each in batch.readings}
+def _versions(*batches: _Batch) -> Versions:
+    return {each.name: each.version for batch in batches for each in batch.readings}

@@ -2,7 +2,9 @@
 
 import asyncio
 import time
+from pathlib import Path
 
+import msgspec
 import pytest
 
 from flockmq.testing import LocalFleet
@@ -38,6 +40,10 @@ class Cellar:
             self._clocks.reboot()
         await self._fleet.restart("cellar")
         await asyncio.sleep(2)
+
+    def stored_file(self):
+        state = Path(self._fleet.device("cellar")._config.state)
+        return msgspec.msgpack.decode((state / "readings.bin").read_bytes())
 
     def error_s(self):
         """Return by how much the reading's age is too high."""
@@ -129,6 +135,8 @@ async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, la
         await cellar.restart(-lag_s, reboots=True)
         await cellar._fleet.device("cellar").publish("flock/v1/home/sensor/cellar/air", {"ppm": 1})
         await asyncio.sleep(2)  # the file is written again
+        known_to_earlier_releases = cellar.stored_file()["readings"]
+        assert {name for _, name, *_ in known_to_earlier_releases} == {"air", "door"}
         await cellar.restart(-lag_s - OFF_S * reboots, reboots=reboots)
         cellar._clocks.is_synchronised = True
         await cellar.set_clock(0)
