@@ -117,6 +117,8 @@ class ReadingView:
         """By device: the names of its readings."""
         self._registers: dict[str, dict[str, Register[Any]]] = {}
         self._verified_ns: dict[str, int] = {}
+        self._deleted_ns: dict[Key, int] = {}
+        """When each reading was last deleted."""
 
     def put(
         self,
@@ -135,6 +137,8 @@ class ReadingView:
         if evicted is not None:
             self.remove((device, evicted))
         self.newest.set(key, reading)
+        if reading is None:
+            self._deleted_ns[key] = now_ns
         if register is not None and register.stamp[2] == device:
             self._registers[device][name] = register
         else:
@@ -152,6 +156,12 @@ class ReadingView:
                 del self._names[device], self._registers[device]
                 self._verified_ns.pop(device, None)
         self.newest.set(key, None)
+        self._deleted_ns.pop(key, None)
+
+    def made_ns(self, key: Key) -> int:
+        """Return the monotonic time from which the age of a stored reading or deletion counts."""
+        heard = self.newest.get(key)
+        return self._deleted_ns[key] if heard is None else heard.made_ns
 
     def names(self, device: str) -> list[str]:
         """Return the names of a device's readings."""

@@ -45,6 +45,8 @@ ALL_QUIET: Final = (2**63, 0)
 """A bound above all versions. All readings of an origin that is offline count as quiet."""
 CHECKSUM_MODULUS: Final = 2**24 - 3
 """A prime. One difference in 17 million goes unnoticed, and a checksum takes eight digits in every `Resources`."""
+AGE_TOLERANCE_MS: Final = 1_000
+"""The least difference at which ages show the order of two readings. Smaller steps of a clock go unnoticed."""
 _MS: Final = 1_000_000
 
 
@@ -76,7 +78,7 @@ class ReadingsReplica:
         self._world = world
         self._started_ns = started_ns
         self._copied: Versions = {}
-        """The versions of this device's readings that came as copies. A deletion has no age that would show it."""
+        """The versions of this device's readings that came as copies. Release 0.8.0 gives a deletion no true age."""
 
     def topic(self, device: str, name: str) -> str:
         """Return the topic of a reading."""
@@ -110,8 +112,7 @@ class ReadingsReplica:
     def copy(self, device: str, name: str, now_ns: int) -> Reading:
         """Return a copy of a reading that the world has."""
         register = self._world.readings.registers(device)[name]
-        heard = self._world.reading(device, name)
-        age_ms = READING_MS if heard is None else (now_ns - heard.made_ns) // _MS
+        age_ms = (now_ns - self._world.readings.made_ns((device, name))) // _MS
         return Reading(device, name, register.stamp[:2], register.payload, min(age_ms, AT_MS_MAX))
 
     def merge(self, reading: Reading, at_ns: int) -> bool:
@@ -135,13 +136,15 @@ class ReadingsReplica:
         """Merge a copy of one of this device's readings from an earlier start.
 
         After a disk was replaced or restored, a later reading may have a lower incarnation. It then gets a version just
-        above that of the copy, so that it wins on every device.
+        above that of the copy, so that it wins on every device. A later stamp alone does not show that, since the
+        clock may have been ahead. The ages, which survive a step of the clock, must not contradict it.
         """
         if reading.name in self._world.readings.registers(reading.device):
             own = self.copy(reading.device, reading.name, now_ns)
             incarnation, clock = reading.version
             is_recent = now_ns - own.age_ms * _MS >= self._started_ns
-            is_later = own.version[1] > clock or (
+            is_older = own.age_ms > reading.age_ms + AGE_TOLERANCE_MS
+            is_later = (own.version[1] > clock and not is_older) or (
                 is_recent and own.version != self._copied.get(own.name)
             )
             if is_later and own.version < reading.version:

@@ -81,3 +81,17 @@ async def test_wait_for_an_answer_adds_to_an_age_only_if_the_link_stays_slow(del
     await new.exchange.fetch("old", ["cellar"], ALL_QUIET)
     true_ns, shown_ns = (each.world.reading("cellar", "door-0").made_ns for each in (old, new))
     assert round((true_ns - shown_ns) / 1e9) == error_s
+
+
+@pytest.mark.parametrize(("stored", "returned"), [(b'{"n": 1}', b"{}"), (b"", b"{}"), (b"{}", b"")])
+@pytest.mark.parametrize("stored_age_ms", [80_000, 100_000])
+def test_later_stamp_beats_a_higher_incarnation_only_if_the_ages_agree(
+    stored, returned, stored_age_ms
+):
+    """A younger reading is of a new disk with a low incarnation. An older one is of a clock that was ahead."""
+    origin, other, now_ns = Side("cellar", []).replica, Side("hall", []).replica, 60 * 10**9
+    origin.merge_own(Reading("cellar", "door", (1, 2 * CLOCK), stored, stored_age_ms), now_ns)
+    other.merge(Reading("cellar", "door", (2, CLOCK), returned, 90_000), now_ns)
+    origin.merge_own(other.copy("cellar", "door", now_ns), now_ns)
+    youngest = stored if stored_age_ms < 90_000 else returned
+    assert origin.copy("cellar", "door", now_ns).payload == youngest
