@@ -76,7 +76,7 @@ def refit(
         raise ModelUnusable(f"nothing was written: {error}") from None
     write_package(folder, new.draft, new.contents, new.deltas, new.stages)
     shares = outcome.teacher_shares()
-    if shares is not None:
+    if shares is not None and round(shares[1], 2) < round(shares[0], 2):
         print_line(
             f"questions about an estimated {shares[1]:.0%} of the inputs would now suffice, instead of "
             f"{shares[0]:.0%}: teacher_share = {shares[1]:.2g}"
