@@ -44,6 +44,7 @@ class _Content:
     retained_expiries: dict[str, int] = field(default_factory=dict)
     large: dict[str, RetainedEntry] = field(default_factory=dict)
     proofs: dict[str, Proof] = field(default_factory=dict)
+    certificates: dict[int, bytes | None] = field(default_factory=dict)
     wills: list[int] = field(default_factory=list)
     activity: dict[str, tuple[int, int]] = field(default_factory=dict)
     forgotten: Forgotten | None = None
@@ -64,6 +65,7 @@ class _Content:
             retained_expiries=dict(self.retained_expiries),
             large=dict(self.large),
             proofs=dict(self.proofs),
+            certificates=dict(self.certificates),
             wills=list(self.wills),
             activity=dict(self.activity),
         )
@@ -122,6 +124,7 @@ class _Content:
         self.retained_expiries.update(changes.retained_expiries)
         self.large.update(changes.large)
         self.proofs.update(changes.proofs)
+        self.certificates.update(changes.certificates)
         self.wills += changes.wills
 
 
@@ -195,6 +198,7 @@ class Disk:
             retained_expiries=dict(content.retained_expiries),
             first_boot=first,
             proofs=dict(content.proofs),
+            certificates={signer: der for signer, der in content.certificates.items() if der},
             wills=list(content.wills),
             activity=dict(content.activity),
             forgotten=content.forgotten,

@@ -73,6 +73,13 @@ class _Tags:
     def certificate(self, signer: int) -> None:
         del signer
 
+    def restore_certificates(self, stored: dict[int, bytes]) -> None:
+        """Ignore the stored certificates."""
+
+    def take_unstored_certificates(self) -> dict[int, bytes | None]:
+        """Return that there is nothing to store."""
+        return {}
+
     def add_certificate(self, certificate: bytes) -> int:
         del certificate
         return 0

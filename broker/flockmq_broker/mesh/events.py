@@ -277,6 +277,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     forks: dict[Stream, StreamForks] = {}
     returned: dict[str, tuple[int, int]] = {}
     """All returned values, if one was added; see `retained/returned_values.py`. Releases up to 0.8.0 ignore this."""
+    certificates: dict[int, bytes | None] = {}
+    """By signer: its certificate as DER; None deletes it. Earlier releases ignore this field."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -354,6 +356,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.retained_expiries.update(newer.retained_expiries)
         if newer.proofs:
             self.proofs.update(newer.proofs)
+        if newer.certificates:
+            self.certificates.update(newer.certificates)
         if newer.large:
             self.large.update(newer.large)
         self.relayed += newer.relayed
@@ -421,6 +425,8 @@ class RestoredState:
     tombstones_since: int = 0
     """The stamp before which an earlier release may have forgotten deletions on this disk."""
     returned: dict[str, tuple[int, int]] = field(default_factory=dict)
+    certificates: dict[int, bytes] = field(default_factory=dict)
+    """By signer: the certificate that a neighbour needs to check the stored proofs and bundles."""
 
 
 class MeshFullError(Exception):

@@ -194,7 +194,7 @@ class CredentialUpdater:
                     await asyncio.sleep(self._republish_delay_s)
 
     async def _keep_saving_signers(self) -> None:
-        """Store each new certificate at once. Without it, the stored values of its device convince no neighbour."""
+        """Copy each new certificate to the identity folder, where an earlier release looks for it after a rollback."""
         while self._authenticator is not None:
             self._signer_added.clear()
             await self._save_signers(self._authenticator.signers)

@@ -34,10 +34,7 @@ class TaggedFleet:
         self.network.run(4_000)
 
     def make_authenticator(self, name, strength=None):
-        """Return a new authenticator for a device that boots, with the certificates that it had stored."""
-        before = self.authenticators.get(name)
-        if before is not None and (pem := before.signers.take_unsaved()) is not None:
-            before.signers.save(pem)
+        """Return a new authenticator for a device that boots."""
         self.authenticators[name] = self.identities.seals(name, strength or self.strength)
         return self.authenticators[name]
 

@@ -48,14 +48,9 @@ def fleet(tmp_path_factory):
 
 def network_of(fleet, tags):
     """Return a network of three devices that have met; without `tags`, bundles have no integrity tags."""
-    authenticators = {}
 
     def make_authenticator(name):
-        before = authenticators.get(name)
-        if before is not None and (pem := before.signers.take_unsaved()) is not None:
-            before.signers.save(pem)
-        authenticators[name] = fleet.seals(name, tags)
-        return authenticators[name]
+        return fleet.seals(name, tags)
 
     network = Network(
         "arb", [("a", "r"), ("r", "b")], make_authenticator=make_authenticator if tags else None

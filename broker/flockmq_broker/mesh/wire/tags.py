@@ -125,6 +125,14 @@ class Authenticator(Protocol):
         """Return the certificate of a key for a neighbour, or None if it is unknown."""
         ...
 
+    def restore_certificates(self, stored: dict[int, bytes]) -> None:
+        """Trust the certificates of the stored state, by signer, if they belong to the fleet."""
+        ...
+
+    def take_unstored_certificates(self) -> dict[int, bytes | None]:
+        """Return the certificates that have changed since the last call, by signer; None for a dropped one."""
+        ...
+
     def add_certificate(self, certificate: bytes) -> int:
         """Trust a certificate from now on. Returns its key.
 

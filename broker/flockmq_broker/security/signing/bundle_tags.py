@@ -304,8 +304,7 @@ class BundleAuthenticator:
 
     def certificate(self, signer: int) -> bytes | None:
         """Return the certificate of a signer for a neighbour, or None if it is not known."""
-        known = self.signers.get(signer)
-        return None if known is None else known.der
+        return self.signers.certificate(signer)
 
     def add_certificate(self, certificate: bytes) -> int:
         """Trust a certificate from now on. Returns its signer.
@@ -317,6 +316,15 @@ class BundleAuthenticator:
         if self._revoked():
             self._revoked_devices = self.signers.revoked_names(self._revoked())
         return number
+
+    def restore_certificates(self, stored: dict[int, bytes]) -> None:
+        """Trust the certificates of the stored state, by signer, if they belong to the fleet."""
+        self.signers.restore(stored)
+        self._revoked_devices = self.signers.revoked_names(self._revoked())
+
+    def take_unstored_certificates(self) -> dict[int, bytes | None]:
+        """Return the certificates that have changed since the last call, by signer; None for a dropped one."""
+        return self.signers.take_unstored()
 
     # For the device.
 

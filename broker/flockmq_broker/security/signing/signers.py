@@ -1,9 +1,12 @@
 """Keeps the certificates of the devices whose signed bundles arrive, so that their signatures can be checked.
 
 Only certificates of devices of this fleet, signed by its authority, are kept, and a bounded number of them. Of two
-certificates for one key, the one that expires later is kept. They are stored, so that stored bundles can be checked
-after a restart. The start of a certificate's validity is ignored, because a certificate is renewed for the same key,
-and the clock of a Raspberry Pi may start in 1970.
+certificates for one key, the one that expires later is kept. The start of a certificate's validity is ignored, because
+a certificate is renewed for the same key, and the clock of a Raspberry Pi may start in 1970.
+
+A stored signature convinces no neighbour without its certificate. So the mesh commits the certificates with its state.
+That includes the device's own, since the state may outlive the identity. Earlier releases know only SIGNERS_FILE in the
+identity folder, which is therefore read for an upgrade and written for a rollback.
 
 Stored certificates that are no longer valid are skipped when loading, and requested again.
 """
@@ -77,6 +80,8 @@ class Signers:
         self._requested_newer: set[int] = set()
         """Keys whose certificates have expired, and for which a newer one was requested."""
         self._unsaved = False
+        self._unstored: set[int] = set()
+        """Keys whose certificates differ from those in the mesh's state."""
         self.on_added: Callable[[], None] = lambda: None
         """Called when there is a new certificate to save."""
         self._own: Certificate | None = None
@@ -94,6 +99,11 @@ class Signers:
     def get(self, number: int) -> Signer | None:
         """Return the signer with this key, or None if its certificate is not known."""
         return self._known.get(number)
+
+    def certificate(self, number: int) -> bytes | None:
+        """Return the certificate of a key as DER, or None if it is not known."""
+        known = self._known.get(number)
+        return None if known is None else known.der
 
     def names(self) -> list[str]:
         """Return the names of the devices whose certificates are known."""
@@ -144,11 +154,13 @@ class Signers:
             return number
         self._requested_newer.discard(number)
         self._unsaved = True
+        self._unstored.add(number)
         self.on_added()
         self._known[number] = Signer(name, member.serial, public_key, until, certificate)
         if len(self._known) > SIGNERS_MAX:
             oldest = next(other for other in self._known if other != self.own_number)
             del self._known[oldest]
+            self._unstored.add(oldest)
             self._requested_newer.discard(oldest)
         return number
 
@@ -167,6 +179,23 @@ class Signers:
         except (UntrustedCertificateError, ValueError) as error:
             raise InvalidCertificateError(str(error)) from None
         return True
+
+    def restore(self, stored: dict[int, bytes]) -> None:
+        """Add the valid certificates of the mesh's state. That of this device's key comes from its identity folder."""
+        for number, certificate in stored.items():
+            if number != self.own_number and certificate != self.certificate(number):
+                with contextlib.suppress(UntrustedCertificateError):
+                    self.add(certificate)
+        self._unstored = {
+            each for each in (*stored, *self._known) if stored.get(each) != self.certificate(each)
+        }
+
+    def take_unstored(self) -> dict[int, bytes | None]:
+        """Return the changes for the mesh's state since the last call; None deletes a certificate."""
+        if not self._unstored:
+            return {}
+        numbers, self._unstored = self._unstored, set()
+        return {number: self.certificate(number) for number in numbers}
 
     def take_unsaved(self) -> bytes | None:
         """Return the other devices' certificates for `save`, or None if none is new since the last call."""
@@ -189,7 +218,7 @@ class Signers:
             raise
 
     def _load(self) -> None:
-        """Add the stored certificates that are still valid."""
+        """Add the certificates in SIGNERS_FILE that are still valid."""
         text = ""
         with contextlib.suppress(OSError):  # without it, certificates are requested again
             text = (self._directory / SIGNERS_FILE).read_text(errors="replace")

@@ -33,6 +33,7 @@ _TABLES: Final = (
     "retained_expiry",
     "retained_large",
     "proof",
+    "certificate",
     "session",
     "session_expiry",
     "session_filter",

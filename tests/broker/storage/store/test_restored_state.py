@@ -80,6 +80,17 @@ def test_committed_state_is_restored(tmp_path):
     assert restored.retained == {"t": entry}
 
 
+def test_certificates_are_restored_unless_deleted(tmp_path):
+    last = (1 << 63) - 1
+    commit(tmp_path, MeshChanges(certificates={1: b"old", 2: b"evicted"}))
+    commit(
+        tmp_path,
+        MeshChanges(certificates={1: b"renewed", 2: None}),
+        MeshChanges(certificates={last: b"new"}),
+    )
+    assert boot(tmp_path).certificates == {1: b"renewed", last: b"new"}
+
+
 def test_purged_topic_is_not_restored(tmp_path):
     commit(
         tmp_path,

@@ -193,6 +193,7 @@ CREATE TABLE IF NOT EXISTS retained_large (
     properties BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS proof (
     topic TEXT PRIMARY KEY, head BLOB NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS certificate (signer INTEGER PRIMARY KEY, der BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS will (place INTEGER PRIMARY KEY, number INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS heard (
     device TEXT PRIMARY KEY, incarnation INTEGER NOT NULL, clock INTEGER NOT NULL) WITHOUT ROWID;
@@ -248,6 +249,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 topic: Proof(head, body)
                 for topic, head, body in _rows(database, "proof", str, bytes, bytes)
             },
+            certificates=dict(_rows(database, "certificate", int, bytes)),
             wills=[number for _, number in _rows(database, "will", int, int)],
             activity={
                 origin: (stamp, clock)
@@ -305,6 +307,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             self.set_number(database, "clock_offset_ms", changes.clock_run.offset_ms)
             self.set_number(database, "clock_since", changes.clock_run.since)
         self._write_departures(database, changes)
+        self._write_certificates(database, changes)
         database.executemany(
             "INSERT OR REPLACE INTO heard VALUES (?, ?, ?)",
             [(device, *newest) for device, newest in changes.heard.items()],
@@ -356,6 +359,14 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 "DELETE FROM will WHERE place <= (SELECT max(place) FROM will) - ?",
                 (WILLS_KNOWN_MAX,),
             )
+
+    @staticmethod
+    def _write_certificates(database: sqlite3.Connection, changes: MeshChanges) -> None:
+        for signer, der in changes.certificates.items():
+            if der is None:
+                database.execute("DELETE FROM certificate WHERE signer = ?", (signer,))
+            else:
+                database.execute("INSERT OR REPLACE INTO certificate VALUES (?, ?)", (signer, der))
 
     @staticmethod
     def _write_departures(database: sqlite3.Connection, changes: MeshChanges) -> None:
