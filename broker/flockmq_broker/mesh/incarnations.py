@@ -7,7 +7,8 @@ A start cannot know whether its disk is the latest one, so it is *provisional* u
 the last incarnation that has had a link. Nothing published since then has left the device, however often it restarted.
 So if the first neighbour knows a later incarnation, that was a lost start. The provisional bundles are then renumbered
 ("moved") into an incarnation above it. Each stream continues from the lost start's last position, so that devices which
-were away still fetch that start's messages from the others.
+were away still fetch that start's messages from the others. The lost start may not have known the position that the
+stream has continued until then, so that is announced as a fork (`repair/forks.py`).
 
 The first neighbour may have missed the lost starts. If another neighbour knows a higher incarnation while this device
 is still fetching history, the same bundles are renumbered, and devices that already have them drop the duplicates
@@ -21,6 +22,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import OwnBundle
+from flockmq_broker.mesh.repair.forks import leave_branch
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
 from flockmq_broker.mesh.wire.counting import counted_messages
@@ -75,9 +77,13 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
     for lane, last in positions.items():
         if lane in _CONTINUED_LANES and after < last[0] <= known:
             stream = (state.device, lane)
+            bundles = provisional.get(stream)
+            if (kept := state.kept.get(stream)) is not None:
+                end = bundles[0].header.previous if bundles else kept.position_to_store
+                leave_branch(state, stream, end, last[0])
             state.start_stream(stream, last)
             state.tallies.forget(stream)
-            if bundles := provisional.get(stream):
+            if bundles:
                 must_move = True
                 bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
     state.provisional_after = max(known, present) if must_move else known

@@ -188,6 +188,48 @@ def test_messages_that_a_lost_start_has_hidden_arrive_with_the_next_one(restarts
         assert got == [*apart, b"first", b"lost 1", b"lost 2", b"next", b"restored"], name
 
 
+def start_on_empty_disk(network, incarnation, neighbour, payload):
+    network.kill("a")
+    network.devices["a"].disk = Disk(incarnation)
+    reach_only(network, ("a", neighbour))
+    start_and_publish(network, [payload])
+    network.run(3_000)
+
+
+def fleet_with_two_branches(higher):
+    """Only c gets the message of start 1,000. Only b knows a higher start, whose bundles no log has any longer."""
+    network = fleet()
+    start_on_empty_disk(network, higher, "b", b"higher")
+    network.publish("a", "t", b"last", qos=1)
+    network.run(500)
+    start_on_empty_disk(network, 1_000, "c", b"lower")
+    restart(network, "b")
+    return network
+
+
+@pytest.mark.parametrize(("higher", "neighbour"), [(1_001, "c"), (1_010, "c"), (1_010, "b")])
+def test_disk_that_continues_the_higher_of_two_lost_starts_does_not_hide_the_lower(
+    higher, neighbour
+):
+    network = fleet_with_two_branches(higher)
+    start_on_empty_disk(network, 500, neighbour, b"new")
+    network.heal()
+    network.run(30_000)
+    assert network.payloads("b", rebuild=False).count(b"lower") == 1
+
+
+@pytest.mark.parametrize("alone", [[], [b"alone"]])
+def test_disk_that_continues_a_lost_start_does_not_hide_its_own_earlier_start(alone):
+    network = fleet_with_two_branches(1_010)
+    reach_only(network)
+    restart(network, "a")
+    start_and_publish(network, alone)
+    reach_only(network, ("a", "b"))
+    network.run(15_000)
+    got = sorted(network.payloads("b", rebuild=False))
+    assert got == [*alone, b"first", b"higher", b"last", b"lower"]
+
+
 def test_backup_with_an_unsent_message_does_not_repeat_it():
     network = fleet()
     network.partition(LINKS_OF_A)

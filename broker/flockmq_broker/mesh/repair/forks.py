@@ -9,6 +9,10 @@ A device with a restored disk may also have published under a lower incarnation 
 (`mesh/incarnations.py`). Devices that knew the higher one have dropped those bundles as old. They record a hole when a
 later incarnation names such a bundle as its predecessor.
 
+So a position is announced whenever a stream has left it for an incarnation that is not known to continue it. That
+includes one whose first bundle is in a hole, and a lost start that the origin continues. If the incarnation does
+continue the position, no device has passed over it, and none opens a hole.
+
 Forks are stored in the same commit as positions and holes, so a device that restarts still repairs them.
 """
 
@@ -27,7 +31,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["fill_hole", "on_new_incarnation", "on_new_neighbour", "on_record"]
+__all__ = ["fill_hole", "leave_branch", "on_new_incarnation", "on_new_neighbour", "on_record"]
 
 
 def on_new_incarnation(
@@ -44,9 +48,21 @@ def on_new_incarnation(
     if is_history or not _may_fork(state, first):
         return
     _enter(state, first, before, now_ns)
+    if is_repeat:
+        return
+    # Only now is it known that the origin has not moved what precedes a hole.
+    for after, upto in state.holes.spans(stream):
+        if upto[0] == before[0]:
+            leave_branch(state, stream, after, upto[0])
     before_large, last_piece = state.kept[stream].large
     end = before_large if before_large < before < last_piece else before
-    if end > first.previous and not is_repeat and state.forks.learn(stream, first.incarnation, end):
+    if end > first.previous:
+        leave_branch(state, stream, end, first.incarnation)
+
+
+def leave_branch(state: MeshState, stream: Stream, end: Position, incarnation: int) -> None:
+    """Announce a position that a stream has left for a later incarnation, which is not known to continue it."""
+    if START < end < (incarnation, 0) and state.forks.learn(stream, incarnation, end):
         _announce(state, list(state.peers.values()), [stream])
 
 
