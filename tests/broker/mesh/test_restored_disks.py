@@ -230,6 +230,15 @@ def test_disk_that_continues_a_lost_start_does_not_hide_its_own_earlier_start(al
     assert got == [*alone, b"first", b"higher", b"last", b"lower"]
 
 
+def test_moved_message_is_delivered_although_its_first_copy_has_come_as_history():
+    network = fleet_with_two_branches(1_010)
+    start_on_empty_disk(network, 500, "c", b"new")
+    network.heal()
+    network.run(30_000)
+    assert b"new" in network.payloads("b", rebuild=True)
+    assert network.payloads("b", rebuild=False).count(b"new") == 1
+
+
 def test_backup_with_an_unsent_message_does_not_repeat_it():
     network = fleet()
     network.partition(LINKS_OF_A)

@@ -48,6 +48,15 @@ class KnownForks:
         has_room = stream in self.ends or len(self.ends) * FORK_INCARNATIONS_MAX < STREAMS_MAX
         return has_room and self._raise(self.ends, stream, incarnation, end)
 
+    def followed(self, stream: Stream, upto: Position) -> list[Span]:
+        """Return the ranges up to a stream's position that this device has not passed over."""
+        spans: list[Span] = []
+        after = START
+        for incarnation, left_at in sorted(self._entered_from.get(stream, {}).items()):
+            spans.append((after, left_at))
+            after = (incarnation, 0)
+        return [span for span in [*spans, (after, upto)] if span[0] < span[1]]
+
     def take_passed_over(self, stream: Stream, end: Position) -> Span | None:
         """Return the part of a branch that this device has passed over, and has not yet opened a hole for."""
         for incarnation, after in self._entered_from.get(stream, {}).items():

@@ -4,6 +4,9 @@ An origin that finds that its disk was restored or replaced renumbers its latest
 (`mesh/incarnations.py`). It cannot know which devices already have them. They come first in that incarnation, with
 unchanged bodies. A body contains the stamps of its messages, so one that the log holds at an earlier position is a
 duplicate. If the log has evicted the earlier copy, the bundle is delivered again.
+
+Only the ranges that the stream has followed count. The log may also hold a branch that it has passed over, fetched as
+history after a boot, which no subscriber has got.
 """
 
 from __future__ import annotations
@@ -11,29 +14,31 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.wire.bundle import START
-
 if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
-    from flockmq_broker.mesh.wire.bundle import Position
+    from flockmq_broker.mesh.wire.bundle import Span
 
 __all__ = ["RepeatFilter"]
 
 
 class RepeatFilter:
-    """Checks the first bundles of one incarnation of a stream, which had come as far as `upto` before it."""
+    """Checks the first bundles of one incarnation of a stream against the ranges that it has `followed` before."""
 
-    __slots__ = ("_hashes", "_upto")
+    __slots__ = ("_followed", "_hashes")
 
-    def __init__(self, upto: Position) -> None:
-        self._upto = upto
+    def __init__(self, followed: list[Span]) -> None:
+        self._followed = followed
         self._hashes: set[bytes] | None = None
         """Digests of the earlier bodies. They are computed only after a repetition, which is rare."""
 
     def is_repeat(self, stored: EncodedBundle, log: BundleLog) -> bool:
         """Return whether an unexpired bundle was delivered before. If not, none that follows was either."""
         if self._hashes is None:
-            bodies = [body for _, body in log.encoded(stored.stream, START, self._upto)]
+            bodies = [
+                body
+                for after, upto in self._followed
+                for _, body in log.encoded(stored.stream, after, upto)
+            ]
             self._hashes = {_digest(body) for body in bodies} if stored.body in bodies else set()
         return _digest(stored.body) in self._hashes
 
