@@ -98,6 +98,15 @@ def test_link_across_a_long_backbone_does_not_rest():
     assert uses(network) == {"a": "uplink", "b": "spare", "s": ""}
 
 
+def test_backbone_far_beyond_the_nearest_neighbour_gets_no_uplink():
+    media = {"a": WIRED, "b": WIRED, "r": WIRELESS, "s": WIRELESS}
+    network = Network("abrs", [*TRIANGLE, ("r", "s")], media=media, latency_ms=(1, 1))
+    for ends in ("ar", "ra", "br", "rb"):
+        network.path(*ends).conditions = PathConditions(30, 0)
+    network.run(3_000)
+    assert uses(network) == {"a": "", "b": "", "s": ""}
+
+
 def test_wired_device_that_names_no_distance_serves_no_leaf():
     """Release 0.7.0 joins a backbone over any link, however long."""
     network = hall()

@@ -134,6 +134,14 @@ def test_position_is_the_latest_of_digests_and_announcements():
         assert progress.position(STREAM) == (1, position)
 
 
+@pytest.mark.parametrize("low_water", [(0, 0), (2, 0), (2, 1)])
+def test_digest_keeps_its_low_water_mark_also_at_the_start_of_an_incarnation(low_water):
+    progress, total = PeerProgress(), entry_hash(STREAM, (2, 5), low_water)
+    rows = [(*STREAM, 2, 5, *low_water)]
+    assert progress.apply_digest(Digest(True, True, False, total, 0, 0, rows), {}, {})
+    assert progress.entries[STREAM] == ((2, 5), low_water)
+
+
 def test_digest_of_several_records_is_checked_and_counted_at_its_end():
     progress = PeerProgress()
     first = Digest(True, True, True, 7, 0, 0, [("other", 5, 1, 1, 0, 0)])

@@ -287,3 +287,12 @@ def test_reason_is_named(prepare, topic, text, tmp_path):
     runner = asyncio.run if prepare is plugin_refuses else run  # virtual time waits for no plugin
     told = runner(scenario())
     assert re.search(text, told), told
+
+
+@pytest.mark.virtual_time
+async def test_last_message_is_found_behind_later_ones_on_other_topics(tmp_path):
+    async with AsyncExitStack() as stack:
+        a = await Stage(tmp_path, stack).node()
+        for topic in (LAMP, "home/door", "home/window"):
+            await a.publish(topic, b"on", qos=1)
+        assert (await a.trace(LAMP)).last is not None

@@ -456,6 +456,19 @@ async def test_values_that_exceed_one_write_follow_in_the_next_ones():
     assert [client.take() for _ in range(2)] == [[b"1"], [b"2"]]
 
 
+async def test_client_that_has_caught_up_does_not_lag_while_plugins_decide_on_its_last_message():
+    router = router_with(lag_messages=2)
+    client, allowed = Client(router, "c", "+"), set()
+    client.take()
+    access = SimpleNamespace(may_receive=lambda field, *_: field in allowed, is_asking=True)
+    client.session.restrict(access)
+    for topic in "aaab":
+        router.route(topic, topic.encode(), 1)
+    assert (client.take(), client.lagging) == ([], True)
+    allowed.add(b"\0\1a")
+    assert (client.take(), client.lagging) == ([b"a"] * 3, False)
+
+
 async def test_returning_client_lags_when_its_queue_grows_again_after_it_has_caught_up():
     router = router_with(lag_messages=2, inflight_messages_min=1, inflight_messages_max=1)
     Client(router, "c", "t", clean=False).leave()

@@ -179,3 +179,10 @@ async def test_guarded_port_has_the_limits_of_flockmqs_own(tmp_path, is_guarded)
         await sender.expect(packets.PUBACK)
         assert ("t" in device.node.clients.router.crossing.values) != is_guarded
         assert (device._amqtt._port._listeners.connections.limits == Limits()) == is_guarded
+
+
+@pytest.mark.virtual_time
+async def test_unguarded_port_has_room_for_the_longest_packet_while_it_arrives(tmp_path):
+    async with device_with(tmp_path, amqtt={"guarded": False}) as device:
+        limits = device._amqtt._port._listeners.connections.limits
+        assert limits.incomplete_bytes_max > limits.message_bytes_max >= 256 << 20
