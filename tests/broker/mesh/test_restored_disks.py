@@ -230,6 +230,28 @@ def test_disk_that_continues_a_lost_start_does_not_hide_its_own_earlier_start(al
     assert got == [*alone, b"first", b"higher", b"last", b"lower"]
 
 
+def test_lower_branch_arrives_although_its_origin_never_returns():
+    network = fleet_with_two_branches(1_010)
+    network.kill("a")
+    network.heal()
+    network.run(60_000)
+    assert network.payloads("b", rebuild=False).count(b"lower") == 1
+    assert not network.devices["b"].mesh.statistics().missing
+
+
+def test_moved_messages_are_not_repeated_through_a_hole():
+    network, lower = fleet(), [b"lower %d" % number for number in range(5)]
+    start_on_empty_disk(network, 1_010, "b", b"higher")
+    start_on_empty_disk(network, 1_000, "c", lower[0])
+    for payload in lower[1:]:
+        network.publish("a", "t", payload, qos=1)
+        network.run(100)
+    network.heal()
+    network.run(60_000)
+    assert sorted(network.payloads("b", rebuild=False)) == [b"first", b"higher", *lower]
+    assert not network.devices["b"].mesh.statistics().missing
+
+
 def test_moved_message_is_delivered_although_its_first_copy_has_come_as_history():
     network = fleet_with_two_branches(1_010)
     start_on_empty_disk(network, 500, "c", b"new")

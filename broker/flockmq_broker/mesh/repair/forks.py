@@ -50,10 +50,6 @@ def on_new_incarnation(
     _enter(state, first, before, now_ns)
     if is_repeat:
         return
-    # Only now is it known that the origin has not moved what precedes a hole.
-    for after, upto in state.holes.spans(stream):
-        if upto[0] == before[0]:
-            leave_branch(state, stream, after, upto[0])
     before_large, last_piece = state.kept[stream].large
     end = before_large if before_large < before < last_piece else before
     if end > first.previous:
@@ -62,7 +58,8 @@ def on_new_incarnation(
 
 def leave_branch(state: MeshState, stream: Stream, end: Position, incarnation: int) -> None:
     """Announce a position that a stream has left for a later incarnation, which is not known to continue it."""
-    if START < end < (incarnation, 0) and state.forks.learn(stream, incarnation, end):
+    may_be_branch = stream[1] >= CONTROL_LANES and START < end < (incarnation, 0)
+    if may_be_branch and state.forks.learn(stream, incarnation, end):
         _announce(state, list(state.peers.values()), [stream])
 
 
