@@ -166,6 +166,24 @@ def test_backdated_value_of_a_revoked_key_never_beats_a_later_one(tmp_path, rank
     assert network.retained("r") == {"x": b"mended"}
 
 
+@pytest.mark.parametrize("is_postdated", [False, True])
+def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_postdated):
+    fleet, topic = TaggedFleet(tmp_path), "flock/v1/town/certificate/c"
+    network = fleet.network
+    network.partition([("r", "b")])
+    network.publish("b", topic, b"from b", qos=1, retained=True, priority=0)
+    for each in ["x", topic] if is_postdated else [topic, "x"]:
+        network.run(2_000)
+        network.publish("a", each, b"from a", qos=1, retained=True, priority=2 * (each == "x"))
+    network.run(500)
+    network.kill("a")
+    revoke_a(fleet, tmp_path, known_to="rb")
+    network.heal()
+    network.run(30_000)
+    winner = b"from b" if is_postdated else b"from a"
+    assert [network.retained(name)[topic] for name in "rb"] == [winner, winner]
+
+
 def test_skip_is_resent_with_the_current_key(tmp_path):
     fleet = split_during_three_changes(tmp_path, ("a", "r"))
     old, log = fleet.newest_bundle("a"), fleet.mesh("a")._state.log

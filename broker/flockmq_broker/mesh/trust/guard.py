@@ -36,6 +36,8 @@ from flockmq_broker.mesh.limits import (
     REPLAY_MARGIN_MS,
     STREAMS_MAX,
 )
+from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
+from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
@@ -153,12 +155,17 @@ class BundleGuard:
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
         """Return whether a revoked device has signed a value that could stand against later ones.
 
-        Only a rank can do that: one on a topic that has none, or that of a status which a successor could not refute.
-        The rank of a model or a setting is signed by an operator.
+        A rank can do that: one on a topic that has none, or that of a status which a successor could not refute. The
+        rank of a model or a setting is signed by an operator. So can a stamp after the revocation, which voids a copy
+        of the authority's credentials. Any other value with such a stamp stays, since it may exist nowhere else.
         """
         authenticator = self._authenticator
-        if authenticator is None or not entry.rank or not self._is_revoked(proof):
+        if authenticator is None or proof is None:
             return False
+        if not (entry.rank or share_of(topic) == CONTROL) or not self._is_revoked(proof):
+            return False
+        if not entry.rank:
+            return self.is_too_late(decode_header(proof.head), retained_message(topic, entry))
         return not authenticator.is_ranked(topic) or not (
             authenticator.is_refutable(topic, entry.payload, entry.rank)
             or authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
