@@ -19,6 +19,7 @@ SELDOM = {
     "gaps": Options(41, faults="tight,restart,partition"),
     "incarnation_raised": Options(11, faults="restart"),
     "restamped": Options(10, faults="clock"),
+    "spares_used": Options(0, faults="leaves,restart,partition"),  # one seed in eight has it
     "suspended": Options(6, faults="clog,burst"),
 }
 """What does not happen in every twenty seeds, with options under which it does. The search begins at their seed, the
