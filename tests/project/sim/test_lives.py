@@ -313,3 +313,28 @@ def test_alert_outlasts_the_removal_of_the_device_that_has_raised_it():
         assert [each.state for each in successor.read(alerts).values()] == ["off"]
 
     run_fleet(story, 1, [release(PRESENT)], tags="signed")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize("learns_from", ["neighbour", "time server"])
+def test_deletion_gets_its_true_date_after_weeks_without_the_time(learns_from):
+    async def story(fleet):
+        shed, house = await start_boards(fleet, "ab")
+        fleet.split(shed)
+        await shed.end("power")
+        await fleet.wait(10)
+        await house.publish("order", b"go", retain=True)
+        await fleet.set_clock(shed, -600)
+        await shed.start()
+        await fleet.wait(2)
+        await shed.publish("order", b"", retain=True)
+        await fleet.pass_days(21)
+        if learns_from == "time server":
+            await fleet.set_clocks_right()
+        fleet.heal(shed)
+        await fleet.wait(30)
+        for board in shed, house:
+            assert not board.read(lambda device: device.node.retained_value("order"))
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
