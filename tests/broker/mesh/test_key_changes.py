@@ -1,5 +1,7 @@
 """New messages pass whatever has become of old keys, and old ones if a device can tag them anew."""
 
+from random import Random
+
 import pytest
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
@@ -68,6 +70,25 @@ def test_last_messages_of_a_revoked_device_are_reported_missing(tmp_path, earlie
     network.run(25_000)
     assert network.payloads("b") == [*earlier, b"x"], "only the retained value stays valid"
     assert fleet.mesh().statistics().missing["a"].messages == 2
+
+
+@pytest.mark.parametrize("resent_as", ["skip", "parts"])
+def test_refused_answers_do_not_keep_a_revoked_devices_gap_open(tmp_path, resent_as):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = fleet.network
+    network.publish("a", "x", b"first", qos=1, retained=True)
+    network.run(500)
+    network.partition([("r", "b")])
+    for payload in [Random(1).randbytes(100_000)] * 12:
+        network.publish("a", "t", payload, qos=1)
+        network.run(500)
+    if resent_as == "skip":
+        last = fleet.newest_bundle()
+        fleet.mesh("r")._state.log.add_skip(last.stream, last.position, Skip(last.head, 1, 1))
+    revoke_a(fleet, tmp_path, "b")
+    network.heal()
+    network.run(25_000)
+    assert "a" in fleet.mesh().statistics().missing
 
 
 def test_device_that_gets_the_new_key_late_keeps_the_order_of_messages(tmp_path):

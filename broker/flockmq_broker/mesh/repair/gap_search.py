@@ -100,8 +100,7 @@ class GapSearch:
         candidates = [
             name
             for name, (_, low_water) in self.ahead.items()
-            if low_water <= self.position
-            and (gap.failed_requests[name] < REQUESTS_UNANSWERED_MAX or self._is_author(name))
+            if low_water <= self.position and (self._may_answer(name) or self._is_author(name))
         ]
         source = gap.source
         if (
@@ -110,12 +109,20 @@ class GapSearch:
             and source in self._peers
             and self._peers[source].established
             and source not in self.ahead
-            and gap.failed_requests[source] < REQUESTS_UNANSWERED_MAX
+            and self._may_answer(source)
         ):
             candidates.append(source)
         if self.mine is not None and self.mine.waiting:
             return [name for name in candidates if gap.refused.get(name) != self.position]
         return candidates
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether missing bundles were refused because their origin is revoked."""
+        return self.gap.revoked_upto > self.position
+
+    def _may_answer(self, name: str) -> bool:
+        return self.gap.failed_requests[name] < REQUESTS_UNANSWERED_MAX and not self.is_revoked
 
     def _is_author(self, name: str) -> bool:
         """Return whether a neighbour has published the missing bundles from its present disk.
@@ -132,9 +139,9 @@ class GapSearch:
         """Return the neighbours to ask if none claims to hold the missing bundles.
 
         If nothing of the stream has arrived, only neighbours that once had the bundles but no longer hold them are
-        returned.
+        returned. Refused bundles are requested again, since their origin's name may have a new certificate.
         """
-        if self.mine is not None:
+        if self.mine is not None or self.is_revoked:
             return [name for name, peer in self._peers.items() if peer.established]
         return [name for name, (_, low_water) in self.ahead.items() if low_water > self.position]
 

@@ -303,7 +303,7 @@ def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:
     if first is not None:
         low_water_marks.append(first.header.previous)
     behind = min((low_water for low_water in low_water_marks if low_water > position), default=None)
-    if behind is None and gap.revoked_upto > position:
+    if behind is None and search.is_revoked:
         behind = gap.revoked_upto  # no later bundle will end the gap, and the hole reports the loss
     if behind is None:
         # All neighbours that are ahead claim to hold the bundles. Either the claims are false or frames were lost, so
