@@ -70,6 +70,8 @@ class ReadingsExchange:
         self._calls = calls
         self._replica = replica
         self._trusts_copies = trusts_copies
+        self.has_recovered = False
+        """Whether a caller has returned readings of this device. The part resets it when it announces them."""
         calls.serve(SERVICE, self._answer, binary=True)
 
     async def fetch(self, device: str, origins: list[str], before: Version) -> list[str]:
@@ -115,6 +117,7 @@ class ReadingsExchange:
         for each in query.returned if self._trusts_copies else ():
             if each.device == own and each.version < before:
                 replica.merge_own(each, time.monotonic_ns())
+                self.has_recovered = True
         newer, has_more = self._page(
             (origin, name)
             for origin, held in query.held.items()

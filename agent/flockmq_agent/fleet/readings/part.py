@@ -21,6 +21,7 @@ import msgspec
 
 from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.core.problems.disagreement import disagreement
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.replica import (
@@ -78,6 +79,7 @@ class ReadingsPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._here, self._world, config = context.here, context.world, context.config
+        self._emit = context.parts.emit
         self._replica = ReadingsReplica(context.world, time.monotonic_ns())
         self._file = ReadingsFile(Path(config.state), context.here, self._replica)
         self._trusts_copies = config.tls is None or config.tls.tags != "signed"
@@ -106,6 +108,7 @@ class ReadingsPart(Part):
 
     def resources(self, resources: Resources) -> Resources:
         self._review_devices()
+        self._exchange.has_recovered = False
         before = quiet_before(self._here.node.incarnation, resources.at_ms)
         quiet = self._replica.checksum(self._here.device, before)
         return msgspec.structs.replace(resources, quiet=quiet, absent=self._absent_checksum)
@@ -200,4 +203,6 @@ class ReadingsPart(Part):
         while True:
             await asyncio.sleep(seconds_to_tick(SAVE_S, time.monotonic_ns()))
             self._file.restore()
+            if self._exchange.has_recovered:  # other devices fetch these readings only from here
+                self._emit(ResourcesChangedEvent())
             await self._file.save_changes()

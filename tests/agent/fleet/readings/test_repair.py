@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from flockmq.testing import LocalFleet
+from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, STATE_AGE_MAX_MS
 from flockmq_agent.fleet.readings.exchange import SERVICE, ReadingsExchange
 from flockmq_agent.fleet.readings.state_file import FILE
@@ -119,6 +119,21 @@ async def test_origin_that_loses_a_returned_reading_again_gets_it_back_as_quickl
         await fleet.kill("cellar")  # before it has stored the reading, or announced that it has it
         await fleet.restart("cellar")
         assert doors(fleet, "cellar") == {None}
+
+
+async def test_reading_that_its_origin_gets_back_reaches_a_third_device_at_once(fleet):
+    await fleet.kill("cellar")
+    (fleet._state("cellar") / FILE).unlink()
+    fleet.cut("office")
+    await fleet.restart("cellar")
+    await fleet.add_device({"device": "new"})
+    fleet.cut("office")
+    await quiet()
+    assert doors(fleet, "cellar", "new") == {None}
+    await fleet.heal()
+    await until(lambda: doors(fleet, "cellar") == {False}, "the reading at its origin")
+    await asyncio.sleep(2)
+    assert doors(fleet, "new") == {False}
 
 
 async def test_readings_that_keep_coming_cause_no_repair_and_no_writes(fleet, monkeypatch):
