@@ -189,6 +189,7 @@ class Board:
                 each for each in self.undated if each.at_s > now_s - UNSTORED_S["power"]
             ]
         history.note_evictions(self.name, view := self.read(written_values))
+        history.note_fetched_again(self.name, self.holdings, view, now_s)
         history.observe(self.holdings, view, now_s, self.name if self.clock_error_s < 0 else "")
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):

@@ -118,6 +118,16 @@ class History:
                 if writes[-1].value is not None
             )
 
+    def note_fetched_again(self, device: str, holdings: Holdings, view: View, now_s: float) -> None:
+        """Renew the time of each reading that a device shows again after another one, since it is a new copy."""
+        for key, value in view.items():
+            if key.kind == "reading" and key.origin != device:
+                shown = self.write_of(key, value)
+                if shown in holdings and any(
+                    holdings.get(each, 0) > holdings[shown] for each in self.writes[key]
+                ):
+                    holdings[shown] = now_s
+
     def observe(
         self, holdings: Holdings, view: View, now_s: float, waiting_origin: str = ""
     ) -> None:

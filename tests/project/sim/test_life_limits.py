@@ -355,3 +355,14 @@ def test_alert_may_differ_from_the_shown_reading_only_if_it_has_the_true_state(s
     assert not s.violations()
     del s.a.holdings[s.write(s.a, DOOR, 2 * closed, ago_s=80)]
     assert s.violations() == {"alert-back"}
+
+
+@scene
+def test_reading_counts_as_fetched_again_only_after_another_one_was_shown(s):
+    s.show(first := s.write(s.a, DOOR, 1, ago_s=100))
+    s.history.note_fetched_again("b", s.b.holdings, {DOOR: 1}, NOW_S - 90)
+    assert s.b.holdings[first] == first.at_s
+    s.show(s.write(s.a, DOOR, 2, ago_s=50))
+    for now_s in NOW_S - 10, NOW_S:
+        s.history.note_fetched_again("b", s.b.holdings, {DOOR: 1}, now_s)
+    assert s.b.holdings[first] == NOW_S - 10
