@@ -205,6 +205,26 @@ def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_post
     assert [network.retained(name)[topic] for name in "rb"] == [winner, winner]
 
 
+def test_write_after_a_revocation_replaces_a_postdated_value_that_its_device_refuses(tmp_path):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = fleet.network
+    network.partition([("r", "b")])
+    network.publish("b", "earlier", b"from b", qos=1, retained=True)
+    network.run(2_000)
+    network.publish("a", "x", b"1", qos=1, retained=True)
+    network.run(500)
+    network.set_wall_clock("a", skew_ms=86_400_000, synchronised=False)
+    for topic in "earlier", "later":
+        network.publish("a", topic, b"from a", qos=1, retained=True)
+    network.run(2_000)
+    network.kill("a")
+    revoke_a(fleet, tmp_path, known_to="rb")
+    network.publish("b", "later", b"from b", qos=1, retained=True)
+    network.heal()
+    network.run(30_000)
+    assert network.retained("r") == {"x": b"1", "earlier": b"from a", "later": b"from b"}
+
+
 def test_skip_is_resent_with_the_current_key(tmp_path):
     fleet = split_during_three_changes(tmp_path, ("a", "r"))
     old, log = fleet.newest_bundle("a"), fleet.mesh("a")._state.log

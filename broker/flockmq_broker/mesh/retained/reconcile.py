@@ -41,6 +41,7 @@ from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
 from flockmq_broker.mesh.retained.recall import Recall
+from flockmq_broker.mesh.retained.restamp import restamp_above
 from flockmq_broker.mesh.retained.retained_map import (
     Proof,
     RetainedEntry,
@@ -309,8 +310,12 @@ class Reconciler:
         record_body = encode_control_body(Proofs([(topic, head, body)]))
         if guard.find_fault(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
-        is_void = guard.is_void(topic, entry_of(origin, message), Proof(head, body))
-        if is_void or guard.is_too_late(header, message):
+        if guard.is_void(topic, entry_of(origin, message), Proof(head, body)):
+            return
+        if guard.is_too_late(header, message):
+            # A writer exceeds the stamp of the value that it replaces, or the holders of that value would keep it.
+            if held is not None and guard.is_own_successor(header, held):
+                restamp_above(self._state, topic, held, message.clock, now_ns)
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):
             self._accept(

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.clock_steps import follow_step
+from flockmq_broker.mesh.limits import CLOCK_MAX
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, retained_message
 from flockmq_broker.mesh.wire.bundle import decode_header, encode_body
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["restamp"]
+__all__ = ["restamp", "restamp_above"]
 
 
 def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
@@ -36,6 +37,15 @@ def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
     for topic, entry in list(state.retained.items()):
         if entry.origin == state.device and first <= entry.clock <= last:
             _correct_value(state, topic, entry._replace(clock=entry.clock + correction), now_ns)
+
+
+def restamp_above(
+    state: MeshState, topic: str, entry: RetainedEntry, stamp: int, now_ns: int
+) -> None:
+    """Move one of this device's values to the millisecond after a stamp. Its logical part, which has marks, stays."""
+    clock = entry.clock + ((wall_ms_of(stamp) + 1 - wall_ms_of(entry.clock)) << LOGICAL_BITS)
+    if entry.clock < clock < CLOCK_MAX:
+        _correct_value(state, topic, entry._replace(clock=clock), now_ns)
 
 
 def _correct_value(state: MeshState, topic: str, entry: RetainedEntry, now_ns: int) -> None:

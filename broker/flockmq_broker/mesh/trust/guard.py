@@ -148,6 +148,15 @@ class BundleGuard:
             and not authenticator.is_refutable(message.topic, message.payload, message.rank)
         )
 
+    def is_own_successor(self, header: Header, entry: RetainedEntry) -> bool:
+        """Return whether this device has written a value after the origin of a bundle was revoked."""
+        return (
+            self._authenticator is not None
+            and entry.origin == self._state.device
+            and entry.clock <= self._state.clock.last  # a stamp from the future proves nothing
+            and not self._authenticator.precedes_revocation(header, entry.clock)
+        )
+
     def has_revoked_proof(self, topic: str) -> bool:
         """Return whether a revoked device has signed a value's proof, which earlier releases refuse."""
         return self._is_revoked(self._state.retained.proof(topic))
