@@ -22,6 +22,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import OwnBundle
+from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
 from flockmq_broker.mesh.repair.forks import leave_branch
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
@@ -29,16 +30,28 @@ from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import Hello
 
-__all__ = ["check_incarnation", "held_positions", "on_lost_start"]
+__all__ = ["check_incarnation", "held_positions", "known_start", "on_lost_start"]
 
 _CONTINUED_LANES: Final = tuple(range(CONTROL_LANES | KEPT, 2 * PRIORITIES, 2))
 """The lanes that continue a lost start. The control lane has only retained values, and a replaced board has signed them
 with a key that may be revoked."""
+
+
+def known_start(state: MeshState, peer: Peer) -> int:
+    """Return the incarnation below which a neighbour's bundles would be dropped, for the hello to that neighbour.
+
+    The replay guard also counts a start that has only said hello. The hello on this link is of no lost start.
+    """
+    heard = state.origin_clocks.incarnation(peer.name)
+    if peer.hello is not None and peer.hello.incarnation == heard:
+        heard = 0
+    return max(state.known_incarnation(peer.name), min(heard, INCARNATION_KNOWN_MAX))
 
 
 def held_positions(state: MeshState, origin: str) -> list[tuple[int, int, int]]:

@@ -10,6 +10,7 @@ from flockmq_broker.mesh.events import Forgotten, MeshChanges, StreamForks
 from flockmq_broker.storage.store.state_store import FILE, Store
 from sim.disk import Disk
 from sim.network import CrashKind, Network
+from tests.broker.mesh.tagged_fleet import TaggedFleet
 
 LINKS_OF_A = [("a", "b"), ("a", "c")]
 
@@ -259,6 +260,19 @@ def test_moved_message_is_delivered_although_its_first_copy_has_come_as_history(
     network.run(30_000)
     assert b"new" in network.payloads("b", rebuild=True)
     assert network.payloads("b", rebuild=False).count(b"new") == 1
+
+
+def test_lost_start_that_has_only_said_hello_does_not_silence_its_successor(tmp_path):
+    tagged = TaggedFleet(tmp_path)
+    network = tagged.network
+    for incarnation in 1_010, 1_000:
+        network.kill("a")
+        network.devices["a"].disk = Disk(incarnation)
+        network.restart("a")
+        network.run(4_000)
+    network.publish("a", "beat", b"alive", lifetime_ms=3_000)
+    network.run(500)
+    assert tagged.received("r") == [("beat", b"alive")]
 
 
 def test_backup_with_an_unsent_message_does_not_repeat_it():

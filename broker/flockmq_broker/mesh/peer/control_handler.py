@@ -9,7 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.incarnations import check_incarnation, held_positions, on_lost_start
+from flockmq_broker.mesh.incarnations import (
+    check_incarnation,
+    held_positions,
+    known_start,
+    on_lost_start,
+)
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     INCARNATION_KNOWN_MAX,
@@ -210,7 +215,7 @@ class ControlHandler:
                 frame.PROTOCOL,
                 state.device,
                 state.origin.incarnation,
-                state.known_incarnation(peer.name),
+                known_start(state, peer),
                 state.clock.read(now_ns),
                 peer.established,
                 unpacks=True,
