@@ -111,12 +111,13 @@ def test_renamed_clone_neither_loses_a_message_nor_disturbs_its_original(network
 @pytest.mark.slow
 @pytest.mark.parametrize("network", [TagStrength.SIGNED], indirect=True)
 def test_revoked_former_name_costs_no_link_and_its_unsent_values_are_named(network):
+    revoked_ms = network.wall_ms(network.devices["office"])
     network.partition([("office", "door")])
     publish_alone(network, "door")
     network.kill("door")
     door, office = map(network._make_authenticator, ("door", "office"))
     revoked = {door.signers.get(door.signers.own_number).serial}
-    office._revoked = lambda: revoked
+    office._revoked, office._revoked_ms = lambda: revoked, lambda _: revoked_ms
     start_as_gate(network, network.devices["door"].disk)
     link_gate(network)
     network.run(60_000)
