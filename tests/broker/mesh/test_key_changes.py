@@ -1,5 +1,6 @@
 """New messages pass whatever has become of old keys, and old ones if a device can tag them anew."""
 
+import shutil
 from random import Random
 
 import pytest
@@ -205,24 +206,27 @@ def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_post
     assert [network.retained(name)[topic] for name in "rb"] == [winner, winner]
 
 
-def test_write_after_a_revocation_replaces_a_postdated_value_that_its_device_refuses(tmp_path):
-    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
+def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path):
+    fleet, count = TaggedFleet(tmp_path, TagStrength.SIGNED), "flock/v1/town/count/a/gate"
     network = fleet.network
-    network.partition([("r", "b")])
-    network.publish("b", "earlier", b"from b", qos=1, retained=True)
-    network.run(2_000)
     network.publish("a", "x", b"1", qos=1, retained=True)
     network.run(500)
     network.set_wall_clock("a", skew_ms=86_400_000, synchronised=False)
-    for topic in "earlier", "later":
-        network.publish("a", topic, b"from a", qos=1, retained=True)
+    for topic in count, "shared":
+        network.publish("a", topic, b"old", qos=1, retained=True)
     network.run(2_000)
-    network.kill("a")
+    network.kill("a", disk_lost=True)
     revoke_a(fleet, tmp_path, known_to="rb")
-    network.publish("b", "later", b"from b", qos=1, retained=True)
-    network.heal()
+    shutil.rmtree(fleet.authenticators["a"].signers._directory)
+    fleet.identities.join("a")
+    network.set_wall_clock("a", skew_ms=0, synchronised=True)
+    network.restart("a")
+    successor, informed = fleet.authenticators["a"], fleet.authenticators["r"]
+    successor._revoked, successor._revoked_ms = informed._revoked, informed._revoked_ms
+    for topic in count, "shared":
+        network.publish("a", topic, b"new", qos=1, retained=True)
     network.run(30_000)
-    assert network.retained("r") == {"x": b"1", "earlier": b"from a", "later": b"from b"}
+    assert network.retained("r") == {"x": b"1", count: b"new", "shared": b"old"}
 
 
 def test_skip_is_resent_with_the_current_key(tmp_path):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.clock_steps import follow_step
-from flockmq_broker.mesh.limits import CLOCK_MAX
+from flockmq_broker.mesh.limits import CLOCK_ADOPTED_MAX
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, retained_message
 from flockmq_broker.mesh.wire.bundle import decode_header, encode_body
@@ -44,7 +44,7 @@ def restamp_above(
 ) -> None:
     """Move one of this device's values to the millisecond after a stamp. Its logical part, which has marks, stays."""
     clock = entry.clock + ((wall_ms_of(stamp) + 1 - wall_ms_of(entry.clock)) << LOGICAL_BITS)
-    if entry.clock < clock < CLOCK_MAX:
+    if entry.clock < clock < CLOCK_ADOPTED_MAX:
         _correct_value(state, topic, entry._replace(clock=clock), now_ns)
 
 

@@ -36,7 +36,7 @@ from flockmq_broker.mesh.limits import (
     REPLAY_MARGIN_MS,
     STREAMS_MAX,
 )
-from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
+from flockmq_broker.mesh.retained.quotas import CONTROL, OWN, share_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
@@ -148,11 +148,15 @@ class BundleGuard:
             and not authenticator.is_refutable(message.topic, message.payload, message.rank)
         )
 
-    def is_own_successor(self, header: Header, entry: RetainedEntry) -> bool:
-        """Return whether this device has written a value after the origin of a bundle was revoked."""
+    def is_own_successor(self, header: Header, topic: str, entry: RetainedEntry) -> bool:
+        """Return whether this device has written a topic in its own name after the origin of a bundle was revoked.
+
+        On any other topic, a third device may have written later still.
+        """
         return (
             self._authenticator is not None
-            and entry.origin == self._state.device
+            and share_of(topic) == OWN
+            and topic.split("/")[4] == entry.origin == self._state.device
             and entry.clock <= self._state.clock.last  # a stamp from the future proves nothing
             and not self._authenticator.precedes_revocation(header, entry.clock)
         )
