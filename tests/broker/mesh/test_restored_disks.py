@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing
 from copy import deepcopy
+from random import Random
 
 import pytest
 
@@ -250,6 +251,16 @@ def test_moved_messages_are_not_repeated_through_a_hole():
     network.heal()
     network.run(60_000)
     assert sorted(network.payloads("b", rebuild=False)) == [b"first", b"higher", *lower]
+    assert not network.devices["b"].mesh.statistics().missing
+
+
+def test_abandoned_pieces_in_a_hole_do_not_repeat_their_message_for_ever():
+    network, large = fleet(), Random(1).randbytes(600_000)
+    start_on_empty_disk(network, 1_010, "b", b"higher")
+    start_on_empty_disk(network, 1_000, "c", large)  # it begins anew when the first link moves it
+    network.heal()
+    network.run(120_000)
+    assert 1 <= network.payloads("b", rebuild=False).count(large) <= 2, "once from each incarnation"
     assert not network.devices["b"].mesh.statistics().missing
 
 

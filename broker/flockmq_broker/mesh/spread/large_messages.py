@@ -84,10 +84,12 @@ def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> 
     if span is None or span[1] > state.kept[header.stream].position:
         return None  # `join_in_order` joins the message when the stream reaches its last piece
     large = _join(state, header.stream, span)
-    if large is None:
-        state.holes.open(header.stream, *span, now_ns)
-    else:
+    if large is not None:
         _close_hole(state, header.stream, span, now_ns)
+    elif len(state.log.encoded(header.stream, *span)) < span[1][1] - span[0][1]:
+        state.holes.open(header.stream, *span, now_ns)
+    else:  # nothing is missing, so the origin has abandoned this piece and begun the message anew
+        forks.fill_hole(state, header, header.position, 0, now_ns)
     return large
 
 
