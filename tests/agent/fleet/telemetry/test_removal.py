@@ -1,11 +1,15 @@
 """Removal of what is retained about a device that is gone."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
 
+from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.fleet.telemetry.removal import remove_device
 from flockmq_agent.world.reducer import World
+from tests.agent.fleet.disks import quiet
+from tests.agent.fleet.operations.swarm import swarm
 
 
 def test_device_that_is_asked_to_remove_itself_is_still_running():
@@ -66,3 +70,31 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
         "flock/v1/s/lesson/b/m",
     ]
     assert deleted == ["flock/v1/s/link/a/b", *([] if alive else others)]
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_removed_device_that_a_spare_reports_as_lost_is_a_problem_until_it_is_removed_again():
+    def remedies(name):
+        problems = fleet.device(name).report()["problems"]
+        return [each["do"] for each in problems if each["device"] == "old"]
+
+    async def remove():
+        await fleet.device("a").publish(REMOVE_TOPIC, "old")
+        await quiet()
+
+    async with swarm("a", "old", "spare") as fleet:
+        await fleet.agreed()
+        await fleet.kill("spare")
+        await fleet.kill("old")
+        await quiet()
+        await remove()
+        assert not remedies("a")
+        fleet.cut("spare")
+        await fleet.restart("spare")
+        await asyncio.sleep(90)
+        await fleet.heal()
+        await quiet()
+        assert any("fleet remove" in each for each in remedies("a"))
+        await remove()
+        assert not remedies("a") and not remedies("spare")
