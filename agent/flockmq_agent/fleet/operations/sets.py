@@ -1,7 +1,7 @@
 """This device's replicas of the fleet's observed-remove sets, on `task/{device}/{name}`.
 
 An operation changes the joined set, and the device publishes the part of the result that it is responsible for: the
-additions of its own replicas, and those of every writer on which one of its operations has ever depended. Each message
+additions of its own replicas, and those of every writer whose addition it has ever replaced or removed. Each message
 therefore includes the one before it, and says so by `extends`.
 
 A device with an empty or restored disk may unknowingly publish a replica that lacks part of its previous one. Each
@@ -67,15 +67,14 @@ class SharedSets:
                 f"the set {name} has {len(joined.elements)} elements, and {TASKS_MAX} are possible",
                 "remove some first, or use several sets",
             )
-        writers = [self._replica, *self._dependencies(name, joined.writers_of(element))]
+        writers = [self._replica, *joined.writers_of(element)]
         self._publish(name, joined.add(self._replica, element), writers)
 
     def remove(self, name: str, element: str) -> None:
         """Remove an element if it is present. Raises what `add` does."""
         joined = self._joined(name)
         if element in joined.elements:
-            writers = self._dependencies(name, joined.writers_of(element))
-            self._publish(name, joined.remove(element), writers)
+            self._publish(name, joined.remove(element), joined.writers_of(element))
 
     def on_replica(self, message: Delivered) -> None:
         """Handle a message on `task/` after the world has."""
@@ -106,14 +105,6 @@ class SharedSets:
     def _joined(self, name: str) -> OrSet:
         joined = self._world.task_set(name)
         return joined.join(self._unapplied[name][1]) if name in self._unapplied else joined
-
-    def _dependencies(self, name: str, writers: list[str]) -> set[str]:
-        """Return these writers, and those whose dots they may have replaced.
-
-        A removal must cover both. Otherwise a replaced dot would keep the element wherever its replacement is missing.
-        """
-        replicas = (self._world.task_replica(name, each.partition(":")[0]) for each in writers)
-        return set(writers).union(*(each.context for each in replicas if each is not None))
 
     def _publish(self, name: str, whole: OrSet, writers: Iterable[str]) -> None:
         """Publish this device's replica: `whole`, restricted to `writers` and to the writers in its last replica."""

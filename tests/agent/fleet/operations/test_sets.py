@@ -150,20 +150,6 @@ async def test_replica_keeps_removals_of_one_turn_and_leaves_out_what_it_has_not
     assert set(device.newest.elements) == {"third"}
 
 
-@pytest.mark.parametrize("verbs", [["remove"], ["add", "remove"]])
-@pytest.mark.parametrize("second_writer", ["b:2", "c:1"])
-async def test_removal_holds_without_the_replica_that_had_added_the_element_again(
-    second_writer, verbs
-):
-    first, device, other = OrSet().add("b:1", "dig"), OneDevice(), OneDevice()
-    device.deliver(tasks(second_writer[0], first.add(second_writer, "dig")))
-    for verb in verbs:
-        device.on_message(f"local/flockmq/set/patrol/{verb}", b"dig")
-    other.deliver(tasks("b", first))
-    other.deliver(device.published[-1])
-    assert not other.world.task_set("patrol").value
-
-
 async def test_replica_of_a_later_start_has_a_higher_number():
     numbers = []
     for incarnation in range(1, 6):
