@@ -1,8 +1,8 @@
 """This device's replicas of the fleet's observed-remove sets, on `task/{device}/{name}`.
 
 An operation changes the joined set, and the device publishes the part of the result that it is responsible for: the
-additions of its own replicas, and those of every writer whose addition it has ever replaced or removed. Each message
-therefore includes the one before it, and says so by `extends`.
+additions of its own replicas, and those of each other writer up to the last one that it has replaced or removed. Each
+message therefore includes the one before it, and says so by `extends`. What others add later does not enlarge it.
 
 A device with an empty or restored disk may unknowingly publish a replica that lacks part of its previous one. Each
 device that had the previous replica notices that (`World.displaced_sets`), and adds the missing part to its own.
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
-from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.replicas import prune_context, replica_name, to_task_set
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
@@ -67,14 +67,14 @@ class SharedSets:
                 f"the set {name} has {len(joined.elements)} elements, and {TASKS_MAX} are possible",
                 "remove some first, or use several sets",
             )
-        writers = [self._replica, *joined.writers_of(element)]
-        self._publish(name, joined.add(self._replica, element), writers)
+        whole = joined.add(self._replica, element)
+        self._publish(name, whole, [*whole.elements[element], *joined.elements.get(element, ())])
 
     def remove(self, name: str, element: str) -> None:
         """Remove an element if it is present. Raises what `add` does."""
         joined = self._joined(name)
         if element in joined.elements:
-            self._publish(name, joined.remove(element), joined.writers_of(element))
+            self._publish(name, joined.remove(element), joined.elements[element])
 
     def on_replica(self, message: Delivered) -> None:
         """Handle a message on `task/` after the world has."""
@@ -95,7 +95,7 @@ class SharedSets:
             whole = prune_context(joined.join(displaced), (joined, displaced))
             try:
                 if not joined.covers(whole):
-                    self._publish(name, whole, displaced.context)
+                    self._publish(name, whole, displaced.context.items())
             except Refused:
                 continue  # the next call tries again
             except OperationRefused as error:
@@ -106,11 +106,11 @@ class SharedSets:
         joined = self._world.task_set(name)
         return joined.join(self._unapplied[name][1]) if name in self._unapplied else joined
 
-    def _publish(self, name: str, whole: OrSet, writers: Iterable[str]) -> None:
-        """Publish this device's replica: `whole`, restricted to `writers` and to the writers in its last replica."""
+    def _publish(self, name: str, whole: OrSet, dots: Iterable[Dot]) -> None:
+        """Publish this device's replica: `whole`, as far as `dots` and its last replica reach."""
         here = self._here
         before = self._unapplied[name][1] if name in self._unapplied else self._own_replica(name)
-        replica = whole.restricted({*before.context, *writers})
+        replica = whole.restricted([*before.context.items(), *dots])
         try:
             payload = encode(to_task_set(replica))
         except PayloadInvalid as error:

@@ -16,7 +16,7 @@ context. If that is violated, elements may vanish, but devices that join the sam
 Source: Bieniusa et al. 2012 (arXiv 1210.3368); Pekko `ORSet.scala`, `riak_dt_orswot.erl`.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -68,18 +68,17 @@ class OrSet(msgspec.Struct, frozen=True):
             context[replica] = max(number, context.get(replica, 0))
         return OrSet(elements, context)
 
-    def writers_of(self, element: str) -> list[str]:
-        """Return the replicas whose dots keep an element."""
-        return [replica for replica, _ in self.elements.get(element, ())]
-
-    def restricted(self, replicas: Container[str]) -> "OrSet":
-        """Return what the set knows of the additions of some replicas. Joining it affects no others."""
+    def restricted(self, upto: Iterable[Dot]) -> "OrSet":
+        """Return what the set knows of some dots and their replicas' earlier ones. Joining it affects no others."""
+        last = dict(sorted(upto))
+        context = {
+            name: min(seen, last[name]) for name, seen in self.context.items() if name in last
+        }
         elements = {
             element: kept
             for element, dots in self.elements.items()
-            if (kept := frozenset(dot for dot in dots if dot[0] in replicas))
+            if (kept := frozenset(dot for dot in dots if dot[1] <= context.get(dot[0], 0)))
         }
-        context = {name: seen for name, seen in self.context.items() if name in replicas}
         return OrSet(elements, context)
 
     def covers(self, other: "OrSet") -> bool:

@@ -150,6 +150,24 @@ async def test_replica_keeps_removals_of_one_turn_and_leaves_out_what_it_has_not
     assert set(device.newest.elements) == {"third"}
 
 
+async def test_device_can_remove_its_own_element_however_many_the_others_have_added():
+    device, theirs = OneDevice(), OrSet().add("b:1", "done")
+    device.deliver(tasks("b", theirs))
+    device.on_message("local/flockmq/set/patrol/remove", b"done")
+    for element in "xyz":
+        add_now(device, element)
+    for number in range(TASKS_MAX - 1):  # behind a split
+        theirs = theirs.add("b:1", f"b{number}")
+    device.deliver(tasks("b", theirs, at=1))
+    for element in b"x", b"b1", b"b0":
+        device.on_message("local/flockmq/set/patrol/remove", element)
+    await asyncio.sleep(0)
+    assert not device.problems
+    expected = (theirs.value | {"y", "z"}) - {"done", "b0", "b1"}
+    assert device.world.task_set("patrol").value == expected
+    assert set(device.newest.elements) == {"y", "z"}, "later additions of b are left to b"
+
+
 async def test_replica_of_a_later_start_has_a_higher_number():
     numbers = []
     for incarnation in range(1, 6):
