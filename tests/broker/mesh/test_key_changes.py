@@ -206,13 +206,20 @@ def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_post
     assert [network.retained(name)[topic] for name in "rb"] == [winner, winner]
 
 
-def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path):
-    fleet, count = TaggedFleet(tmp_path, TagStrength.SIGNED), "flock/v1/town/count/a/gate"
+@pytest.mark.parametrize(
+    ("own", "shared"),
+    [
+        ("flock/v1/town/count/a/gate", "shared"),
+        ("flock/v1/town/lesson/a/sorter", "flock/v1/town/alert/a/b/door"),
+    ],
+)
+def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path, own, shared):
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network = fleet.network
     network.publish("a", "x", b"1", qos=1, retained=True)
     network.run(500)
     network.set_wall_clock("a", skew_ms=86_400_000, synchronised=False)
-    for topic in count, "shared":
+    for topic in own, shared:
         network.publish("a", topic, b"old", qos=1, retained=True)
     network.run(2_000)
     network.kill("a", disk_lost=True)
@@ -223,10 +230,10 @@ def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path):
     network.restart("a")
     successor, informed = fleet.authenticators["a"], fleet.authenticators["r"]
     successor._revoked, successor._revoked_ms = informed._revoked, informed._revoked_ms
-    for topic in count, "shared":
+    for topic in own, shared:
         network.publish("a", topic, b"new", qos=1, retained=True)
     network.run(30_000)
-    assert network.retained("r") == {"x": b"1", count: b"new", "shared": b"old"}
+    assert network.retained("r") == {"x": b"1", own: b"new", shared: b"old"}
 
 
 def test_skip_is_resent_with_the_current_key(tmp_path):

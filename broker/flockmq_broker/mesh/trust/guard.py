@@ -36,7 +36,7 @@ from flockmq_broker.mesh.limits import (
     REPLAY_MARGIN_MS,
     STREAMS_MAX,
 )
-from flockmq_broker.mesh.retained.quotas import CONTROL, OWN, share_of
+from flockmq_broker.mesh.retained.quotas import CONTROL, share_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, InvalidBundleError, decode_header
 from flockmq_broker.mesh.wire.frame import PROOFS, InvalidFrameError
@@ -149,14 +149,14 @@ class BundleGuard:
         )
 
     def is_own_successor(self, header: Header, topic: str, entry: RetainedEntry) -> bool:
-        """Return whether this device has written a topic in its own name after the origin of a bundle was revoked.
+        """Return whether this device has written a topic that only it may write, after a bundle's origin was revoked.
 
         On any other topic, a third device may have written later still.
         """
         return (
             self._authenticator is not None
-            and share_of(topic) == OWN
-            and topic.split("/")[4] == entry.origin == self._state.device
+            and entry.origin == self._state.device
+            and not self._authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
             and entry.clock <= self._state.clock.last  # a stamp from the future proves nothing
             and not self._authenticator.precedes_revocation(header, entry.clock)
         )
