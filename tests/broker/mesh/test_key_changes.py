@@ -243,3 +243,19 @@ def test_skip_is_resent_with_the_current_key(tmp_path):
     heads = old.head, log.get_to_resend(old.stream, old.position).skip.head
     has_earlier_key = fleet.authenticators["r"].has_earlier_key
     assert [has_earlier_key(decode_header(each)) for each in heads] == [True, False]
+
+
+def test_unicast_is_resent_with_the_current_key(tmp_path):
+    fleet = TaggedFleet(tmp_path)
+    network, now_ms = fleet.network, fleet.identities.now_ms
+    with Authority.at(fleet.identities.authority, now_ms) as authority:
+        for _ in range(3):
+            authority.rotate_key(now_ms)
+        notice = authority.fleet_key_notice(now_ms)
+    assert fleet.authenticators["r"].adopt_key(notice)
+    network.publish("a", "call", b"question", qos=1, to="r", lifetime_ms=10_000)
+    network.run(500)
+    assert not network.payloads("r")
+    assert fleet.authenticators["a"].adopt_key(notice)
+    network.run(9_000)
+    assert network.payloads("r") == [b"question"]

@@ -104,7 +104,7 @@ class Flight:
     def encode(
         self, origin: str, incarnation: int, clock: int, authenticator: Authenticator | None
     ) -> EncodedBundle:
-        """Return the encoded bundle.
+        """Return the encoded bundle, tagged with the current key.
 
         The first call stamps the bundle with the current time, since it may have waited for a neighbour.
         """
@@ -122,10 +122,14 @@ class Flight:
                 to=self.to,
                 compressed=compressed,
             )
-            self.stored = EncodedBundle(
-                *with_tag(header, body, authenticator), body, self.expires_ns, 0
-            )
-            self.stored.is_hidden = seems_piece(body)
+        elif authenticator is not None and authenticator.has_earlier_key(self.stored.header):
+            header, body = self.stored.header, self.stored.body
+        else:
+            return self.stored
+        self.stored = EncodedBundle(
+            *with_tag(header, body, authenticator), body, self.expires_ns, 0
+        )
+        self.stored.is_hidden = seems_piece(body)
         return self.stored
 
 
