@@ -6,8 +6,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from sim.lives.judge import Judge
-from sim.lives.limits import limit_of
-from sim.lives.steps import CHECK, LEAF_SHARE, Step
+from sim.lives.limits import LATE_STATUS, limit_of
+from sim.lives.steps import CHECK, LEAF_SHARE, Step, remove_device
 from sim.lives.view import alerts, disagreements
 from sim.randomness import stream
 
@@ -75,7 +75,11 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
             for each in Judge(fleet).findings()
             if each.key.kind in kinds
         ]
-        if violations := [each for each, limit in findings if not limit]:
+        if relisted := next((each for each, limit in findings if limit == LATE_STATUS), None):
+            ledger.tell(f"{LIMIT}{LATE_STATUS}: {relisted.key}: it is removed again")
+            ledger.counts[LIMIT + LATE_STATUS] = 1
+            await remove_device(fleet, relisted.key.origin, relisted.boards[0])
+        elif violations := [each for each, limit in findings if not limit]:
             unwell_s = now_s
             if now_s <= began_s + SETTLE_S:
                 violations = [

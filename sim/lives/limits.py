@@ -25,8 +25,10 @@ if TYPE_CHECKING:
     from sim.lives.history import Write
     from sim.lives.judge import Finding
 
-__all__ = ["LIMITS", "limit_of"]
+__all__ = ["LATE_STATUS", "LIMITS", "limit_of"]
 
+LATE_STATUS: Final = "the status of a device's last start arrives after its removal"
+"""The limit whose remedy a quiet period applies: the device is removed again, and must then be gone."""
 BRIEF_LINK_S: Final = 2.0
 """The longest time in reach of others that gives a link of "about a second", since dialling takes time too."""
 STAMP_ERROR_S: Final = 1.0
@@ -375,7 +377,7 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
         _checks("state zones reading", "of-retired"),
         _Case.is_removal_unknown,
     ),
-    "the status of a device's last start arrives after its removal": (
+    LATE_STATUS: (
         _checks("state", "of-retired"),
         _Case.is_status_newer_than_removal,
     ),

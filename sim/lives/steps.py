@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from sim.lives.board import Board, Image
     from sim.lives.fleet import Fleet
 
-__all__ = ["CHECK", "EVENTS", "OPERATIONS", "WRITES", "Step", "draw_steps"]
+__all__ = ["CHECK", "EVENTS", "OPERATIONS", "WRITES", "Step", "draw_steps", "remove_device"]
 
 T = TypeVar("T")
 
@@ -407,10 +407,7 @@ class Step:
             await self._office.revoke(board.name, via)
         await fleet.wait(SILENCE_S)
         self._tell(f"{board.name} is retired at {via.name}")
-        fleet.removed_starts[board.name] = via.read(status_incarnations).get(board.name, 0)
-        await via.publish(REMOVE_TOPIC, board.name.encode())
-        removal = Write(Key("state", board.name), None, 0, via.name, fleet.ledger.now())
-        fleet.retired[board.name], via.holdings[removal] = removal, 0
+        await remove_device(fleet, board.name, via)
 
     async def _upgrade(self) -> None:
         """Move one board to another release, or all in turn. That may also be the way back."""
@@ -560,3 +557,11 @@ class Step:
 
     def _tell(self, text: str) -> None:
         self._fleet.ledger.tell(f"{self._name}: {text}")
+
+
+async def remove_device(fleet: Fleet, name: str, via: Board) -> None:
+    """Do what `flockmq fleet remove` does at a board, and record it."""
+    fleet.removed_starts[name] = via.read(status_incarnations).get(name, 0)
+    await via.publish(REMOVE_TOPIC, name.encode())
+    removal = Write(Key("state", name), None, 0, via.name, fleet.ledger.now())
+    fleet.retired[name], via.holdings[removal] = removal, 0
