@@ -207,13 +207,14 @@ def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_post
 
 
 @pytest.mark.parametrize(
-    ("own", "shared"),
+    ("own", "new", "shared"),
     [
-        ("flock/v1/town/count/a/gate", "shared"),
-        ("flock/v1/town/lesson/a/sorter", "flock/v1/town/alert/a/b/door"),
+        ("flock/v1/town/count/a/gate", b"new", "shared"),
+        ("flock/v1/town/link/a/r", b"", "shared"),
+        ("flock/v1/town/lesson/a/sorter", b"new", "flock/v1/town/alert/a/b/door"),
     ],
 )
-def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path, own, shared):
+def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path, own, new, shared):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network = fleet.network
     network.publish("a", "x", b"1", qos=1, retained=True)
@@ -231,9 +232,9 @@ def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path, 
     successor, informed = fleet.authenticators["a"], fleet.authenticators["r"]
     successor._revoked, successor._revoked_ms = informed._revoked, informed._revoked_ms
     for topic in own, shared:
-        network.publish("a", topic, b"new", qos=1, retained=True)
+        network.publish("a", topic, new, qos=1, retained=True)
     network.run(30_000)
-    assert network.retained("r") == {"x": b"1", own: b"new", shared: b"old"}
+    assert network.retained("r") == {"x": b"1", shared: b"old"} | ({own: new} if new else {})
 
 
 def test_skip_is_resent_with_the_current_key(tmp_path):

@@ -148,17 +148,23 @@ class BundleGuard:
             and not authenticator.is_refutable(message.topic, message.payload, message.rank)
         )
 
-    def is_own_successor(self, header: Header, topic: str, entry: RetainedEntry) -> bool:
-        """Return whether this device has written a topic that only it may write, after a bundle's origin was revoked.
+    def is_own_successor(self, header: Header, revoked: Message, entry: RetainedEntry) -> bool:
+        """Return whether this device has written an entry after a message's origin was revoked, on a topic of its own.
 
-        On any other topic, a third device may have written later still.
+        On any other topic, a third device may have written later still. Both values are checked for ownership, since
+        anybody may delete some of a device's topics.
         """
+        authenticator, values = self._authenticator, (revoked, entry)
         return (
-            self._authenticator is not None
+            authenticator is not None
             and entry.origin == self._state.device
-            and not self._authenticator.may_publish(_ANYBODY, topic, entry.payload, entry.rank)
             and entry.clock <= self._state.clock.last  # a stamp from the future proves nothing
-            and not self._authenticator.precedes_revocation(header, entry.clock)
+            and not authenticator.precedes_revocation(header, entry.clock)
+            and any(
+                authenticator.may_publish(entry.origin, revoked.topic, each.payload, each.rank)
+                and not authenticator.may_publish(_ANYBODY, revoked.topic, each.payload, each.rank)
+                for each in values
+            )
         )
 
     def has_revoked_proof(self, topic: str) -> bool:
