@@ -78,6 +78,7 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
         if relisted := next((each for each, limit in findings if limit == LATE_STATUS), None):
             ledger.tell(f"{LIMIT}{LATE_STATUS}: {relisted.key}: it is removed again")
             ledger.counts[LIMIT + LATE_STATUS] = 1
+            unwell_s = now_s
             await remove_device(fleet, relisted.key.origin, relisted.boards[0])
         elif violations := [each for each, limit in findings if not limit]:
             unwell_s = now_s
