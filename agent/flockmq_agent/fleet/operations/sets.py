@@ -116,13 +116,14 @@ class SharedSets:
         except PayloadInvalid as error:
             raise OperationRefused(
                 f"this device's replica of the set {name} would be too large ({error})",
-                "remove elements at the devices that have added them, or use several sets",
+                "remove the oldest elements first, at the devices that have added them, or use several sets",
             ) from None
         cost = _QUOTA.cost(payload)
         if sum(self._costs.values()) - self._costs.get(name, 0) + cost > _QUOTA.safe_bytes:
             raise OperationRefused(
                 f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
-                f"remove elements, or delete an unused set by an empty message on {self._prefix}NAME",
+                f"remove elements, or delete an unused set by an empty message on {self._prefix}NAME, "
+                "and likewise at each other device that has changed it",
             )
         topic = topic_names.task_topic(site=here.site, device=here.device, task=name)
         self._unapplied[name] = here.publish_effect(topic, payload), replica
