@@ -45,6 +45,7 @@ class _Content:
     large: dict[str, RetainedEntry] = field(default_factory=dict)
     proofs: dict[str, Proof] = field(default_factory=dict)
     certificates: dict[int, bytes | None] = field(default_factory=dict)
+    write_times: dict[str, tuple[int, int] | None] = field(default_factory=dict)
     wills: list[int] = field(default_factory=list)
     activity: dict[str, tuple[int, int]] = field(default_factory=dict)
     forgotten: Forgotten | None = None
@@ -66,6 +67,7 @@ class _Content:
             large=dict(self.large),
             proofs=dict(self.proofs),
             certificates=dict(self.certificates),
+            write_times=dict(self.write_times),
             wills=list(self.wills),
             activity=dict(self.activity),
         )
@@ -125,6 +127,7 @@ class _Content:
         self.large.update(changes.large)
         self.proofs.update(changes.proofs)
         self.certificates.update(changes.certificates)
+        self.write_times.update(changes.write_times)
         self.wills += changes.wills
 
 
@@ -199,6 +202,7 @@ class Disk:
             first_boot=first,
             proofs=dict(content.proofs),
             certificates={signer: der for signer, der in content.certificates.items() if der},
+            write_times={topic: each for topic, each in content.write_times.items() if each},
             wills=list(content.wills),
             activity=dict(content.activity),
             forgotten=content.forgotten,

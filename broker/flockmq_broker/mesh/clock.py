@@ -191,6 +191,8 @@ class HybridClock:
             self.may_lag = is_old or wall_offset_ms <= bound_ms + CLOCK_OFF_MS
         if is_old or (self.may_lag and known_offset_ms - wall_offset_ms <= CLOCK_SAVED_MS):
             self._offset_ms = self._offset_min_ms = known_offset_ms
+        elif known_offset_ms > wall_offset_ms:
+            since = 0  # the earlier stamps had another lag, or are corrected already
         self._present = self.read(now_ns)
         self.since = since or self._present
         if self.is_set_back(now_ns):

@@ -279,6 +279,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """All returned values, if one was added; see `retained/returned_values.py`. Releases up to 0.8.0 ignore this."""
     certificates: dict[int, bytes | None] = {}
     """By signer: its certificate as DER; None deletes it. Earlier releases ignore this field."""
+    write_times: dict[str, tuple[int, int] | None] = {}
+    """See `retained/write_times.py`; None deletes one. Earlier releases ignore this field."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -356,7 +358,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.retained_expiries.update(newer.retained_expiries)
         if newer.proofs:
             self.proofs.update(newer.proofs)
-        if newer.certificates:
+        if newer.certificates or newer.write_times:
+            self.write_times.update(newer.write_times)
             self.certificates.update(newer.certificates)
         if newer.large:
             self.large.update(newer.large)
@@ -427,6 +430,7 @@ class RestoredState:
     returned: dict[str, tuple[int, int]] = field(default_factory=dict)
     certificates: dict[int, bytes] = field(default_factory=dict)
     """By signer: the certificate that a neighbour needs to check the stored proofs and bundles."""
+    write_times: dict[str, tuple[int, int]] = field(default_factory=dict)
 
 
 class MeshFullError(Exception):

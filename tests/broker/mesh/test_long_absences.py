@@ -4,7 +4,9 @@ Wall clocks jump by eleven days, since simulating that time would take too long.
 """
 
 from collections import Counter
+from dataclasses import replace
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from msgspec import msgpack
@@ -15,6 +17,7 @@ from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.wire.control import Tombstones
 from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import Network
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
@@ -465,3 +468,83 @@ def test_new_board_gets_values_before_the_deletions_that_it_lacks():
     network.run(3_000)
     arrived = [bool(entry.payload) for _, entry in network.devices["b"].running.retained.items()]
     assert arrived == [True] * 3 + [False] * 597
+
+
+def boot_two_days_behind():
+    """Return a fleet in which a has written x, and has then booted without a link or the right time."""
+    network = fleet("abc", [("a", "b"), ("a", "c")])
+    advance_days(network, 5)
+    network.kill("c", disk_lost=True)
+    network.publish("a", "x", b"first", qos=1, retained=True)
+    network.run(2_000)
+    network.partition([("a", "b")])
+    network.kill("a")
+    network.set_wall_clock("a", skew_ms=3 * DAY_MS, synchronised=False)
+    disk_boot = network.devices["a"].disk.boot
+    with patch.object(
+        type(network.devices["a"].disk),
+        "boot",
+        lambda _, *given: replace(disk_boot(*given), rebooted=True, has_new_boot=True),
+    ):
+        network.restart("a")
+    network.publish("a", "status", b"up", qos=1, retained=True)
+    return network
+
+
+def restart_after(network, days):
+    """Stop the processes of a and b for some days, while their machines keep running."""
+    for name in "ab":
+        network.kill(name)
+    network.run(days * DAY_MS)
+    for name in "ab":
+        network.restart(name)
+
+
+def test_restart_of_the_process_does_not_correct_a_stamp_twice():
+    network = boot_two_days_behind()
+    network.heal()
+    network.run(5_000)
+    network.partition([("a", "b")])
+    for name in "ab":
+        network.publish(name, "x", name.encode(), qos=1, retained=True)
+        network.run(2_000)
+    restart_after(network, 3)
+    network.heal()
+    network.run(10_000)
+    assert_values_everywhere(network, {"x": b"b"})
+
+
+@pytest.mark.parametrize("writers", ["b", "ab", "ba"])
+@pytest.mark.parametrize("off_days", [None, 0, 3])
+@pytest.mark.parametrize("is_in_steps", [False, True])
+def test_last_write_wins_after_a_boot_that_is_behind_its_own_stamps(writers, off_days, is_in_steps):
+    network = boot_two_days_behind()
+    for name in writers:
+        network.publish(name, "x", name.encode(), qos=1, retained=True)
+        network.run(2_000)
+    if off_days is not None:
+        restart_after(network, off_days)
+    if is_in_steps:  # the first neighbour is behind too
+        network.set_wall_clock("c", skew_ms=4 * DAY_MS, synchronised=True)
+        network.restart("c")
+        network.run(5_000)
+    network.heal()
+    network.run(10_000)
+    assert_values_everywhere(network, {"x": writers[-1].encode()})
+
+
+@pytest.mark.interpreted
+def test_log_does_not_restore_a_signed_value_whose_tombstone_was_evicted(tmp_path, monkeypatch):
+    for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
+        monkeypatch.setattr(f"flockmq_broker.mesh.retained.retained_map.{limit}", 2)
+    network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
+    network.publish("a", "x", b"old", qos=1, retained=True)
+    network.run(500)
+    for topic in "xyzw":
+        network.publish("b", topic, b"", qos=1, retained=True)
+        network.run(500)
+    for name in "bra":
+        network.kill(name)
+        network.restart(name)
+        network.run(5_000)
+        assert not any(values(network).values())

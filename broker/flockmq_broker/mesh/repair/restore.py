@@ -21,6 +21,7 @@ from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.repair.rename import origin_of
 from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.retained.write_times import BEFORE_BOOT
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import (
@@ -82,6 +83,7 @@ def restore(
             state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
         if proof is not None:
             state.retained.prove(topic, entry.version, proof)
+    _note_earlier_stamps(state, restored)
     # A bundle whose stamp was corrected is stored twice, and the later copy is the valid one.
     stored = list({(own.lane, own.position): own for own in restored.own}.values())
     complete = without_unfinished(stored)
@@ -96,6 +98,17 @@ def restore(
         state.vector.changed[stream] = None
     if step_ms:
         follow_step(state, step_ms, now_ns)
+
+
+def _note_earlier_stamps(state: MeshState, restored: RestoredState) -> None:
+    """After a boot, mark the own values whose stamps a lagging clock has yet to reach."""
+    since = state.clock.since
+    if restored.clock_run is not None and restored.clock_run.since == since:
+        return  # only the process has restarted
+    state.write_times.take(state.changes)
+    for topic, entry in state.retained.items() if state.clock.may_lag else ():
+        if entry.origin == state.device and entry.clock >= since:
+            state.write_times.note(topic, entry.clock, BEFORE_BOOT, state.changes)
 
 
 def _restore_skip(state: MeshState, skip: Skip, own_names: set[str]) -> Stream | None:

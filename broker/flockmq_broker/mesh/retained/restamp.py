@@ -34,18 +34,29 @@ def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
     first, correction = state.clock.since, behind_ms << LOGICAL_BITS
     follow_step(state, behind_ms, now_ns, 0 if state.clock.lagged_before else first)
     last = state.clock.read(now_ns) - correction
-    for topic, entry in list(state.retained.items()):
-        if entry.origin == state.device and first <= entry.clock <= last:
-            _correct_value(state, topic, entry._replace(clock=entry.clock + correction), now_ns)
+    write_times = state.write_times.take(state.changes)
+    for topic, entry in [each for each in state.retained.items() if each[1].origin == state.device]:
+        written = write_times.get((topic, entry.clock), entry.clock)
+        if first <= written <= last:
+            written += correction
+        if (clock := _moved_to(entry.clock, wall_ms_of(written))) > entry.clock:
+            _correct_value(state, topic, entry._replace(clock=clock), now_ns)
+        elif clock < entry.clock and state.clock.may_lag:  # a further correction may follow
+            state.write_times.note(topic, entry.clock, written, state.changes)
 
 
 def restamp_above(
     state: MeshState, topic: str, entry: RetainedEntry, stamp: int, now_ns: int
 ) -> None:
-    """Move one of this device's values to the millisecond after a stamp. Its logical part, which has marks, stays."""
-    clock = entry.clock + ((wall_ms_of(stamp) + 1 - wall_ms_of(entry.clock)) << LOGICAL_BITS)
+    """Move one of this device's values to the millisecond after a stamp."""
+    clock = _moved_to(entry.clock, wall_ms_of(stamp) + 1)
     if entry.clock < clock < CLOCK_ADOPTED_MAX:
         _correct_value(state, topic, entry._replace(clock=clock), now_ns)
+
+
+def _moved_to(stamp: int, wall_ms: int) -> int:
+    """Return a stamp with another time. Its logical part, which has marks, stays."""
+    return stamp + ((wall_ms - wall_ms_of(stamp)) << LOGICAL_BITS)
 
 
 def _correct_value(state: MeshState, topic: str, entry: RetainedEntry, now_ns: int) -> None:

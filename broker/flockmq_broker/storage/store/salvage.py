@@ -34,6 +34,7 @@ _TABLES: Final = (
     "retained_large",
     "proof",
     "certificate",
+    "write_time",
     "session",
     "session_expiry",
     "session_filter",

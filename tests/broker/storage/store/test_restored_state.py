@@ -91,6 +91,12 @@ def test_certificates_are_restored_unless_deleted(tmp_path):
     assert boot(tmp_path).certificates == {1: b"renewed", last: b"new"}
 
 
+def test_write_times_are_restored_unless_deleted(tmp_path):
+    commit(tmp_path, MeshChanges(write_times={"kept": (9, 1), "corrected": (8, 2)}))
+    commit(tmp_path, MeshChanges(write_times={"kept": (9, 5), "corrected": None}))
+    assert boot(tmp_path).write_times == {"kept": (9, 5)}
+
+
 def test_purged_topic_is_not_restored(tmp_path):
     commit(
         tmp_path,

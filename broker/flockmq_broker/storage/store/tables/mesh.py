@@ -194,6 +194,8 @@ CREATE TABLE IF NOT EXISTS retained_large (
 CREATE TABLE IF NOT EXISTS proof (
     topic TEXT PRIMARY KEY, head BLOB NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS certificate (signer INTEGER PRIMARY KEY, der BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS write_time (
+    topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, written INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS will (place INTEGER PRIMARY KEY, number INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS heard (
     device TEXT PRIMARY KEY, incarnation INTEGER NOT NULL, clock INTEGER NOT NULL) WITHOUT ROWID;
@@ -250,6 +252,10 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 for topic, head, body in _rows(database, "proof", str, bytes, bytes)
             },
             certificates=dict(_rows(database, "certificate", int, bytes)),
+            write_times={
+                topic: (clock, written)
+                for topic, clock, written in _rows(database, "write_time", str, int, int)
+            },
             wills=[number for _, number in _rows(database, "will", int, int)],
             activity={
                 origin: (stamp, clock)
@@ -426,6 +432,10 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             "INSERT OR REPLACE INTO proof VALUES (?, ?, ?)",
             [(topic, *proof) for topic, proof in changes.proofs.items()],
         )
+        for topic, times in changes.write_times.items():
+            database.execute("DELETE FROM write_time WHERE topic = ?", (topic,))
+            if times is not None:
+                database.execute("INSERT INTO write_time VALUES (?, ?, ?)", (topic, *times))
 
     @staticmethod
     def delete_own(database: sqlite3.Connection, skipped: SkippedBundles) -> None:

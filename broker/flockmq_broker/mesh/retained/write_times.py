@@ -1,0 +1,37 @@
+"""Remembers when a lagging device has written the retained values whose stamps do not show that.
+
+Such a stamp is ahead of the clock: it was raised above that of the replaced value, or dates from before a boot with an
+older time. If `restamp.py` added the lag to it, the value would beat later writes of other devices. If it left a raised
+stamp alone, the value would lose against earlier ones.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import MeshChanges
+
+__all__ = ["BEFORE_BOOT", "WriteTimes"]
+
+BEFORE_BOOT: Final = 0
+"""The write time of a value from an earlier boot, to which the present lag does not apply."""
+
+
+class WriteTimes:
+    """By topic: a value's stamp, and this device's clock when it wrote the value. Each correction prunes them."""
+
+    __slots__ = ("_times",)
+
+    def __init__(self, stored: dict[str, tuple[int, int]]) -> None:
+        self._times = dict(stored)
+
+    def note(self, topic: str, stamp: int, written: int, changes: MeshChanges) -> None:
+        """Record and store when the value with this stamp was written."""
+        self._times[topic] = changes.write_times[topic] = (stamp, written)
+
+    def take(self, changes: MeshChanges) -> dict[tuple[str, int], int]:
+        """Delete all write times, and return them by topic and stamp."""
+        times, self._times = self._times, {}
+        changes.write_times.update(dict.fromkeys(times))
+        return {(topic, stamp): written for topic, (stamp, written) in times.items()}
