@@ -230,7 +230,9 @@ def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path, 
     network.set_wall_clock("a", skew_ms=0, synchronised=True)
     network.restart("a")
     successor, informed = fleet.authenticators["a"], fleet.authenticators["r"]
-    successor._revoked, successor._revoked_ms = informed._revoked, informed._revoked_ms
+    successor._revoked = informed._revoked
+    # The authority's clock may be ahead of the successor's.
+    successor._revoked_ms = lambda serial: informed._revoked_ms(serial) + 60_000
     for topic in own, shared:
         network.publish("a", topic, new, qos=1, retained=True)
     network.run(30_000)

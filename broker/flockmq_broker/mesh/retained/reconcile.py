@@ -314,7 +314,7 @@ class Reconciler:
             return
         if guard.is_too_late(header, message):
             # A writer exceeds the stamp of the value that it replaces, or the holders of that value would keep it.
-            if held is not None and guard.is_own_successor(header, message, held):
+            if held is not None and guard.is_own_successor(message, held):
                 restamp_above(self._state, topic, held, message.clock, now_ns)
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):

@@ -148,18 +148,17 @@ class BundleGuard:
             and not authenticator.is_refutable(message.topic, message.payload, message.rank)
         )
 
-    def is_own_successor(self, header: Header, revoked: Message, entry: RetainedEntry) -> bool:
-        """Return whether this device has written an entry after a message's origin was revoked, on a topic of its own.
+    def is_own_successor(self, revoked: Message, entry: RetainedEntry) -> bool:
+        """Return whether this device has written an entry with its valid key, on a topic of its own.
 
-        On any other topic, a third device may have written later still. Both values are checked for ownership, since
-        anybody may delete some of a device's topics.
+        On any other topic, a third device may have written after the `revoked` one. Both values are checked for
+        ownership, since anybody may delete some of a device's topics.
         """
         authenticator, values = self._authenticator, (revoked, entry)
         return (
             authenticator is not None
             and entry.origin == self._state.device
-            and entry.clock <= self._state.clock.last  # a stamp from the future proves nothing
-            and not authenticator.precedes_revocation(header, entry.clock)
+            and not self.has_revoked_proof(revoked.topic)
             and any(
                 authenticator.may_publish(entry.origin, revoked.topic, each.payload, each.rank)
                 and not authenticator.may_publish(_ANYBODY, revoked.topic, each.payload, each.rank)
