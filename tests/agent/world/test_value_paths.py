@@ -170,3 +170,8 @@ def test_path_of_a_fleet_value_is_written_as_it_was_read(text):
 def test_wrong_path_of_a_fleet_value_shows_the_forms(text):
     with pytest.raises(ValuePathError, match=f"write {text.partition('/')[0]}/"):
         parse_path(text)
+
+
+def test_items_of_an_array_are_fields_only_on_request():
+    assert "axes.0" not in dict(leaves({"axes": [4, 5]}))
+    assert dict(leaves({"axes": [4, 5]}, items=True)) == {"axes.0": 4, "axes.1": 5}

@@ -3,10 +3,12 @@
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq_agent.actions.commands.pause_latch import PauseLatch
 from flockmq_agent.actions.commands.problems import CommandProblems
 from flockmq_agent.world.decision.lost import LostTrack
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.actions.commands.drives import CRAWL, FULL, Drive, area
 from tests.agent.sensors.floor.simulation import box
@@ -259,3 +261,33 @@ async def test_robot_that_restarts_at_a_possibly_occupied_place_crawls_on_as_bef
         drive.sees("robot/lidar")
     assert await drive.speeds(0.4) == {0}
     assert await drive.speed(1) == speed
+
+
+async def test_camera_whose_view_narrows_has_not_failed():
+    drive = Drive(safe="low")
+    drive.sees("camera")
+    assert await drive.speed(0.7) == FULL
+    drive.sees("camera", covers=area(-1, -9, 9, 9))
+    assert await drive.speeds(0.3) == {FULL}
+
+
+async def test_possibly_occupied_place_of_a_vehicle_begins_at_the_edge_of_its_body():
+    drive = Drive(**CURVE | {"input": {"nearest": ["robot"], "view_deg": 180}}, watched=REACH)
+    others = frozenset(), frozenset({"robot/lidar"})
+    lost = LostTrack("hall", "camera", "", thing(1, 3, 0, kind="robot"), 0, 3, *others, True)
+    drive.world.floor_state.remember_lost([lost], time.monotonic_ns())
+    drive.sees("robot/lidar")
+    beside_a_point = await drive.speed(1)
+    wide = replace(thing(2, 30, 0, kind="robot"), variance=(0.25, 0, 0.25, 0.1))
+    drive.sees(f"r2/{POSE_REPORT}", wide, covers=None)
+    assert CRAWL < await drive.speed(0.3) < beside_a_point
+
+
+async def test_without_reach_a_tracker_is_believed_when_it_ends_a_missed_track():
+    drive = Drive(safe="low")
+    drive.sees("camera", person := thing(1, 0.5, 0))
+    assert await drive.speed(1) == 0
+    drive.sees("camera", replace(person, age_ms=100))
+    assert await drive.speed() == 0
+    drive.sees("camera")
+    assert await drive.speed() == FULL

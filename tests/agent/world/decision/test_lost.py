@@ -417,3 +417,16 @@ def test_held_object_has_an_id_of_its_own_and_is_found_at_each_of_its_places():
     (found,) = held.touching((X, Y), 0.01)
     assert held.touching((X + 0.3, Y), 0.01) == [found]
     assert found.object.id != PERSON.object
+
+
+def test_only_a_lost_object_without_a_time_out_is_lasting():
+    assert [each.track.position for each in Memory().lose().lasting()] == [(X, Y)]
+    assert Memory().drive_past(WALKER).lasting() == []
+
+
+def test_person_who_stands_only_at_the_shifted_place_is_remembered_there():
+    memory = Memory()
+    for step in range(40, 0, -1):
+        memory.hear("r2", replace(WALKER, position=(X - step / 10, Y), shift=(step / 10, 0)))
+    memory.hear("r2", covers=east_of(3))
+    assert [each.track.position for each in memory.lasting()] == [pytest.approx((X, Y))]

@@ -84,3 +84,8 @@ def test_ground_at_the_very_range_is_in_range():
 
 def test_way_to_a_place_far_beyond_the_range_is_the_straight_line():
     assert way(hall(), 0, -30) == 30
+
+
+def test_cells_beyond_the_range_are_all_the_nearest():
+    corner = 1 << Window.around(X, Y, 4).bit(X + 3.9, Y + 3.9)
+    assert ways_from(NO_HALL, X, Y, 4).nearest(corner) == corner

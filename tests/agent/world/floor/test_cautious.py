@@ -108,3 +108,17 @@ def test_own_body_hides_no_person(body):
     world.floor_state.set_own_body(body, 0.4)
     world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
     assert len(world.floor(FRAME).without_body(world.floor(FRAME).cautious)) == 2
+
+
+def test_shifted_track_keeps_both_places_although_another_observer_has_no_shift():
+    world = world_of()
+    world.floor_state.required.add(S, (), 0)  # only commands consider a shift
+    world.apply_batch([report("a", replace(SEEN, shift=(0.5, 0))), report("b", SEEN)], NOW_NS)
+    assert places(world.floor(FRAME).cautious) == [{(5, 7), (5.5, 7)}]
+
+
+def test_place_below_the_own_body_is_no_free_ground_on_its_floor_only():
+    world = world_of()
+    world.floor_state.set_own_body("robot", 0.5)
+    world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
+    assert [world.floor_state.depth_m(each, (5.25, 7)) for each in (FRAME, "yard")] == [0.25, 0]

@@ -50,3 +50,9 @@ def test_index_finds_the_shelves_that_touch_a_box():
         diagonal,
     ]
     assert len(hall.shelves_in((-math.inf, -math.inf, math.inf, math.inf))) == len(bays) + 1
+
+
+def test_depth_in_a_shelf_is_the_distance_to_its_nearest_face():
+    hall = Hall(None, [Shelf(box(0, 0, 9, 2))])
+    assert hall.depth_m(4, 0.5) == pytest.approx(0.5, abs=0.15)
+    assert hall.depth_m(4, -0.35) == 0

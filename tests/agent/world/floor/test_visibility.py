@@ -153,3 +153,11 @@ def test_camera_that_its_calibration_puts_into_the_wall_keeps_its_view():
     hall = Hall(box(0, -9, 9, 9))
     assert Occluders(hall, 3).shadows((-0.6, 0, 0), box(2, -2, 8, 2), 32, 512) == ()
     assert Occluders(hall, 3).shadows((-2, 0, 0), box(2, -2, 8, 2), 32, 512) is None
+
+
+def test_view_ends_at_the_nearer_of_two_long_shelves_that_cross_behind_the_sensor():
+    solids = [((-3, -0.3), (3, 2.1), (-3, 4)), ((-3, -0.1), (3, 1.1), (-3, 4))]
+    for each in solids, solids[::-1]:
+        outline = among(None, each).visible((0, 0, 0), 10, 360)
+        for point in (0, 0.4), (0, 0.7), (-1, 0.2), (-1, 0.4), (-2.3, 0.01):
+            assert contains(outline, *point) != is_hidden((0, 0), point, solids)
