@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq_broker.mesh.events import MeshChanges, RelayedBundle
+from flockmq_broker.mesh.incarnations import on_lost_start
 from sim.network import Network
 from sim.watcher import CrashKind
 from tests.broker.mesh.messages import new_payloads
@@ -118,3 +119,15 @@ def test_program_can_have_a_turn_at_qos_1_stored_before_it_is_sent():
         mesh.finish_bundles(0)
         assert mesh.must_store_before_sending is is_asked
         mesh.take_changes()
+
+
+@pytest.mark.interpreted
+def test_counters_add_up_over_several_lost_starts():
+    network = Network("ab", [("a", "b")])
+    mesh = network.devices["a"].running
+    for starts in 1, 2:
+        network.publish("a", "t", b"x", qos=1)
+        network.run(70_000)
+        on_lost_start(mesh._state, 10 * starts, {})
+        counters = mesh.statistics().counters
+        assert counters["incarnation_raised"] == counters["messages_stranded"] == starts

@@ -8,7 +8,12 @@ import pytest
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.events import MeshChanges
-from flockmq_broker.mesh.limits import TOMBSTONE_BUCKETS, TOMBSTONES_PER_BUCKET
+from flockmq_broker.mesh.limits import (
+    MS,
+    TOMBSTONE_BUCKETS,
+    TOMBSTONES_PAUSE_MS,
+    TOMBSTONES_PER_BUCKET,
+)
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
@@ -16,6 +21,7 @@ from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.wire.control import EntryRequest, Tombstones
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.storage.store.state_store import Store
+from tests.broker.mesh.graph import Graph
 
 DAY = 86_400_000 << LOGICAL_BITS
 
@@ -110,3 +116,21 @@ def test_store_merges_compacted_tombstones_from_its_database_and_its_journal(tmp
     with closing(Store(tmp_path)) as store:
         compacted = CompactedTombstones(store.boot().compacted)
     assert (compacted.get(2**64 - 1), compacted.get(1)) == ((9, 2**64 - 1, 3), (6, 1, 0))
+
+
+@pytest.mark.interpreted
+def test_tombstones_are_fetched_from_one_neighbour_at_a_time():
+    graph = Graph({name: name for name in "abc"}, [("a", "b"), ("a", "c")])
+    mesh, pause_ns = graph.meshes["a"], TOMBSTONES_PAUSE_MS * MS
+    b, c = (mesh._state.peers[name] for name in "bc")
+
+    def is_asked(peer, after_ns):
+        for _ in range(2):  # the neighbour's checksum must be steady
+            mesh._reconciler._compare_compacted(peer, 77, graph.now_ns + after_ns)
+        return bool(peer.frame_builder.control)
+
+    assert is_asked(b, 0)
+    assert not is_asked(c, pause_ns - 1)
+    mesh._reconciler.on_tombstones(b, Tombstones([]), graph.now_ns + pause_ns)
+    assert not is_asked(c, 2 * pause_ns - 1)
+    assert is_asked(c, 2 * pause_ns)

@@ -103,3 +103,18 @@ def test_old_history_does_not_hide_that_an_origin_was_active_until_this_device_j
     known.choose({"o": 1}, 1, joined)
     known.forget(["o"], MeshChanges())
     assert known.may_be_repeat(recent)
+
+
+@pytest.mark.interpreted
+def test_bundle_of_a_forgotten_origin_is_counted_and_not_delivered_again():
+    program = "program-0123abcd"
+    network = fleet_with([program])
+    visit(network, program)
+    mesh = network.devices["b"].running
+    ((stream, position),) = mesh.positions().items()
+    (bundle,) = mesh._state.log.between(stream, (0, 0), position)
+    let_pass(network, 11 * DAY_MS)
+    mesh._intake.deliver_bundle(bundle, network.now_ns)
+    network.turn("b")
+    assert network.payloads("b") == [program.encode()]
+    assert mesh.statistics().counters["forgotten_bundles"] == 1

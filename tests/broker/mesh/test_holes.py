@@ -13,6 +13,7 @@ from flockmq_broker.mesh.limits import (
     SEARCH_PAUSE_MAX_MS,
 )
 from flockmq_broker.mesh.repair.holes import Holes
+from flockmq_broker.mesh.spread import intake
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.bundle import Header
 from sim.faults.fault_mix import FaultMix
@@ -145,3 +146,20 @@ def test_device_does_not_claim_to_hold_the_bundles_that_it_has_moved_past():
     mesh._intake.skip_gap(STREAM, (1, 5), 0)
     assert mesh.holes() == {STREAM: [((1, 2), (1, 5))]}
     assert mesh._state.log.low_water_marks[STREAM] == (1, 5)
+
+
+@pytest.mark.interpreted
+def test_late_large_message_survives_a_restart_between_its_pieces(monkeypatch):
+    payload = Random(1).randbytes(300_000)
+    network, pieces, join_late = moved_past([payload]), [], intake.join_late
+    monkeypatch.setattr(intake, "join_late", lambda *what: pieces.append(what) or join_late(*what))
+    network.heal()
+    for _ in range(1_500):
+        if not pieces:
+            network.run(1)
+    assert pieces
+    assert not network.payloads("b")
+    network.kill("b")
+    network.restart("b")
+    network.run(5_000)
+    assert new_payloads(network, "b") == [payload]

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from flockmq_broker.mesh.interest.peer_mutes import HOLD_MS, PeerMutes
+from flockmq_broker.mesh.interest.peer_mutes import HOLD_MS, RENEW_MS, PeerMutes
 from flockmq_broker.mesh.limits import MS, MUTES_MAX
 from flockmq_broker.mesh.spread.intake import BundleIntake
 from flockmq_broker.mesh.wire.control import Mutes
@@ -196,3 +196,13 @@ def test_mute_ends_only_when_its_topic_has_been_silent_for_long(monkeypatch):
     for is_muted in True, False:
         network.run(4_000)
         assert mesh(network, "c").muting.is_unread("a", "t") == is_muted
+
+
+@pytest.mark.interpreted
+def test_unchanged_mutes_are_sent_only_to_renew_them(monkeypatch):
+    network, receivers, apply = muted("ac"), [], PeerMutes.apply
+    monkeypatch.setattr(
+        PeerMutes, "apply", lambda self, *rest: receivers.append(self) or apply(self, *rest)
+    )
+    scan(network, RENEW_MS // 200)
+    assert len(receivers) == len(set(receivers))

@@ -16,6 +16,7 @@ from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.mesh.wire.control import Digest
 from flockmq_broker.mesh.wire.parts import PART_HEAD_BYTES, PARTS_MAX
+from tests.broker.mesh.graph import Graph
 
 pytestmark = pytest.mark.interpreted
 
@@ -167,3 +168,11 @@ def test_steady_link_keeps_a_record_within_its_rate_unless_it_is_too_long_or_bul
         frames += more
     assert sum(map(len, frames)) > size_bytes
     assert (max(map(len, frames)) <= 1_000, peer.frame_builder.exceeded) == (is_hidden, counted)
+
+
+def test_direct_message_counts_as_one_frame_of_its_link():
+    mesh = Graph({"a": "a", "b": "b"}, [("a", "b")]).meshes["a"]
+    (before,) = mesh.statistics().peers
+    mesh.on_direct_sent("b", 70)
+    (after,) = mesh.statistics().peers
+    assert (after.frames_out, after.bytes_out) == (before.frames_out + 1, before.bytes_out + 70)

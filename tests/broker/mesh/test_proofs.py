@@ -245,3 +245,9 @@ def test_each_of_the_signed_values_of_one_turn_has_its_proof(tmp_path):
     fleet.network.turn("a")
     fleet.network.run(100)
     assert all(fleet.mesh("b").retained.proof(topic) for topic in "xy")
+
+
+def test_each_unproven_value_is_counted(signed_fleet):
+    clock = signed_fleet.mesh("a").clock(signed_fleet.network.now_ns)
+    signed_fleet.send_control(Entries([(topic, b"x", 1, 0, clock, "a") for topic in "tu"]))
+    assert signed_fleet.counter("retained_unproven") == 2

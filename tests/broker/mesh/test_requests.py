@@ -7,6 +7,8 @@ import pytest
 
 from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.limits import (
+    GAP_TIMEOUT_AWAY_MS,
+    GRAFT_TIMEOUT_MS,
     MS,
     REBUILD_REQUESTS_MAX,
     REBUILD_RETRY_MS,
@@ -17,6 +19,7 @@ from flockmq_broker.mesh.repair.gap_search import GapSearch, OpenGap
 from flockmq_broker.mesh.repair.hole_search import HoleSearch
 from flockmq_broker.mesh.repair.holes import Holes
 from flockmq_broker.mesh.repair.rebuild import HistoryFetcher
+from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.repair.tallies import Tallies
 from flockmq_broker.mesh.repair.tally_exchange import TallyExchange
 from flockmq_broker.mesh.spread.log import BundleLog
@@ -120,3 +123,28 @@ def test_requests_for_a_total_back_off(asks, pauses):
     exchange.asks = asks
     assert pauses_s(peers["b"], exchange.on_timer, 100) == pauses
     assert not sent_to(peers["before its hello"])
+
+
+def test_announced_bundle_gets_time_to_arrive_before_it_is_requested():
+    peer = neighbour("b", upto=6)
+    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
+    repair.note_announced(peer, STREAM, (1, 5), 0, resent=False)
+    assert not repair.due(GRAFT_TIMEOUT_MS * MS - 1).ranges
+    assert repair.due(GRAFT_TIMEOUT_MS * MS).ranges == {"b": [(*STREAM, 1, 5, 1, 6)]}
+
+
+def test_gap_that_digests_reveal_speeds_them_up_once():
+    peer = neighbour("b", upto=6)
+    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
+    for _ in range(2):
+        repair.on_digest_rows(peer, [STREAM], 0, at_once=False)
+        assert repair.found == 1
+
+
+def test_stream_moves_past_a_gap_about_which_nobody_could_be_asked():
+    peer = neighbour("b", after=8, upto=9)
+    repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
+    repair.on_digest_rows(peer, [STREAM], 0, at_once=True)
+    peer.hello = None
+    assert not repair.due(0).searches
+    assert repair.due(GAP_TIMEOUT_AWAY_MS * MS).skips == [(STREAM, (1, 8))]

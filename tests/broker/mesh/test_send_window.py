@@ -1,5 +1,7 @@
 """The window that paces one link, driven by pings and their answers alone."""
 
+from random import Random
+
 import pytest
 
 from flockmq_broker.mesh.limits import MS
@@ -10,6 +12,8 @@ from flockmq_broker.mesh.peer.send_window import (
     WINDOW_BYTES_MAX,
     SendWindow,
 )
+from flockmq_broker.mesh.wire import frame
+from tests.broker.mesh.graph import Graph
 
 
 class Link:
@@ -145,3 +149,16 @@ def test_answer_to_the_last_of_too_many_pings_covers_all_data():
         stamp = link.send(100)
     link.window.on_pong(stamp, link.now_ns)
     assert link.window.delivered_bytes == 100 * (PINGS_MAX + 10)
+
+
+def test_ping_shares_the_frame_of_the_message_that_makes_it_due():
+    graph = Graph({"a": "a", "b": "b"}, [("a", "b")])
+    mesh, chance, frames = graph.meshes["a"], Random(1), []
+    for _ in range(30):
+        mesh.publish("t", chance.randbytes(100), graph.now_ns)
+        mesh.finish_bundles(graph.now_ns)
+        for _ in range(2):
+            frames += mesh.frames_to_send("b", 1 << 16, graph.now_ns)
+    kinds = [[kind for kind, _ in frame.decode_frame(each)] for each in frames]
+    assert any(frame.PING in each for each in kinds)
+    assert [frame.PING] not in kinds

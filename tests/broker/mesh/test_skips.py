@@ -215,3 +215,16 @@ def test_stored_skip_returns_to_the_log_only_if_its_streams_bundles_are_stored(o
     restored = RestoredState(2, passed={(origin, 5): (1, 9)}, skips=[skip], first_boot=False)
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000, restored=restored)
     assert (mesh._state.log.get((origin, 5), (1, 8)) is not None) == is_restored
+
+
+def test_deleted_values_displace_no_order(small_log):
+    network = row("ab")
+    network.kill("b")
+    network.publish("a", "orders", ORDERS[0], qos=1)
+    for number in range(20):
+        for payload in b"open", b"":
+            network.publish("a", f"job/{number}", payload, qos=1, retained=True)
+            network.run(20)
+    network.restart("b")
+    network.run(2_000)
+    assert orders_at(network, "b") == ORDERS[:1]

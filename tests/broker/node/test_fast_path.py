@@ -261,3 +261,11 @@ async def test_own_report_of_a_pausing_device_ends_its_turn_without_being_asked(
     row.b.publish_nowait(own := REPORT.replace("/a/", "/b/"), SCAN)
     await asyncio.sleep(0.005)
     assert own in row.steps
+
+
+async def test_failing_reader_is_a_defect_and_loses_no_message(row):
+    failures = [0]
+    row.b.add_reader(lambda _: bool(failures and 1 / failures.pop()))
+    await relay(row, UNREAD)
+    assert UNREAD in row.steps
+    assert list(row.b.statistics().defects) == ["b asking readers"]

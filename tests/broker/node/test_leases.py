@@ -223,3 +223,24 @@ async def test_initial_value_is_not_marked_as_retained(left_ms, holds):
         await until(lambda: holds in payloads(got), "what holds")
         await raw.subscribe("robot/#")
         assert await raw.messages() == [(FLAG_RETAIN, "robot/name", b"r1"), (0, TOPIC, holds)]
+
+
+@on_virtual_time
+@pytest.mark.interpreted
+async def test_sampled_lease_falls_back_soon_after_it_gets_a_reader():
+    async with LocalFleet("a", "b") as fleet:
+        got, is_unread = heard(fleet["b"]), True
+        fleet["b"]._node._publisher.leases._is_unread = lambda *_: is_unread
+        lease(fleet["a"], b"go")
+        await asyncio.sleep(0.7)
+        assert payloads(got) == [b"go"]
+        is_unread = False
+        await asyncio.sleep(leases.PAUSE_MS / 1_000)
+        assert payloads(got) == [b"go", b"stop"]
+
+
+@on_virtual_time
+async def test_value_keeps_its_lease_in_its_last_millisecond():
+    async with LocalFleet("a") as fleet:
+        lease(fleet["a"], b"go", left_ms=1)
+        assert read_lease(fleet["a"]._node._publisher.leases.properties(TOPIC)).left_ms == 1

@@ -390,3 +390,27 @@ def test_only_the_recent_writers_are_named():
         ownership.on_other_writer(str(at_ms), at_ms)
     assert len(ownership.other_writers(10)) == NAMED_MAX
     assert ownership.other_writers(NAMED_MS + 8) == ["9"]
+
+
+@on_virtual_time
+async def test_early_will_does_not_prolong_a_short_lease():
+    async with LocalFleet("r1", "b", "old") as fleet:
+        got = heard(fleet["b"])
+        fleet["r1"]._node.publish_leased(TOPIC, b"go", 500, b"crawl")
+        await asyncio.sleep(0.2)
+        publish_unchecked(fleet["old"], b"crawl", properties=with_expiry(1), will=77)
+        await asyncio.sleep(0.4)
+        assert payloads(got) == [b"go", b"crawl"]
+
+
+@on_virtual_time
+@of_both_kinds
+@pytest.mark.interpreted
+async def test_command_hides_no_pending_message_from_a_session_that_is_about_to_move(is_exclusive):
+    async with LocalFleet("r1") as fleet:
+        node, got = fleet["r1"]._node, heard(fleet["r1"], "order")
+        node.publish_nowait("order", b"1", qos=1)
+        node.own_topic(TOPIC, is_exclusive=is_exclusive)
+        node.publish_leased(TOPIC, b"stop", 500, b"stop")
+        assert node._turn.settle()
+        assert payloads(got) == [b"1"]

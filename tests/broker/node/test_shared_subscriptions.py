@@ -7,6 +7,7 @@ import pytest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.clients.shared_subscriptions import registry as shared_subscriptions
 from flockmq_broker.server.clients.shared_subscriptions import subscription as shared_subscription
+from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener, chain, established, graph, start
 from tests.broker.server.clients.client5 import Client5, ack
 from tests.support.waiting import until
@@ -163,3 +164,23 @@ async def test_messages_for_an_absent_persistent_member_survive_a_restart(tmp_pa
         return codes
 
     await story()
+
+
+@pytest.mark.virtual_time
+async def test_busy_device_that_stops_reports_what_its_workers_have_just_finished(tmp_path):
+    async with chain(tmp_path, "b") as (b,):
+        a = await start("a", tmp_path)
+        a.dial(Neighbour("b", "127.0.0.1", b.port))
+        one, other = await Worker.at(a, "one"), await Worker.at(b, "other")
+        await asyncio.sleep(10)
+        for first in 0, 20:  # the report of the second batch is not due yet
+            await publish(b, range(first, first + 20))
+            await asyncio.sleep(0.002)
+        unreported = held(b)
+        a._schedule.pauses = True
+        await a.stop()
+        await asyncio.sleep(10)
+        for each in one, other:
+            await each.die()
+        assert unreported
+        assert counts(one, other) == (40, 40)

@@ -296,3 +296,18 @@ async def test_last_message_is_found_behind_later_ones_on_other_topics(tmp_path)
         for topic in (LAMP, "home/door", "home/window"):
             await a.publish(topic, b"on", qos=1)
         assert (await a.trace(LAMP)).last is not None
+
+
+@pytest.mark.virtual_time
+async def test_loss_of_a_client_is_not_named_for_a_topic_that_it_does_not_read(tmp_path):
+    async with AsyncExitStack() as stack:
+        await queue_was_full(stage := Stage(tmp_path, stack))
+        assert "has lost" in str(await stage.nodes[0].trace(LAMP))
+        assert "has lost" not in str(await stage.nodes[0].trace("yard/gate"))
+
+
+@pytest.mark.virtual_time
+async def test_topic_of_the_broker_is_closed_to_all_clients(tmp_path):
+    async with AsyncExitStack() as stack:
+        a = await Stage(tmp_path, stack).node()
+        assert "no client may publish" in str(await a.trace("$SYS/broker/uptime"))

@@ -14,6 +14,7 @@ from flockmq_broker.mqtt.client_packets import IDENTIFIER_SHIFT, NO_LOCAL, Conne
 from flockmq_broker.mqtt.user_properties.alert import AlertMark
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.clients.sessions import subscriptions
+from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
@@ -514,3 +515,16 @@ async def test_migration_learns_that_a_client_has_left_and_then_that_its_session
     await asyncio.sleep(10)
     told = [name for name, *_ in router.migration.method_calls]
     assert told == ["on_left", "on_expired", "on_removed"]
+
+
+async def test_further_checks_do_not_prolong_the_grace_period_of_a_missing_user(monkeypatch):
+    monkeypatch.setattr(f"{SessionRights.__module__}.MISSING_USER_S", 10)
+    router = router_with()
+    Client(router, "c@user:bob", "t", clean=False).leave()
+    rights = SessionRights(router, None, None)
+    rights._is_user_missing = lambda _: True
+    for _ in range(2):
+        assert router.sessions
+        rights.check_identities()
+        await asyncio.sleep(6)
+    assert not router.sessions

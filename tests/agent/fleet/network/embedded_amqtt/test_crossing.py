@@ -1,6 +1,7 @@
 """Messages, values and wills at a port whose `in` and `out` let only some of them cross."""
 
 import asyncio
+import time
 
 import pytest
 from amqtt.plugins.base import BasePlugin
@@ -212,3 +213,14 @@ async def test_message_above_the_rate_is_retained_without_waiting_for_a_subscrib
             await device.node.publish("t", payload, qos=1)
         await asyncio.sleep(2)
         assert Values.table["t"].data == b"2"
+
+
+async def test_will_is_not_older_than_its_connection(tmp_path):
+    async with node_with(tmp_path, amqtt={"in": only("t")}) as device:
+        got, began_ns = [], time.monotonic_ns()
+        device.node.subscribe(got.extend, prefixes=("t",))
+        async with client_at(device, will=("t", b"gone", 1, False)):
+            pass
+        await asyncio.sleep(1)
+    (will,) = got
+    assert not will.made_ns or will.made_ns >= began_ns
