@@ -548,3 +548,32 @@ def test_log_does_not_restore_a_signed_value_whose_tombstone_was_evicted(tmp_pat
         network.restart(name)
         network.run(5_000)
         assert not any(values(network).values())
+
+
+def test_forged_compacted_tombstone_only_delays_a_signed_value(tmp_path):
+    secured = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network = secured.network
+    network.partition([("a", "r")])
+    clock = network.publish("a", "x", b"valid", qos=1, retained=True)
+    network.run(500)
+    secured.send_control(Tombstones([(clock + 1, text_hash("x"), 0)]))
+    network.run(5_000)
+    network.heal()
+    network.run(30_000)
+    assert_values_everywhere(network, {"x": b"valid"})
+
+
+@pytest.mark.interpreted
+def test_write_times_of_evicted_topics_are_deleted(monkeypatch):
+    for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
+        monkeypatch.setattr(f"flockmq_broker.mesh.retained.retained_map.{limit}", 4)
+    network = boot_two_days_behind()
+    network.heal()
+    network.run(5_000)
+    network.set_wall_clock("b", skew_ms=5 * DAY_MS + 5_000, synchronised=True)
+    for number in range(40):
+        for name, payload in ("b", b"job"), ("a", b""):
+            network.publish(name, f"job/{number}", payload, qos=1, retained=True)
+            network.run(100)
+    stored = network.devices["a"].disk.boot().write_times
+    assert "job/39" in stored and len(stored) < 20

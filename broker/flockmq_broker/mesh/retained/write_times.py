@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 __all__ = ["BEFORE_BOOT", "WriteTimes"]
 
@@ -19,15 +20,20 @@ BEFORE_BOOT: Final = 0
 
 
 class WriteTimes:
-    """By topic: a value's stamp, and this device's clock when it wrote the value. Each correction prunes them."""
+    """By topic: a value's stamp, and this device's clock when it wrote the value."""
 
-    __slots__ = ("_times",)
+    __slots__ = ("_retained", "_times")
 
-    def __init__(self, stored: dict[str, tuple[int, int]]) -> None:
+    def __init__(self, retained: RetainedMap, stored: dict[str, tuple[int, int]]) -> None:
+        self._retained = retained
         self._times = dict(stored)
 
     def note(self, topic: str, stamp: int, written: int, changes: MeshChanges) -> None:
         """Record and store when the value with this stamp was written."""
+        if len(self._times) > 2 * len(self._retained):  # so that pruning takes constant mean time
+            for gone in [each for each in self._times if each not in self._retained]:
+                del self._times[gone]
+                changes.write_times[gone] = None
         self._times[topic] = changes.write_times[topic] = (stamp, written)
 
     def take(self, changes: MeshChanges) -> dict[tuple[str, int], int]:
