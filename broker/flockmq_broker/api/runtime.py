@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         uptime_ms,
         wall_ms,
     )
+    from flockmq_broker.base.runtime.worker_thread import worker_thread
     from flockmq_broker.base.token_bucket import TokenBucket
     from flockmq_broker.base.values.durations import parse_duration
     from flockmq_broker.base.values.histogram import Histogram

@@ -1,6 +1,7 @@
 """Streams, log and outbox, partly compared with simple models."""
 
 import gc
+import sys
 import tracemalloc
 
 import pytest
@@ -170,6 +171,8 @@ def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     monkeypatch,
 ):
     """A full log consists mostly of such bundles, so this determines the memory of a device."""
+    if sys.gettrace():
+        pytest.skip("the memory of a tracer, such as coverage, would be counted")
     bundles, log = 1_000, BundleLog()
     monkeypatch.setattr(log_module, "LOG_BUNDLES_MAX", bundles)
     gc.collect()  # objects that come from a free list would not be traced

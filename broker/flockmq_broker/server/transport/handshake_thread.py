@@ -12,15 +12,16 @@ from __future__ import annotations
 import asyncio
 import ssl
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final, cast
+
+from flockmq_broker.base.runtime.worker_thread import worker_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = ["ThreadedHandshake"]
 
-_THREAD: Final = ThreadPoolExecutor(1, "flockmq-handshakes")
+_THREAD: Final = "flockmq-handshakes"
 """One thread, so that handshakes never take more than one core. The loop's own pool may be waiting for a disk."""
 
 
@@ -118,7 +119,7 @@ class ThreadedHandshake:
             if transport.is_closing():
                 return
             transport.pause_reading()
-            await loop.run_in_executor(_THREAD, self._step)
+            await loop.run_in_executor(worker_thread(_THREAD), self._step)
             if transport.is_closing():
                 return
             if not self.has_eof:

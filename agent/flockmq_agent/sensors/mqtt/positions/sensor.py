@@ -10,7 +10,6 @@ import asyncio
 import threading
 import time
 from collections import Counter, deque
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -34,7 +33,7 @@ from flockmq_agent.sensors.mqtt.positions.mappers import (
 )
 from flockmq_agent.sensors.mqtt.positions.options import ScanOptions, read_position_options
 from flockmq_agent.sensors.mqtt.positions.results import ResultReader
-from flockmq_broker.api.runtime import get_logger, without_secrets
+from flockmq_broker.api.runtime import get_logger, without_secrets, worker_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
@@ -56,7 +55,7 @@ WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
 MESSAGE_OVERHEAD_BYTES: Final = 1_024
 """The limit of messages that wait for jq: eight of the largest, or six seconds of 256 tags at 10 Hz. A held scan must
 miss no message, so at the limit the device maps them before it reads more."""
-_THREAD: Final = ThreadPoolExecutor(1, "mappings")
+_THREAD: Final = "mappings"
 """One thread is enough for jq's one process, and leaves the default pool to disk writes."""
 _RETURNED: Final = "the source is online again, and has sent nothing yet"
 
@@ -149,7 +148,7 @@ class PositionSensor:
                 self._arrived.clear()
                 self._waiting_bytes = 0
                 loop = asyncio.get_running_loop()
-                observation = await loop.run_in_executor(_THREAD, self.observation)
+                observation = await loop.run_in_executor(worker_thread(_THREAD), self.observation)
             else:
                 observation = self.observation()
             if observation:
