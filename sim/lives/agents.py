@@ -5,7 +5,7 @@ The n-th addition to a counter has the amount (-4) ** n, so the n-th digit of th
 An operation on a set comes together with a *witness*: the addition of an element that no other operation names. A
 device that shows the witness has seen the operation. So the specification of an observed-remove set can be checked from
 outside, without dots or contexts: an element is present if the device has seen an addition of it that none of the
-removals that it has seen had observed.
+removals that it has seen had observed, directly or through an operation that had.
 """
 
 from __future__ import annotations
@@ -78,6 +78,14 @@ def allowed_presence(operations: Sequence[SetOperation], shown: Container[Key]) 
     for removal in (each for each in seen if not each.is_addition):
         if removal.element in removal.observed:
             maybe_left = maybe_left - removal.observed
-        earlier = {each.witness for each in operations[: operations.index(removal)]}
-        surely_left = surely_left - (removal.maybe_observed or earlier)
+        surely_left = surely_left - _maybe_preceding(operations, removal)
     return {bool(surely_left), bool(maybe_left)}
+
+
+def _maybe_preceding(operations: Sequence[SetOperation], last: SetOperation) -> set[Key]:
+    """Return the witnesses that may causally precede an operation: those it has observed, and theirs in turn."""
+    witnesses = {last.witness}
+    for at, each in reversed(list(enumerate(operations))):
+        if each.witness in witnesses:
+            witnesses |= each.maybe_observed or {earlier.witness for earlier in operations[:at]}
+    return witnesses

@@ -1,0 +1,28 @@
+"""The judge's specification of an observed-remove set."""
+
+import pytest
+
+from sim.lives.agents import SetOperation, allowed_presence
+
+
+def operation(witness, verb, *seen):
+    observed = frozenset({"dig", *seen})
+    return SetOperation("dig", witness, verb == "add", observed, observed | {witness})
+
+
+@pytest.mark.parametrize(
+    ("second_saw", "removal_saw", "allowed"),
+    [
+        ([], ["second"], {True}),
+        (["first"], ["first"], {True}),
+        (["first"], ["second"], {True, False}),
+        ([], ["first", "second"], {False}),
+    ],
+)
+def test_removal_ends_only_the_additions_that_precede_it(second_saw, removal_saw, allowed):
+    operations = [
+        operation("first", "add"),
+        operation("second", "add", *second_saw),
+        operation("removal", "remove", *removal_saw),
+    ]
+    assert allowed_presence(operations, {"first", "second", "removal"}) == allowed
