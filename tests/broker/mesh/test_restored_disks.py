@@ -349,3 +349,24 @@ def test_right_clock_lifts_a_restored_disk_above_its_lost_starts(tmp_path, monke
 
     boot_on(0, "backup")
     assert max(boot_on(day, "lost") for day in range(3)) < boot_on(3, "backup")
+
+
+def test_superseded_value_of_a_lost_disk_is_kept_for_the_agent_of_a_third_device():
+    network = fleet()
+    recall = network.devices["c"].running.recall
+    recall.merged_prefixes = ("set/",)
+
+    def write(payload):
+        for topic in "set/a", "other":
+            network.publish("a", topic, payload, qos=1, retained=True)
+        network.run(500)
+
+    reach_only(network, ("a", "b"))
+    write(b"first")
+    write(b"last")
+    start_on_empty_disk(network, 1_000, "c", b"back")
+    write(b"new")
+    reach_only(network, ("b", "c"))
+    network.run(10_000)
+    assert [(topic, entry.payload) for topic, entry in recall.take()] == [("set/a", b"last")]
+    assert network.retained("c")["set/a"] == b"new"

@@ -47,6 +47,7 @@ class SharedSets:
         self._here, self._world = here, world
         self._prefix = f"flock/v1/{here.site}/task/{here.device}/"
         here.node.recall.prefixes += (self._prefix,)
+        here.node.recall.merged_prefixes += (f"flock/v1/{here.site}/task/",)
         number = here.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS
         self._replica = replica_name(here.device, number + secrets.randbits(RANDOM_BITS))
         self._unapplied: dict[str, tuple[int, OrSet]] = {}

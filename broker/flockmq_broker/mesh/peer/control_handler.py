@@ -289,8 +289,8 @@ class ControlHandler:
             self._request_missing(peer, ahead, now_ns, at_once=True)
         if not hello.heard:
             self.send_hello(peer, now_ns)
-        recalled = self._reconciler.recall.topics(state.retained)
-        for request in self._reconciler.recall.requests(recalled):
+        recalled = state.recall.topics(state.retained)
+        for request in state.recall.requests(recalled):
             peer.send(request)
         if hello.known and not is_present_start:
             peer.exchange.recall_wait.start(recalled, now_ns)

@@ -7,6 +7,9 @@ retained map as usual, but is kept here until the agent takes it and merges it. 
 
 A neighbour encodes its answer only when its link has room, from what it retains by then. So a neighbour that knows an
 earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
+
+If the newer value reaches that neighbour through a third device, the older one is left only in its log. The third
+device fetches it from there as a hole (`repair/forks.py`), and keeps it for its own agent in the same way.
 """
 
 from __future__ import annotations
@@ -14,11 +17,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import MS, RANGES_MAX, RECALL_WAIT_MS
+from flockmq_broker.mesh.retained.retained_map import entry_of
 from flockmq_broker.mesh.wire.control import EntryRequest
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+    from flockmq_broker.mesh.wire.bundle import Header, Message
 
 __all__ = ["Recall", "RecallWait"]
 
@@ -26,13 +31,15 @@ __all__ = ["Recall", "RecallWait"]
 class Recall:
     """The topics that one device reads back, and the older values that its neighbours have answered with."""
 
-    __slots__ = ("_older", "prefixes")
+    __slots__ = ("_older", "merged_prefixes", "prefixes")
 
     def __init__(self) -> None:
         self.prefixes: tuple[str, ...] = ()
         """The prefixes of the topics to read back. Parts of the agent add theirs."""
-        self._older: dict[tuple[str, str], RetainedEntry] = {}
-        """By neighbour and topic: the older value that the agent has not taken yet."""
+        self.merged_prefixes: tuple[str, ...] = ()
+        """The prefixes of the topics, of any device, whose older values the agent merges if they fill a hole."""
+        self._older: dict[tuple[str | int, str], RetainedEntry] = {}
+        """By neighbour or incarnation, and topic: the older value that the agent has not taken yet."""
 
     def covers(self, topic: str) -> bool:
         """Return whether a topic is read back."""
@@ -54,6 +61,15 @@ class Recall:
         """Keep a neighbour's value that is older than the one in the map, if its topic is read back."""
         if self.covers(topic):
             self._older[neighbour, topic] = entry
+
+    def on_hole_filled(self, header: Header, late: list[Message], retained: RetainedMap) -> None:
+        """Keep the last value of each start that a newer one in the map has superseded before it arrived."""
+        for each in late:
+            held, key = retained.get(each.topic), (header.incarnation, each.topic)
+            is_superseded = each.retained and held is not None and held.clock > each.clock
+            if is_superseded and each.topic.startswith(self.merged_prefixes):
+                entry = entry_of(header.origin, each)
+                self._older[key] = max(entry, self._older.get(key, entry))
 
     def take(self) -> list[tuple[str, RetainedEntry]]:
         """Return and forget the older values, with their topics."""

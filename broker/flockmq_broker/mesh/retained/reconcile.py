@@ -40,7 +40,6 @@ from flockmq_broker.mesh.retained.compacted_tombstones import is_valid_tombstone
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.old_values import OldValues
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
-from flockmq_broker.mesh.retained.recall import Recall
 from flockmq_broker.mesh.retained.restamp import restamp_above
 from flockmq_broker.mesh.retained.retained_map import (
     Proof,
@@ -101,7 +100,6 @@ class Reconciler:
         "_policy",
         "_state",
         "fetches_compacted",
-        "recall",
     )
 
     def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
@@ -111,7 +109,6 @@ class Reconciler:
         self._policy = state.authenticator.policy if state.authenticator is not None else None
         self._old_values = OldValues(state, intake, guard)
         self.fetches_compacted = True
-        self.recall = Recall()
         self._fetch_paused_until_ns = 0
         """Until when no compacted tombstones are requested, because a neighbour is sending some."""
 
@@ -303,7 +300,7 @@ class Reconciler:
         version = (message.rank, message.clock, origin)
         held, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
         is_known = held is not None and (held.version, proof is not None) >= (version, True)
-        if is_known and not self.recall.covers(topic):
+        if is_known and not self._state.recall.covers(topic):
             # Nothing would change, so skip verifying the tag, which costs more than everything else here.
             self._dequeue(peer, topic, version)
             return
@@ -356,7 +353,7 @@ class Reconciler:
         elif self._guard.is_deleted(topic, entry_of(origin, message)):
             peer.exchange.compacted.answer(text_hash(topic))
         elif before is not None and before.clock > clock:
-            self.recall.on_older(peer.name, topic, entry_of(origin, message))
+            state.recall.on_older(peer.name, topic, entry_of(origin, message))
         self._dequeue(peer, topic, (message.rank, clock, origin))
 
     def _dequeue(self, peer: Peer, topic: str, version: Version) -> None:

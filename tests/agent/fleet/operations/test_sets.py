@@ -176,6 +176,7 @@ async def test_replica_of_a_later_start_has_a_higher_number():
         numbers.append(int(replica.removeprefix("a:")))
     assert numbers == sorted(numbers)
     assert device.node.recall.prefixes == ("earlier/", "flock/v1/town/task/a/")
+    assert device.node.recall.merged_prefixes == ("flock/v1/town/task/",)
 
 
 @pytest.mark.parametrize("is_full", [False, True])
