@@ -84,8 +84,9 @@ def allowed_presence(operations: Sequence[SetOperation], shown: Container[Key]) 
 
 def _maybe_preceding(operations: Sequence[SetOperation], last: SetOperation) -> set[Key]:
     """Return the witnesses that may causally precede an operation: those it has observed, and theirs in turn."""
-    witnesses = {last.witness}
-    for at, each in reversed(list(enumerate(operations))):
+    earlier = operations[: operations.index(last)]
+    witnesses = set(last.maybe_observed or (each.witness for each in earlier))
+    for each in reversed(earlier):
         if each.witness in witnesses:
-            witnesses |= each.maybe_observed or {earlier.witness for earlier in operations[:at]}
+            witnesses |= each.maybe_observed or each.observed
     return witnesses
