@@ -190,7 +190,9 @@ class Board:
             ]
         history.note_evictions(self.name, view := self.read(written_values))
         history.note_fetched_again(self.name, self.holdings, view, now_s)
-        history.observe(self.holdings, view, now_s, self.name if self.clock_error_s < 0 else "")
+        # Stored readings wait until the device has noticed the right time, so their absence shows no deletion.
+        may_wait = self.clock_error_s or self.clock.unstored_error_s(now_s)
+        history.observe(self.holdings, view, now_s, self.name if may_wait else "")
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):
                 self.holdings.setdefault(removal, now_s)
