@@ -57,10 +57,11 @@ class Downtime:
     Args:
         at_ms: The file's wall time; 0 if there is no file.
         saved: The file's other clocks.
+        ran_until_ms: When the device is known to have run last, before the power cut. A file can be weeks older.
     """
 
-    def __init__(self, at_ms: int, saved: SavedClock) -> None:
-        self._at_ms, self._saved = at_ms, saved
+    def __init__(self, at_ms: int, saved: SavedClock, ran_until_ms: int = 0) -> None:
+        self._at_ms, self._saved, self._ran_until_ms = at_ms, saved, ran_until_ms
         self._boot, self._started_ms = machine_boot(), uptime_ms()
         self._is_same_boot = "" != self._boot == saved.boot and saved.uptime_ms <= self._started_ms
         self._first: _Estimate | None = None
@@ -124,5 +125,5 @@ class Downtime:
             return _Estimate(
                 start_ms - earliest_ms, saved.cut_ms, start_ms - earliest_ms, earliest_ms
             )
-        passed_ms = start_ms - at_ms
-        return _Estimate(passed_ms, 0, max(0, passed_ms), min(start_ms, at_ms))
+        off_ms = self._ran_until_ms if at_ms < self._ran_until_ms <= start_ms else at_ms
+        return _Estimate(start_ms - at_ms, 0, max(0, start_ms - off_ms), min(start_ms, off_ms))

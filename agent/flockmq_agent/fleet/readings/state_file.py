@@ -73,7 +73,7 @@ class ReadingsFile:
         self._here = here
         self._replica = replica
         stored = self._file.stored
-        self._downtime = Downtime(stored.at_ms, stored.clock)
+        self._downtime = Downtime(stored.at_ms, stored.clock, here.node.ran_until_ms)
         self._earlier = [(each, Downtime(each.at_ms, each.clock)) for each in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
         waiting = _versions(*stored.waiting)

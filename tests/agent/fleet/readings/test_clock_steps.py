@@ -170,3 +170,16 @@ async def test_old_time_is_noticed_after_two_reboots_in_quick_succession(cellar_
         await cellar.set_clock(0)
 
     assert await cellar_with(story) == 0
+
+
+@pytest.mark.slow
+async def test_running_time_without_a_reading_counts_as_no_power_cut(cellar_with):
+    ahead_s = 3 * OFF_S
+
+    async def story(cellar):
+        await asyncio.sleep(1_000)
+        await cellar.restart(ahead_s, reboots=True)
+        await cellar.sense()
+        await cellar.restart(0, reboots=True)
+
+    assert 0 <= await cellar_with(story) <= ahead_s
