@@ -1,5 +1,7 @@
 """A message costs the agent nothing unless something in it reads the topic."""
 
+import asyncio
+
 import pytest
 
 from flockmq import Device
@@ -26,11 +28,12 @@ async def test_agent_subscribes_to_the_topics_of_its_parts_and_streams_only(tmp_
         async def read_topics():
             found = set()
             for topic in ("home/door", "fans/b/set", "local/flockmq/x", "garden"):
-                await device.node.committed()
+                # No message overtakes an earlier one of its turn, such as the device's heartbeat.
+                while device.node._publisher._is_deferring:
+                    await device.node.committed()
+                    await asyncio.sleep(0)
                 if device.node.client_publish(topic, b"1", 0, retained=False):
-                    found.add(
-                        topic
-                    )  # it has a clock, so it has not bypassed the mesh and the agent
+                    found.add(topic)  # it has a clock, so it has not bypassed the agent
             return found
 
         assert await read_topics() == {"fans/b/set", "local/flockmq/x"}
