@@ -108,7 +108,7 @@ class SharedSets:
         return joined.join(self._unapplied[name][1]) if name in self._unapplied else joined
 
     def _publish(self, name: str, whole: OrSet, dots: Iterable[Dot]) -> None:
-        """Publish this device's replica: `whole`, as far as `dots` and its last replica reach."""
+        """Publish this device's replica: `whole`, restricted to its previous context extended by `dots`."""
         here = self._here
         before = self._unapplied[name][1] if name in self._unapplied else self._own_replica(name)
         replica = whole.restricted([*before.context.items(), *dots])

@@ -69,7 +69,7 @@ class OrSet(msgspec.Struct, frozen=True):
         return OrSet(elements, context)
 
     def restricted(self, upto: Iterable[Dot]) -> "OrSet":
-        """Return what the set knows of some dots and their replicas' earlier ones. Joining it affects no others."""
+        """Return the set with each replica's dots up to its highest in `upto`. Joining it affects no other dots."""
         last = dict(sorted(upto))
         context = {
             name: min(seen, last[name]) for name, seen in self.context.items() if name in last
