@@ -73,10 +73,7 @@ def check_incarnation(state: MeshState, hello: Hello) -> None:
 def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) -> None:
     """Continue after a lost start, of which a neighbour knows the incarnation and the position in some lanes."""
     present, after = state.origin.incarnation, state.provisional_after
-    provisional = {
-        stream: state.log.between(stream, (after + 1, 0), (present + 1, 0))
-        for stream in _own_streams(state)
-    }
+    provisional = {stream: _provisional(state, stream) for stream in _own_streams(state)}
     if not state.rebuilding:
         moving = {stream: _not_held(state, stream) for stream in provisional}
         state.counters["messages_stranded"] += _count_messages(provisional) - _count_messages(
@@ -102,6 +99,13 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
     state.provisional_after = max(known, present) if must_move else known
     if must_move:
         _move(state, provisional, state.provisional_after + 1)
+
+
+def _provisional(state: MeshState, stream: Stream) -> list[EncodedBundle]:
+    """Return the bundles that may still be renumbered. A fetched branch is not among them: it is of a lost start."""
+    after, upto = (state.provisional_after + 1, 0), (state.origin.incarnation + 1, 0)
+    bundles = state.log.between(stream, after, upto)
+    return [each for each in bundles if state.kept[stream].branch_at(each.position) is None]
 
 
 def _count_messages(bundles: dict[Stream, list[EncodedBundle]]) -> int:

@@ -2,8 +2,12 @@
 
 from random import Random
 
-from flockmq_broker.mesh.limits import MS, RECALL_WAIT_MS
+import pytest
+
+from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_WAIT_MS
+from flockmq_broker.mesh.repair import forks
 from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY
+from sim.disk import Disk
 from sim.network import Network
 
 
@@ -70,3 +74,59 @@ def test_link_that_returns_within_one_start_does_not_wait():
     network.connect(("a", "b"))
     network.run(500)
     assert network.retained("b")["count/unknown"] == b"later"
+
+
+def overwritten_by_way_of_c(*, is_writer_off):
+    """Return a row a - c - b, in which only the log of b had the last value of a's lost disk."""
+    network = Network("abc", [("a", "b"), ("a", "c"), ("b", "c")])
+    network.run(3_500)
+    network.partition([("a", "c"), ("b", "c")])
+    for payload in b"first", b"last":
+        network.publish("a", "set/a", payload, qos=1, retained=True)
+        network.run(500)
+    network.kill("a")
+    network.devices["a"].disk = Disk(1_000)
+    network.partition([("a", "b")])
+    network.cut.discard(("a", "c"))
+    start_writer(network, b"new")
+    network.run(REBUILD_MS)
+    if is_writer_off:
+        network.kill("a")
+    network.cut.discard(("b", "c"))
+    network.connect(("b", "c"))
+    network.run(10_000)
+    assert network.retained("b") == {"set/a": b"new"}
+    return network
+
+
+def start_writer(network, payload):
+    network.restart("a")
+    network.devices["a"].running.recall.prefixes = ("set/",)
+    network.publish("a", "set/a", payload, qos=1, retained=True)
+    network.run(5_000)
+
+
+def recalled(network):
+    return [entry.payload for _, entry in network.devices["a"].running.recall.take()]
+
+
+def test_running_writer_fetches_its_overwritten_value_from_a_log():
+    network = overwritten_by_way_of_c(is_writer_off=False)
+    assert recalled(network) == [b"last"]
+    assert network.payloads("a", rebuild=False) == [b"first", b"last", b"new"]
+    assert network.retained("a") == {"set/a": b"new"}
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+def test_writer_that_was_off_fetches_its_overwritten_value_at_one_start_only(
+    is_announced, monkeypatch
+):
+    if not is_announced:  # as by releases before 0.8.0
+        monkeypatch.setattr(forks, "_announce", lambda *_: None)
+    network = overwritten_by_way_of_c(is_writer_off=True)
+    if not is_announced:
+        network.cut.discard(("a", "b"))
+    for times in 1, 0:
+        start_writer(network, b"newer")
+        assert recalled(network).count(b"last") == times
+        network.kill("a")

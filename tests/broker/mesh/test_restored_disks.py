@@ -370,3 +370,23 @@ def test_superseded_value_of_a_lost_disk_is_kept_for_the_agent_of_a_third_device
     network.run(10_000)
     assert [(topic, entry.payload) for topic, entry in recall.take()] == [("set/a", b"last")]
     assert network.retained("c")["set/a"] == b"new"
+
+
+def test_fetched_branch_is_not_published_again_when_a_higher_lost_start_turns_up():
+    network = Network("abcd", [("a", other) for other in "bcd"])
+    for incarnation, neighbour in (3_000, "d"), (1_000, "b"), (2_000, "c"):
+        network.kill("a")
+        network.devices["a"].disk = Disk(incarnation)
+        network.heal()
+        network.partition([("a", other) for other in "bcd" if other != neighbour])
+        start_and_publish(network, [b"%d" % incarnation])
+        network.run(3_500)
+    network.heal()
+    network.partition([("a", "d")])
+    network.run(5_000)
+    assert b"1000" in network.payloads("a", rebuild=True)
+    network.heal()
+    network.run(15_000)
+    for name in "bc":
+        assert sorted(network.payloads(name, rebuild=False)) == [b"1000", b"2000", b"3000"]
+    assert list(network.devices["a"].mesh.positions().values()) == [(3_001, 1)]

@@ -12,6 +12,7 @@ from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from sim.devices.releases import PRESENT, release
 from sim.lives import check
+from sim.lives.episodes import Episode
 from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard
 from sim.lives.judge import Judge
@@ -178,6 +179,24 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
 @pytest.mark.parametrize("seed", [8, 78, *range(10, 20)])
 def test_all_agree_after_a_life(seed):
     run("sim", "--lives", "--seed", seed, "--no-shrink")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("history")
+@pytest.mark.parametrize("old", ["0.7.0", "0.8.0"])
+def test_only_upgraded_board_restores_what_earlier_releases_have_overwritten(old):
+    async def story(fleet):
+        for name in PRESENT, old, old:
+            await fleet.add(f"d{len(fleet.boards)}", release(name), is_leaf=False).start()
+        await fleet.wait(5)
+        episode = Episode(fleet, 1, "detour.0")
+        episode._cast = lambda: fleet.boards
+        await episode._detour()
+        await fleet.wait(15)
+        assert not [each for each in Judge(fleet).findings() if each.key.kind in {"count", "set"}]
+
+    run_fleet(story, 1, [release(PRESENT), release(old)], tags="mac")
 
 
 @pytest.mark.long

@@ -29,7 +29,7 @@ from flockmq_broker.mesh.limits import (
     WORK_RESEND,
 )
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
-from flockmq_broker.mesh.repair import forks
+from flockmq_broker.mesh.repair import forks, own_branches
 from flockmq_broker.mesh.retained.restamp import restamp
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
@@ -330,12 +330,12 @@ class ControlHandler:
             peer.request_digest(now_ns)
             return
         peer.digest_request_ns = None
-        if state.rebuilding:
-            rows = state.rebuild.ranges(peer, now_ns) + state.rebuild.unstored(state.device, peer)
-            if rows:  # new bundles wait for the gaps, so these are requested before the history
-                self.repair_gaps(now_ns)
-            for request in state.repair.pages(rows):
-                peer.send(request)
+        history = state.rebuild.ranges(peer, now_ns) if state.rebuilding else []
+        requests = state.repair.pages(history) + own_branches.requests(state, peer)
+        if requests:  # new bundles wait for the gaps, so these are requested before the history
+            self.repair_gaps(now_ns)
+        for request in requests:
+            peer.send(request)
         self._reconciler.on_digest(peer, digest, now_ns)
         if digest.settled:
             state.joining = False

@@ -4,6 +4,7 @@ The first bundle of an incarnation names the position that it continues. If the 
 writes, other devices may already be beyond that position: the stream has *forked*. A device that was away sees no gap,
 and would skip the abandoned branch. So the devices that have the branch announce its last position. Any device that has
 entered the new incarnation from an earlier position then records the rest as a hole (`holes.py`), and requests it.
+The origin itself fetches the branch as history (`own_branches.py`).
 
 A device with a restored disk may also have published under a lower incarnation than one that it has lost
 (`mesh/incarnations.py`). Devices that knew the higher one have dropped those bundles as old. They record a hole when a
@@ -93,7 +94,8 @@ def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
         stream = (origin, lane)
         if state.knows_origin(origin) and state.forks.learn(stream, incarnation, (last, sequence)):
             new[stream] = None
-            _open_holes(state, stream, [(last, sequence)], now_ns)
+            if origin != state.device:
+                _open_holes(state, stream, [(last, sequence)], now_ns)
     _announce(state, [other for other in state.peers.values() if other is not peer], list(new))
 
 

@@ -43,6 +43,10 @@ class KnownForks:
         """Record that a stream has jumped from a position to the beginning of an incarnation."""
         self._raise(self._entered_from, stream, incarnation, before)
 
+    def entered_from(self, stream: Stream, incarnation: int) -> Position:
+        """Return the highest position that `enter` has recorded for an incarnation, or START."""
+        return self._entered_from.get(stream, {}).get(incarnation, START)
+
     def learn(self, stream: Stream, incarnation: int, end: Position) -> bool:
         """Record a fork. Returns whether it is among the latest, and new or longer than was known."""
         has_room = stream in self.ends or len(self.ends) * FORK_INCARNATIONS_MAX < STREAMS_MAX

@@ -41,15 +41,13 @@ class _Request(NamedTuple):
 class HistoryFetcher:
     """Finds the missing history of all streams."""
 
-    __slots__ = ("_asked_for_own", "_log", "_requests", "_streams", "_wanted", "lanes")
+    __slots__ = ("_log", "_requests", "_streams", "_wanted", "lanes")
 
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
         self._wanted: dict[Stream, None] = {}
         self._requests: dict[Stream, _Request] = {}
-        self._asked_for_own: dict[str, set[int]] = {}
-        """By neighbour: the lanes for which `unstored` has asked it."""
         self.lanes = frozenset(range(2 * PRIORITIES))
         """The lanes whose history is fetched."""
 
@@ -62,12 +60,10 @@ class HistoryFetcher:
         """Forget all streams and requests, when no more history is fetched."""
         self._wanted.clear()
         self._requests.clear()
-        self._asked_for_own.clear()
 
     def forget_peer(self, name: str) -> None:
         """Forget the requests to a lost neighbour, so that other neighbours can be asked at once."""
         self._requests = {s: last for s, last in self._requests.items() if last.name != name}
-        self._asked_for_own.pop(name, None)
 
     def ranges(self, peer: Peer, now_ns: int) -> list[BundleRange]:
         """Return the history that this neighbour holds and that was not requested yet."""
@@ -79,26 +75,6 @@ class HistoryFetcher:
             if after < upto:
                 gaps = self._gaps(stream, peer, after, upto, now_ns)
                 rows += [(*stream, *gap_after, *gap_upto) for gap_after, gap_upto in gaps]
-        return rows
-
-    def unstored(self, device: str, peer: Peer) -> list[BundleRange]:
-        """Return, once for each link, where this device's streams may have bundles that it sent but never stored.
-
-        The new incarnation has closed each stream before them, so no gap shows. Without them, a device that was killed
-        would be the only one not to know of its last obstacles.
-        """
-        rows: list[BundleRange] = []
-        asked = self._asked_for_own.setdefault(peer.name, set())
-        for stream in sorted((device, lane) for lane in self.lanes - asked):
-            if stream not in self._wanted:
-                continue
-            mine = self._streams[stream]
-            start = (mine.position[0], 0)
-            first = self._log.get(stream, (start[0], 1))
-            if first is not None and START < mine.rebuild_upto <= start:
-                asked.add(stream[1])
-                mine.rebuild_upto = start
-                rows.append((*stream, *first.header.previous, *start))
         return rows
 
     def _gaps(

@@ -9,7 +9,8 @@ A neighbour encodes its answer only when its link has room, from what it retains
 earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
 
 If the newer value reaches that neighbour through a third device, the older one is left only in its log. The third
-device fetches it from there as a hole (`repair/forks.py`), and keeps it for its own agent in the same way.
+device fetches it from there as a hole (`repair/forks.py`), and keeps it for its own agent in the same way. So does
+the writer (`repair/own_branches.py`), since the other devices may run a release that does not merge such values.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Recall:
         self.prefixes: tuple[str, ...] = ()
         """The prefixes of the topics to read back. Parts of the agent add theirs."""
         self.merged_prefixes: tuple[str, ...] = ()
-        """The prefixes of the topics, of any device, whose older values the agent merges if they fill a hole."""
+        """The prefixes of the topics, of any device, whose older values the agent merges if they arrive late."""
         self._older: dict[tuple[str | int, str], RetainedEntry] = {}
         """By neighbour or incarnation, and topic: the older value that the agent has not taken yet."""
 
@@ -62,12 +63,12 @@ class Recall:
         if self.covers(topic):
             self._older[neighbour, topic] = entry
 
-    def on_hole_filled(self, header: Header, late: list[Message], retained: RetainedMap) -> None:
+    def on_late_bundle(self, header: Header, late: list[Message], retained: RetainedMap) -> None:
         """Keep the last value of each start that a newer one in the map has superseded before it arrived."""
         for each in late:
             held, key = retained.get(each.topic), (header.incarnation, each.topic)
             is_superseded = each.retained and held is not None and held.clock > each.clock
-            if is_superseded and each.topic.startswith(self.merged_prefixes):
+            if is_superseded and each.topic.startswith(self.prefixes + self.merged_prefixes):
                 entry = entry_of(header.origin, each)
                 self._older[key] = max(entry, self._older.get(key, entry))
 

@@ -26,7 +26,7 @@ from flockmq_broker.mesh.wire.bundle import START
 if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.spread.repeats import RepeatFilter
-    from flockmq_broker.mesh.wire.bundle import Position
+    from flockmq_broker.mesh.wire.bundle import Position, Span
 
 __all__ = ["AcceptResult", "BestEffortStream", "ReliableStream", "SequenceWindow"]
 
@@ -47,6 +47,7 @@ class ReliableStream:
 
     __slots__ = (
         "_rebuilt",
+        "branches",
         "large",
         "position",
         "rebuild_upto",
@@ -62,6 +63,8 @@ class ReliableStream:
         self.large = (START, START)
         """For the large message in progress: the position before its first piece, and the position of its last."""
         self.rebuild_upto = position if rebuild else START
+        self.branches: tuple[Span, ...] = ()
+        """In an own stream: the ranges between incarnations that are history too (`repair/own_branches.py`)."""
         self.repeats: RepeatFilter | None = None
         """Set from the start of an incarnation until its first bundle that is no repetition."""
         self._rebuilt: set[Position] = set()
@@ -76,7 +79,15 @@ class ReliableStream:
         """Return whether a bundle at this position has been accepted before."""
         if position > self.position:
             return position in self.waiting
-        return position > self.rebuild_upto or position in self._rebuilt
+        is_history = position <= self.rebuild_upto or self.branch_at(position) is not None
+        return not is_history or position in self._rebuilt
+
+    def branch_at(self, position: Position) -> Span | None:
+        """Return the range of `branches` that contains a position, if any."""
+        for span in self.branches:
+            if span[0] < position <= span[1]:
+                return span
+        return None
 
     def accept(self, stored: EncodedBundle) -> tuple[AcceptResult, list[EncodedBundle]]:
         """Accept a bundle that is not a duplicate. Return the outcome, and the bundles that pass now, in order."""
@@ -146,9 +157,9 @@ class ReliableStream:
         self._drop_passed()
 
     def end_rebuild(self) -> None:
-        """Treat older bundles as duplicates again."""
+        """Treat older bundles as duplicates again, except those of `branches`."""
         self.rebuild_upto = START
-        self._rebuilt.clear()
+        self._rebuilt = set(filter(self.branch_at, self._rebuilt)) if self.branches else set()
 
     def _drop_passed(self) -> None:
         """Remove waiting bundles before the position: leftovers of an incarnation that ended without them."""

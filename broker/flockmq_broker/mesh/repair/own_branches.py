@@ -1,0 +1,88 @@
+"""Fetches the abandoned branches of this device's own streams: bundles that it has sent, but that its disk lacks.
+
+The next incarnation continues the stream from before such bundles, so no gap shows (`forks.py`). Without them, a device
+that was killed would be the only one not to know of its last obstacles. After a lost disk, they may hold the last copy
+of its changes to a set (`retained/recall.py`). They are delivered as history, since local programs have had them.
+
+While a device fetches history after its start, it asks each neighbour for whatever lies between its incarnations. That
+needs no announcement, which releases before 0.8.0 do not send. An announced branch is searched for in the whole mesh,
+at any time. The progress is stored with the forks, so that a later start does not merge the same values again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.limits import FORK_INCARNATIONS_MAX, SEARCH_HOPS_MAX
+from flockmq_broker.mesh.wire.bundle import START
+from flockmq_broker.mesh.wire.tags import CONTROL_LANES
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
+    from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
+
+__all__ = ["on_received", "requests"]
+
+
+def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
+    """Return the requests that were not yet sent on the link to this neighbour."""
+    asked = peer.asked_branches
+    possible: list[BundleRange] = []
+    announced: list[BundleRange] = []
+    for lane in sorted(state.rebuild.lanes):
+        stream = (state.device, lane)
+        # The control lane has only retained values, which are reconciled.
+        if lane < CONTROL_LANES or stream not in state.kept:
+            continue
+        ends = dict.fromkeys(_incarnations(state, stream), START) if state.rebuilding else {}
+        for incarnation, end in (ends | state.forks.ends.get(stream, {})).items():
+            if asked.get((stream, incarnation)) == end:
+                continue
+            if (first := state.log.get(stream, (incarnation, 1))) is None:
+                continue  # it may still arrive as history
+            asked[stream, incarnation] = end
+            after = _admit(state, first.header)
+            announced += _missing(state, stream, after, end)
+            if state.rebuilding:
+                possible += _missing(state, stream, max(after, end), (incarnation, 0))
+    return state.repair.pages(announced, SEARCH_HOPS_MAX) + state.repair.pages(possible)
+
+
+def on_received(state: MeshState, header: Header) -> bool:
+    """Return whether a bundle or skip is of a branch that this start has asked for, and store that progress."""
+    span = state.kept[header.stream].branch_at(header.position)
+    if span is not None:
+        state.forks.enter(header.stream, span[1][0], header.position)
+    return span is not None
+
+
+def _incarnations(state: MeshState, stream: Stream) -> list[int]:
+    """Return a stream's latest incarnations, as far back as the log has their first bundles."""
+    found: list[int] = []
+    incarnation = state.kept[stream].position[0]
+    while len(found) < FORK_INCARNATIONS_MAX:
+        if (first := state.log.get(stream, (incarnation, 1))) is None:
+            break
+        found.append(incarnation)
+        incarnation = first.header.previous[0]
+    return found
+
+
+def _admit(state: MeshState, first: Header) -> Position:
+    """Let a stream accept what precedes an incarnation, and no earlier start has fetched. Return where it begins."""
+    mine, start = state.kept[first.stream], (first.incarnation, 0)
+    if (span := mine.branch_at(start)) is None:
+        fetched = state.forks.entered_from(first.stream, first.incarnation)
+        span = (max(first.previous, fetched), start)
+        mine.branches += (span,)
+    return span[0]
+
+
+def _missing(
+    state: MeshState, stream: Stream, after: Position, upto: Position
+) -> list[BundleRange]:
+    """Return the parts of (after, upto] that the log lacks."""
+    gaps = state.log.gaps(stream, after, upto) if after < upto else []
+    return [(*stream, *gap[0], *gap[1]) for gap in gaps]
