@@ -1,5 +1,6 @@
 """A restored or replaced disk loses no acknowledged message, and repeats none."""
 
+import shutil
 import sqlite3
 from contextlib import closing
 from copy import deepcopy
@@ -8,6 +9,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.events import Forgotten, MeshChanges, StreamForks
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.storage.store.state_store import FILE, Store
 from sim.disk import Disk
 from sim.network import CrashKind, Network
@@ -390,3 +392,37 @@ def test_fetched_branch_is_not_published_again_when_a_higher_lost_start_turns_up
     for name in "bc":
         assert sorted(network.payloads(name, rebuild=False)) == [b"1000", b"2000", b"3000"]
     assert list(network.devices["a"].mesh.positions().values()) == [(3_001, 1)]
+
+
+def test_fork_of_an_origin_that_is_not_known_yet_is_reported():
+    network = Network("abcd", [*LINKS_OF_A, ("b", "c"), ("c", "d")])
+    network.run(4_000)
+    network.kill("d")
+    fork(network, b"lost", b"new")
+    restart(network, "b")
+    reach_only(network, ("b", "c"))
+    network.restart("d")
+    network.run(15_000)
+    assert network.payloads("d", rebuild=False) == [b"new"]
+    assert list(network.devices["d"].mesh.statistics().missing) == ["a"]
+
+
+def test_branch_of_a_revoked_predecessor_is_refused_only_once(tmp_path):
+    tagged = TaggedFleet(tmp_path, TagStrength.SIGNED)
+    network, signers = tagged.network, tagged.authenticators["a"].signers
+    network.publish("a", "t", b"lost", qos=1)
+    network.run(500)
+    network.kill("a")
+    tagged.identities.revoke("a")
+    shutil.rmtree(tmp_path / "a")
+    tagged.identities.join("a")
+    network.devices["a"].disk = Disk(1_000)
+    network.boot("a")
+    tagged.authenticators["a"]._revoked = lambda: {signers.get(signers.own_number).serial}
+    tagged.mesh("a")._state.has_linked = True  # as if it had met another neighbour first
+    network.publish("a", "t", b"new", qos=1)
+    for _ in range(3):
+        network.connect(("a", "r"))
+        network.run(10_000)
+        network.disconnect(("a", "r"))
+        assert tagged.counter("tags_refused", "a") == 1

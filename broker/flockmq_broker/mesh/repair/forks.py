@@ -22,7 +22,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import FORK_ENTRIES_MAX
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import Forks
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
@@ -89,10 +89,14 @@ def on_record(state: MeshState, peer: Peer, record: Forks, now_ns: int) -> None:
     peer.work_budget.charge(1 + len(record.entries), "forks", now_ns)
     new: dict[Stream, None] = {}
     for origin, lane, incarnation, last, sequence in record.entries:
-        if not (lane & KEPT and lane < 2 * PRIORITIES and last < incarnation):
+        if not (
+            is_device_id(origin) and lane & KEPT and lane < 2 * PRIORITIES and last < incarnation
+        ):
             raise InvalidFrameError("fork with an invalid stream or position")
         stream = (origin, lane)
-        if state.knows_origin(origin) and state.forks.learn(stream, incarnation, (last, sequence)):
+        # Forks come first on a link, so an unknown origin's bundles may still follow.
+        is_forgotten = not state.knows_origin(origin) and state.may_have_forgotten(stream)
+        if not is_forgotten and state.forks.learn(stream, incarnation, (last, sequence)):
             new[stream] = None
             if origin != state.device:
                 _open_holes(state, stream, [(last, sequence)], now_ns)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
 
-__all__ = ["on_received", "requests"]
+__all__ = ["on_received", "on_revoked", "requests"]
 
 
 def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
@@ -56,6 +56,15 @@ def on_received(state: MeshState, header: Header) -> bool:
     if span is not None:
         state.forks.enter(header.stream, span[1][0], header.position)
     return span is not None
+
+
+def on_revoked(state: MeshState, header: Header) -> None:
+    """Give up a branch up to a bundle with a revoked key, or each new link would bring it again."""
+    if header.stream in state.kept and on_received(state, header):
+        mine, at = state.kept[header.stream], header.position
+        mine.branches = tuple(
+            (at if after < at < upto else after, upto) for after, upto in mine.branches
+        )
 
 
 def _incarnations(state: MeshState, stream: Stream) -> list[int]:
