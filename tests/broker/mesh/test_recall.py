@@ -1,5 +1,6 @@
 """A device with a new disk reads its own earlier values back from a neighbour, before newer ones replace them."""
 
+from copy import deepcopy
 from random import Random
 
 import pytest
@@ -130,3 +131,29 @@ def test_writer_that_was_off_fetches_its_overwritten_value_at_one_start_only(
         start_writer(network, b"newer")
         assert recalled(network).count(b"last") == times
         network.kill("a")
+
+
+def test_topic_that_a_restored_disk_first_writes_after_the_hello_is_read_back():
+    network = Network("ab", [("a", "b")], latency_ms=(5, 5), grain_ms=1)
+    network.run(3_500)
+    backup = deepcopy(network.devices["a"].disk)
+    network.publish("a", "set/a", b"old", retained=True)  # at QoS 0, so that no log has it
+    network.run(500)
+    network.kill("a")
+    network.devices["a"].disk = backup
+    network.restart("a")
+    recall, calls = network.devices["a"].running.recall, []
+    recall.prefixes, recall.listeners = ("set/",), [lambda: calls.append(1)]
+    network.run(50)
+    network.publish("a", "set/a", b"new", qos=1, retained=True)
+    network.run(100)
+    assert (recalled(network), calls) == ([b"old"], [1])
+    assert network.retained("b") == {"set/a": b"new"}
+
+
+def test_topic_that_is_first_written_after_the_deadline_does_not_wait():
+    network = relinked(disk_lost=False)
+    network.run(RECALL_WAIT_MS + 100)
+    network.publish("a", "count/unknown", b"later", qos=1, retained=True)
+    network.run(50)
+    assert network.retained("b")["count/unknown"] == b"later"

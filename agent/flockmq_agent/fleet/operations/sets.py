@@ -10,6 +10,7 @@ device that had the previous replica notices that (`World.displaced_sets`), and 
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 from typing import TYPE_CHECKING, Final
 
@@ -48,6 +49,8 @@ class SharedSets:
         self._prefix = f"flock/v1/{here.site}/task/{here.device}/"
         here.node.recall.prefixes += (self._prefix,)
         here.node.recall.merged_prefixes += (f"flock/v1/{here.site}/task/",)
+        # The listener of the counters comes first, and gives the world what was read back.
+        here.node.recall.listeners.append(lambda: asyncio.get_running_loop().call_soon(self.repair))
         number = here.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS
         self._replica = replica_name(here.device, number + secrets.randbits(RANDOM_BITS))
         self._unapplied: dict[str, tuple[int, OrSet]] = {}

@@ -13,6 +13,7 @@ brokers and earlier releases do not do that, so the device also reads its shares
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import time
 from contextlib import suppress
@@ -60,6 +61,9 @@ class FleetCounters:
         self._world = world
         self._prefix = f"flock/v1/{here.site}/count/{here.device}/"
         here.node.recall.prefixes += (self._prefix,)
+        here.node.recall.listeners.append(
+            lambda: asyncio.get_running_loop().call_soon(self._merge_recalled)
+        )
         self._pending: dict[str, Sums] = {}
         """By counter: what sensors have counted since the last message."""
         self._own: dict[str, tuple[int, Sums]] = {}
@@ -115,14 +119,17 @@ class FleetCounters:
         elif self._own[name][0] not in share.starts:
             self._add_pending(name, 0)  # a share of a lost disk has displaced this start
 
-    def publish(self) -> None:
-        """Publish this device's changed counters, and repair the shares whose retained message is incomplete."""
-        here = self._here
-        for topic, old in here.node.recall.take():
+    def _merge_recalled(self) -> None:
+        """Give the world the older shares and set replicas that the mesh has read back."""
+        for topic, old in self._here.node.recall.take():
             message = Delivered(
                 old.origin, 0, old.clock, old.rank, topic, old.payload, retained=True, rebuild=True
             )
             self._world.apply(message, time.monotonic_ns())
+
+    def publish(self) -> None:
+        """Publish this device's changed counters, and repair the shares whose retained message is incomplete."""
+        here = self._here
         for name, added in list(self._pending.items()):
             if self._publish_share(name, added):
                 del self._pending[name]

@@ -7,6 +7,7 @@ retained map as usual, but is kept here until the agent takes it and merges it. 
 
 A neighbour encodes its answer only when its link has room, from what it retains by then. So a neighbour that knows an
 earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
+The same holds for a topic that this disk first writes just after the hello, before the maps are reconciled.
 
 If the newer value reaches that neighbour through a third device, the older one is left only in its log. The third
 device fetches it from there as a hole (`repair/forks.py`), and keeps it for its own agent in the same way. So does
@@ -23,6 +24,8 @@ from flockmq_broker.mesh.wire.control import EntryRequest
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
@@ -32,13 +35,15 @@ __all__ = ["Recall", "RecallWait"]
 class Recall:
     """The topics that one device reads back, and the older values that its neighbours have answered with."""
 
-    __slots__ = ("_older", "merged_prefixes", "prefixes")
+    __slots__ = ("_older", "listeners", "merged_prefixes", "prefixes")
 
     def __init__(self) -> None:
         self.prefixes: tuple[str, ...] = ()
         """The prefixes of the topics to read back. Parts of the agent add theirs."""
         self.merged_prefixes: tuple[str, ...] = ()
         """The prefixes of the topics, of any device, whose older values the agent merges if they arrive late."""
+        self.listeners: list[Callable[[], object]] = []
+        """Called in order when there is something to `take`. That happens within a turn, so they only schedule work."""
         self._older: dict[tuple[str | int, str], RetainedEntry] = {}
         """By neighbour or incarnation, and topic: the older value that the agent has not taken yet."""
 
@@ -61,7 +66,7 @@ class Recall:
     def on_older(self, neighbour: str, topic: str, entry: RetainedEntry) -> None:
         """Keep a neighbour's value that is older than the one in the map, if its topic is read back."""
         if self.covers(topic):
-            self._older[neighbour, topic] = entry
+            self._keep((neighbour, topic), entry)
 
     def on_late_bundle(self, header: Header, late: list[Message], retained: RetainedMap) -> None:
         """Keep the last value of each start that a newer one in the map has superseded before it arrived."""
@@ -70,7 +75,13 @@ class Recall:
             is_superseded = each.retained and held is not None and held.clock > each.clock
             if is_superseded and each.topic.startswith(self.prefixes + self.merged_prefixes):
                 entry = entry_of(header.origin, each)
-                self._older[key] = max(entry, self._older.get(key, entry))
+                self._keep(key, max(entry, self._older.get(key, entry)))
+
+    def _keep(self, key: tuple[str | int, str], entry: RetainedEntry) -> None:
+        if not self._older:
+            for listener in self.listeners:
+                listener()
+        self._older[key] = entry
 
     def take(self) -> list[tuple[str, RetainedEntry]]:
         """Return and forget the older values, with their topics."""
@@ -79,24 +90,42 @@ class Recall:
 
 
 class RecallWait:
-    """The wait for one neighbour's answer to a recall."""
+    """The wait for one neighbour's answers to a recall."""
 
-    __slots__ = ("_unanswered", "until_ns")
+    __slots__ = ("_added", "_asked", "_deadline_ns", "_unanswered", "until_ns")
 
     def __init__(self, now_ns: int) -> None:
+        self._asked: set[str] = set()
         self._unanswered: set[str] = set()
+        """The unanswered topics of the link's first request."""
+        self._added: set[str] = set()
+        """The unanswered topics of later requests, whose answers may come behind other values."""
+        self._deadline_ns = now_ns
         self.until_ns = now_ns
         """When the wait ends at the latest."""
 
     def start(self, topics: list[str], now_ns: int) -> None:
         """Wait for the neighbour's values of these topics, if there are any."""
+        self._asked, self._unanswered = set(topics), set(topics)
+        self._deadline_ns = now_ns + RECALL_WAIT_MS * MS
         if topics:
-            self._unanswered, self.until_ns = set(topics), now_ns + RECALL_WAIT_MS * MS
+            self.until_ns = self._deadline_ns
+
+    def add(self, topic: str, now_ns: int) -> bool:
+        """Also wait for a topic that is first written before the deadline. Returns whether to request it."""
+        if now_ns >= self._deadline_ns or topic in self._asked:
+            return False
+        self._asked.add(topic)
+        self._added.add(topic)
+        self.until_ns = self._deadline_ns
+        return True
 
     def on_value(self, topic: str, now_ns: int) -> None:
-        """Note a value from the neighbour. It answers in order, so a value of another topic ends the wait."""
-        if topic in self._unanswered and len(self._unanswered) > 1:
+        """Note a value from the neighbour. It answers in order, so another topic's value ends the first answer."""
+        if topic in self._unanswered:
             self._unanswered.remove(topic)
         else:
             self._unanswered.clear()
+        self._added.discard(topic)
+        if not (self._unanswered or self._added):
             self.until_ns = min(self.until_ns, now_ns)

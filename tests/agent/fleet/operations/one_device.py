@@ -42,7 +42,8 @@ class OneDevice:
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, stored_values=self.disk,
-            recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=()), retained_value=self._retained.get,
+            recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
+            retained_value=self._retained.get,
             committed=self._committed, serve_operations=lambda serve: setattr(self, "on_message", serve),
         )  # fmt: skip
         here = SimpleNamespace(

@@ -24,7 +24,7 @@ def heartbeats(others, *, releases=()):
             joining=False,
             rise_above=None,
             set_fleet_size=bool,
-            recall=SimpleNamespace(take=list, prefixes=()),
+            recall=SimpleNamespace(prefixes=(), listeners=[]),
         ),
         now_ms=lambda: 0,
         publish=lambda topic, _: topics.append(topic),
