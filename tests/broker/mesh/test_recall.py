@@ -137,6 +137,10 @@ def test_topic_that_a_restored_disk_first_writes_after_the_hello_is_read_back():
     network = Network("ab", [("a", "b")], latency_ms=(5, 5), grain_ms=1)
     network.run(3_500)
     backup = deepcopy(network.devices["a"].disk)
+    network.kill("a")
+    network.restart("a")
+    network.run(500)
+    network.publish("a", "news", b"of a lost start", qos=1)
     network.publish("a", "set/a", b"old", retained=True)  # at QoS 0, so that no log has it
     network.run(500)
     network.kill("a")
@@ -151,9 +155,10 @@ def test_topic_that_a_restored_disk_first_writes_after_the_hello_is_read_back():
     assert network.retained("b") == {"set/a": b"new"}
 
 
-def test_topic_that_is_first_written_after_the_deadline_does_not_wait():
-    network = relinked(disk_lost=False)
-    network.run(RECALL_WAIT_MS + 100)
+@pytest.mark.parametrize(("disk_lost", "after_ms"), [(True, RECALL_WAIT_MS + 100), (False, 200)])
+def test_new_topic_does_not_wait_after_the_deadline_or_with_an_intact_disk(disk_lost, after_ms):
+    network = relinked(disk_lost=disk_lost)
+    network.run(after_ms)
     network.publish("a", "count/unknown", b"later", qos=1, retained=True)
     network.run(50)
     assert network.retained("b")["count/unknown"] == b"later"

@@ -199,6 +199,26 @@ def test_only_upgraded_board_restores_what_earlier_releases_have_overwritten(old
     run_fleet(story, 1, [release(PRESENT), release(old)], tags="mac")
 
 
+@pytest.mark.interpreted
+def test_board_that_stops_during_a_recall_first_sends_what_it_has_held_back():
+    async def story(fleet):
+        writer, other = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
+        await other.start()
+        await writer.start()
+        await fleet.wait(4)
+        await writer.end("stop")
+        writer.lose_state(None)
+        await writer.start()
+        await fleet.wait(0.3)
+        await writer.connect_agent(("set/jobs/add", b"dig"))
+        await fleet.wait(0.1)
+        await writer.end("stop")
+        await fleet.wait(1)
+        assert other.read(lambda device: device.world.snapshot().tasks) == {"jobs": {"dig"}}
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
 @pytest.mark.long
 @pytest.mark.usefixtures("history")
 def test_life_with_upgrades_and_ways_back_passes_and_can_be_repeated():

@@ -94,6 +94,8 @@ class SharedSets:
 
     def repair(self) -> None:
         """Publish the changes that a superseded replica had, and that no retained replica has."""
+        if self._here.node.has_stopped:
+            return
         for name, displaced in list(self._world.displaced_sets.items()):
             joined = self._joined(name)
             whole = prune_context(joined.join(displaced), (joined, displaced))

@@ -293,7 +293,8 @@ class ControlHandler:
         for request in state.recall.requests(recalled):
             peer.send(request)
         if hello.known and not is_present_start:
-            peer.exchange.recall_wait.start(recalled, now_ns)
+            is_lost = hello.known > state.last_linked
+            peer.exchange.recall_wait.start(recalled, now_ns, knows_lost_start=is_lost)
         state.hole_search.on_new_neighbour(peer)
         forks.on_new_neighbour(state, peer)
 

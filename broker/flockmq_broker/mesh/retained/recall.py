@@ -7,7 +7,7 @@ retained map as usual, but is kept here until the agent takes it and merges it. 
 
 A neighbour encodes its answer only when its link has room, from what it retains by then. So a neighbour that knows an
 earlier start of this device gets nothing that could replace these values until it has answered (`RecallWait`).
-The same holds for a topic that this disk first writes just after the hello, before the maps are reconciled.
+The same holds for a topic that a new or restored disk first writes just after the hello, before reconciliation.
 
 If the newer value reaches that neighbour through a third device, the older one is left only in its log. The third
 device fetches it from there as a hole (`repair/forks.py`), and keeps it for its own agent in the same way. So does
@@ -104,12 +104,17 @@ class RecallWait:
         self.until_ns = now_ns
         """When the wait ends at the latest."""
 
-    def start(self, topics: list[str], now_ns: int) -> None:
-        """Wait for the neighbour's values of these topics, if there are any."""
+    def start(self, topics: list[str], now_ns: int, *, knows_lost_start: bool) -> None:
+        """Wait for the neighbour's values of these topics, if there are any.
+
+        Only a neighbour that `knows_lost_start` can have further topics, which `add` then requests.
+        """
         self._asked, self._unanswered = set(topics), set(topics)
-        self._deadline_ns = now_ns + RECALL_WAIT_MS * MS
+        deadline_ns = now_ns + RECALL_WAIT_MS * MS
         if topics:
-            self.until_ns = self._deadline_ns
+            self.until_ns = deadline_ns
+        if knows_lost_start:
+            self._deadline_ns = deadline_ns
 
     def add(self, topic: str, now_ns: int) -> bool:
         """Also wait for a topic that is first written before the deadline. Returns whether to request it."""
