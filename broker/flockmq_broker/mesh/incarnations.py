@@ -22,7 +22,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import OwnBundle
-from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
+from flockmq_broker.mesh.limits import INCARNATION_JITTER, INCARNATION_KNOWN_MAX
 from flockmq_broker.mesh.repair.forks import leave_branch
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
@@ -80,7 +80,7 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
             moving
         )
         state.provisional_after = known
-        _move(state, moving, known + 1)
+        _move(state, moving, _above(known, present))
         return
     first = min([present, *(rows[0].position[0] for rows in provisional.values() if rows)])
     must_move = known >= first
@@ -98,7 +98,16 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
                 bundles[0].header = bundles[0].header._replace(sequence=1, closes=last)
     state.provisional_after = max(known, present) if must_move else known
     if must_move:
-        _move(state, provisional, state.provisional_after + 1)
+        _move(state, provisional, _above(known, present))
+
+
+def _above(known: int, present: int) -> int:
+    """Return an incarnation above both, which keeps the random part of the present one.
+
+    A lost start that this neighbour has missed may have gone above `known` too. With the same number, each would take
+    the positions of the other.
+    """
+    return present + 1 if known < present else known + 1 + present % INCARNATION_JITTER
 
 
 def _provisional(state: MeshState, stream: Stream) -> list[EncodedBundle]:

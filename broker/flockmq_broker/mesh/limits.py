@@ -545,6 +545,8 @@ INCARNATION_KNOWN_MAX: Final = 1 << 31
 INCARNATION_STEP: Final = 64
 """Least increase of the incarnation at a boot that can store it. The numbers in between are for boots that cannot, so
 each stored incarnation is higher than all earlier ones. Allows 30 million boots."""
+INCARNATION_JITTER: Final = 32
+"""Range of the random part of an incarnation. Two starts with one name, or from one backup, should differ."""
 FORK_INCARNATIONS_MAX: Final = 8
 """Latest incarnations of a stream whose fork a device can still repair. An estimate, not measured."""
 FORK_ENTRIES_MAX: Final = 256

@@ -16,6 +16,7 @@ from flockmq_broker.mesh.events import (
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     FORK_INCARNATIONS_MAX,
+    INCARNATION_JITTER,
     INCARNATION_KNOWN_MAX,
     LOG_BUNDLES_MAX,
     MS,
@@ -132,7 +133,9 @@ def test_hello_with_impossible_incarnation_is_rejected(incarnation):
 @pytest.mark.parametrize("known", [INCARNATION_KNOWN_MAX, 2**32 - 2, 2**64 - 1])
 def test_hello_cannot_exhaust_incarnations(tmp_path, known):
     publish_and_store_twice(tmp_path, lambda restored: mesh_with_neighbour(restored, known=known))
-    assert mesh_with_neighbour(known=known).incarnation <= INCARNATION_KNOWN_MAX + 1
+    assert (
+        mesh_with_neighbour(known=known).incarnation <= INCARNATION_KNOWN_MAX + INCARNATION_JITTER
+    )
 
 
 @pytest.mark.parametrize("number", [2**32, 2**63, 2**64 - 1, -1])
@@ -161,7 +164,7 @@ def test_digests_raise_incarnation_at_most_once_per_session():
     before = mesh.incarnation
     for _ in range(50):
         receive(mesh, digest(("a", 5, mesh.incarnation, 10**6, 0, 0)))
-    assert before < mesh.incarnation <= before + 1
+    assert before < mesh.incarnation <= before + INCARNATION_JITTER
 
 
 @pytest.mark.long

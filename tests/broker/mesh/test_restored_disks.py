@@ -16,6 +16,8 @@ from sim.network import CrashKind, Network
 from tests.broker.mesh.tagged_fleet import TaggedFleet
 
 LINKS_OF_A = [("a", "b"), ("a", "c")]
+LOW = 512
+"""An incarnation without a random part, which is raised to just above a lost start."""
 
 
 def fleet():
@@ -216,7 +218,7 @@ def test_disk_that_continues_the_higher_of_two_lost_starts_does_not_hide_the_low
     higher, neighbour
 ):
     network = fleet_with_two_branches(higher)
-    start_on_empty_disk(network, 500, neighbour, b"new")
+    start_on_empty_disk(network, LOW, neighbour, b"new")
     network.heal()
     network.run(30_000)
     assert network.payloads("b", rebuild=False).count(b"lower") == 1
@@ -268,7 +270,7 @@ def test_abandoned_pieces_in_a_hole_do_not_repeat_their_message_for_ever():
 
 def test_moved_message_is_delivered_although_its_first_copy_has_come_as_history():
     network = fleet_with_two_branches(1_010)
-    start_on_empty_disk(network, 500, "c", b"new")
+    start_on_empty_disk(network, LOW, "c", b"new")
     network.heal()
     network.run(30_000)
     assert b"new" in network.payloads("b", rebuild=True)
@@ -391,7 +393,7 @@ def test_fetched_branch_is_not_published_again_when_a_higher_lost_start_turns_up
     network.run(15_000)
     for name in "bc":
         assert sorted(network.payloads(name, rebuild=False)) == [b"1000", b"2000", b"3000"]
-    assert list(network.devices["a"].mesh.positions().values()) == [(3_001, 1)]
+    assert [sequence for _, sequence in network.devices["a"].mesh.positions().values()] == [1]
 
 
 def test_fork_of_an_origin_that_is_not_known_yet_is_reported():
@@ -426,3 +428,15 @@ def test_branch_of_a_revoked_predecessor_is_refused_only_once(tmp_path):
         network.run(10_000)
         network.disconnect(("a", "r"))
         assert tagged.counter("tags_refused", "a") == 1
+
+
+def test_two_disks_that_go_above_the_same_lost_start_take_different_positions():
+    network = fleet()
+    start_on_empty_disk(network, 5_000, "b", b"known")
+    reach_only(network, ("b", "c"))
+    start_on_empty_disk(network, 1_000, "b", b"one")
+    start_on_empty_disk(network, 1_007, "c", b"other")
+    network.heal()
+    network.run(15_000)
+    for name in "bc":
+        assert sorted(network.payloads(name, rebuild=False)[2:]) == [b"one", b"other"]

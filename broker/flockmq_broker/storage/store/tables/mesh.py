@@ -24,6 +24,7 @@ from flockmq_broker.mesh.events import (
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     CLOCK_SET_MS,
+    INCARNATION_JITTER,
     INCARNATION_STEP,
     STORED_BUNDLES_MAX,
     STORED_BYTES_MAX,
@@ -57,8 +58,6 @@ RANDOM_INCARNATION_MAX: Final = 1 << 24
 """A device without stored state whose clock is implausible starts with a random incarnation up to this number."""
 TIMED_INCARNATION_MAX: Final = 1 << 30
 """The highest incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
-JITTER_S: Final = 32
-"""Range of the random part of an incarnation. Two starts with one name, or from one backup, should differ."""
 
 _URGENT_LANE: Final = lane_of(URGENT_PRIORITY, kept=True)
 
@@ -79,9 +78,9 @@ def _next_incarnation(stored: int) -> int:
     seconds = (wall_ms() - CLOCK_SET_MS) // 1000
     least = stored + INCARNATION_STEP
     if max(RANDOM_INCARNATION_MAX, least) < seconds < TIMED_INCARNATION_MAX:
-        return seconds + secrets.randbelow(JITTER_S)
+        return seconds + secrets.randbelow(INCARNATION_JITTER)
     if stored:
-        return least + secrets.randbelow(JITTER_S)
+        return least + secrets.randbelow(INCARNATION_JITTER)
     return secrets.randbelow(RANDOM_INCARNATION_MAX) + 1
 
 
