@@ -103,6 +103,9 @@ class Episode(Step):
         self._tell(f"{messenger.name} is connected to {others[0].name}")
         fleet.heal(counter, messenger)
         await fleet.wait(SYNC_S)
+        if all(each.release.name == PRESENT for each in fleet.running):
+            # Only earlier releases need their logs for the old share, which a restart empties.
+            await self._restart_together(fleet.running)
         await self._start(counter)
         await fleet.wait(SYNC_S)
 
