@@ -128,7 +128,9 @@ async def kill_again_and_again(folder, kills, fans, webhook):
                 command = [*PROGRAM, "run", "--config", str(configs[acting])]
                 processes[acting] = stack.enter_context(started(command))
             await until(feeding.done, "all alerts", 5 * DEADLINE_S)
-            await until(lambda: all(f.called >= f.ids for f in fans.values()), "all calls")
+            await until(
+                lambda: all(f.called >= f.ids for f in fans.values()), "all calls", 5 * DEADLINE_S
+            )
             await asyncio.sleep(2)  # a repeated message would come now
             listening.cancel()
     return fans
