@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import logging
 import os
 import shutil
 
@@ -11,6 +12,8 @@ from tests.agent.http.page.pages import served
 from tests.support.waiting import DEADLINE_S
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+
+log = logging.getLogger(__name__)
 
 
 @pytest.fixture(scope="module")
@@ -35,6 +38,9 @@ def chromium():
 async def new_page(browser, **options):
     page = await browser.new_page(**options)
     page.set_default_timeout(1_000 * DEADLINE_S)
+    # pytest shows this beside a failure; a timeout alone does not say why the page stayed empty.
+    page.on("requestfailed", lambda request: log.warning("%s: %s", request.url, request.failure))
+    page.on("pageerror", lambda error: log.warning("%s", error.stack))
     try:
         yield page
     finally:
