@@ -317,15 +317,15 @@ class RuleEngine:
 
     # Webhooks.
 
-    def calls(self, rule: str) -> Iterator[Alert]:
+    def calls(self, rule: str, about: tuple[str, str] | None) -> Iterator[Alert]:
         """Yield the alerts still to be sent to a rule's webhook, in payload form; none while on standby.
 
-        Alerts about the same value are yielded in order.
+        Alerts about the same value are yielded in order. `about` selects one value, by its device and name.
         """
         if not self.acts(rule):
             return
-        for key in tuple(self._webhook_pending):
-            if key[0] == rule:
+        for key in tuple(self._webhook_pending) if about is None else [(rule, *about)]:
+            if key[0] == rule and key in self._webhook_pending:
                 alert = self._alerts[key]
                 as_sent = msgspec.structs.replace(alert, webhook="", again=False, earlier=())
                 for call in alert.earlier:

@@ -340,8 +340,8 @@ class RulesPart(Part):
         from flockmq_agent.actions.rules.webhook import Webhook  # noqa: PLC0415 - aiohttp takes memory
         from flockmq_broker.api.mqtt import foreign_context  # noqa: PLC0415 - most rules need none
 
-        def waiting() -> Iterator[Alert]:
-            return self._engine.calls(config.name)
+        def waiting(about: tuple[str, str] | None) -> Iterator[Alert]:
+            return self._engine.calls(config.name, about)
 
         def answered(sent: Alert) -> None:
             alert = self._engine.answered(sent)

@@ -50,7 +50,8 @@ class Webhook:
     Args:
         address: The webhook's URL from device.toml.
         tls: Verifies the server's certificate.
-        waiting: Returns the undelivered alerts; those about the same value are in order.
+        waiting: Returns the undelivered alerts about one value (device and name), or all for None. Those about the
+            same value are in order.
         answered: Called when an alert was delivered or abandoned.
     """
 
@@ -58,7 +59,7 @@ class Webhook:
         self,
         address: str,
         tls: ssl.SSLContext,
-        waiting: Callable[[], Iterator[Alert]],
+        waiting: Callable[[tuple[str, str] | None], Iterator[Alert]],
         answered: Callable[[Alert], None],
     ) -> None:
         self._address = address
@@ -99,7 +100,7 @@ class Webhook:
     def _note_new_alerts(self) -> bool:
         """Record since when each alert has been waiting. Return whether any alert is new."""
         before, now_s = self._since_s, time.monotonic()
-        self._since_s = {alert.id: before.get(alert.id, now_s) for alert in self._waiting()}
+        self._since_s = {alert.id: before.get(alert.id, now_s) for alert in self._waiting(None)}
         return not self._since_s.keys() <= before.keys()
 
     async def _call_all(self, session: aiohttp.ClientSession) -> bool:
@@ -108,7 +109,7 @@ class Webhook:
         Return whether any alert was delivered or abandoned, in which case the others need no back-off.
         """
         tried: set[str] = set()
-        while (alert := self._next(tried)) is not None:
+        for alert in self._untried(tried):
             tried.add(alert.id)
             status, self.problem = await self._call(session, alert)
             now_s = time.monotonic()
@@ -119,20 +120,26 @@ class Webhook:
                 self._answered(alert)
             elif not refuses and waited_s < (GIVE_UP_S if status in _RETRY_LATER else REFUSED_S):
                 break
-        return bool(tried - {alert.id for alert in self._waiting()})
+        return bool(tried - {alert.id for alert in self._waiting(None)})
 
-    def _next(self, tried: Container[str]) -> Alert | None:
-        """Return the oldest alert that was not tried and has no earlier alert about the same value waiting."""
-        oldest: dict[tuple[str, str], Alert] = {}
-        for alert in self._waiting():
-            oldest.setdefault((alert.device, alert.name), alert)
-        untried = (each for each in oldest.values() if each.id not in tried)
-        return min(untried, key=lambda each: alert_number(each.id), default=None)
+    def _untried(self, tried: Container[str]) -> Iterator[Alert]:
+        """Yield the alerts that may be sent and were not tried, oldest first, and then those that came meanwhile."""
+        has_yielded = True
+        while has_yielded:
+            has_yielded = False
+            for alert in sorted(self._waiting(None), key=lambda each: alert_number(each.id)):
+                if alert.id not in tried and self._is_first(alert):
+                    has_yielded = True
+                    yield alert
+
+    def _is_first(self, alert: Alert) -> bool:
+        """Return whether an alert is still waiting, with no earlier one about the same value before it."""
+        first = next(self._waiting((alert.device, alert.name)), None)
+        return first is not None and first.id == alert.id
 
     def _is_superseded(self, alert: Alert) -> bool:
         """Return whether a newer alert about the same value is waiting."""
-        about = alert.device, alert.name
-        return any((e.device, e.name) == about and e.id != alert.id for e in self._waiting())
+        return any(each.id != alert.id for each in self._waiting((alert.device, alert.name)))
 
     async def _call(self, session: aiohttp.ClientSession, alert: Alert) -> tuple[int, str]:
         """Send an alert. Return the HTTP status (0 without a response) and the error text (empty on success)."""

@@ -32,9 +32,16 @@ def alert(number, state, name="air"):
 
 
 @contextlib.asynccontextmanager
-async def called(address, waiting, tls=SYSTEM):
+async def called(address, waiting, tls=SYSTEM, on_read=lambda _alert: None):
     """Call a webhook with the alerts in a list, which shrinks."""
-    webhook = Webhook(address, tls, lambda: iter(waiting), waiting.remove)
+
+    def read(about=None):
+        for each in waiting:
+            if about in (None, (each.device, each.name)):
+                on_read(each)
+                yield each
+
+    webhook = Webhook(address, tls, read, waiting.remove)
     calling = asyncio.create_task(webhook.run())
     try:
         yield webhook
@@ -79,6 +86,51 @@ async def test_alerts_about_several_values_come_in_their_order(status, failures)
     async with server(answer) as address, called(address, waiting):
         await until(lambda: not waiting, "all answers")
     assert tried[failures:] == ["gas-9", "gas-10", "gas-11"]
+
+
+async def test_work_for_a_backlog_grows_with_its_length():
+    async def answer(_request):
+        return web.Response()
+
+    async def reads(length):
+        waiting, read = [alert(number, "on", f"n-{number // 2}") for number in range(length)], []
+        async with server(answer) as address, called(address, waiting, on_read=read.append):
+            await until(lambda: not waiting, "all answers")
+        return len(read)
+
+    assert await reads(200) <= 11 * await reads(20)
+
+
+async def test_alerts_that_come_and_go_during_a_call():
+    """Another device has delivered the second alert, and two new ones have arrived."""
+    tried = []
+
+    async def answer(request):
+        tried.append((await request.json())["id"])
+        if len(tried) == 1:
+            del waiting[1]
+            waiting.extend((alert(4, "on", "attic"), alert(5, "on")))
+        return web.Response()
+
+    waiting = [alert(1, "on"), alert(2, "on", "cellar"), alert(3, "off")]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: not waiting, "all answers")
+    assert tried == ["gas-1", "gas-3", "gas-4", "gas-5"]
+
+
+async def test_new_alert_goes_before_the_retry_of_a_refused_one():
+    tried = []
+
+    async def answer(request):
+        tried.append((await request.json())["id"])
+        if len(tried) == 1:
+            waiting.append(alert(2, "on", "cellar"))
+        return web.Response(status=422)
+
+    waiting = [alert(1, "on")]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: len(tried) >= 2, "two calls")
+    assert tried[:2] == ["gas-1", "gas-2"]
 
 
 async def test_single_failures_do_not_slow_many_alerts(monkeypatch):
