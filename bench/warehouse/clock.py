@@ -21,8 +21,8 @@ from unittest.mock import patch
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
 from flockmq_agent.core.reports.process_usage import CpuMeter, LoopMeter
 from flockmq_agent.fleet.telemetry import part as telemetry
+from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.worker import process as worker
-from flockmq_agent.inference.loop import InferenceLoop
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -46,7 +46,7 @@ class HallLoop(VirtualLoop):
         super().__init__()
         self._timed = timed
         self.meter: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
-        self.cpu_ns = self.callbacks = self._decisions = 0
+        self.cpu_ns = self.callbacks = self._holds = 0
 
     def run_in_executor(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
         self, _executor: Any, func: Callable[..., T], *args: Any
@@ -65,20 +65,24 @@ class HallLoop(VirtualLoop):
         context.run(IS_MEASURED.set, True)  # noqa: FBT003 - `set` takes no keyword
         return self.create_task(coroutine, context=context)
 
-    @contextlib.contextmanager
-    def real_time(self) -> Iterator[None]:
-        """Let time pass no faster than real time, as other processes need."""
-        self._virtual.threads += 1
-        try:
-            yield
-        finally:
-            self._virtual.threads -= 1
+    def _in_no_time(self, owner: type, name: str) -> contextlib.AbstractContextManager[object]:
+        """Hold the clock during each call of a method that waits for another process."""
+        method = getattr(owner, name)
+
+        async def held(*arguments: Any, **options: Any) -> Any:
+            self._holds += 1
+            try:
+                return await method(*arguments, **options)
+            finally:
+                self._holds -= 1
+
+        return patch.object(owner, name, held)
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
         """Replace the clocks and the randomness of the whole process."""
         chance, seed = random.Random(1), random.Random.seed
-        run, decide, select = asyncio.Handle._run, InferenceLoop._decide, self._virtual.select
+        run, select = asyncio.Handle._run, self._virtual.select
 
         def run_callback(handle: Any) -> None:
             if not handle._context.get(IS_MEASURED):
@@ -93,15 +97,8 @@ class HallLoop(VirtualLoop):
                 self._virtual.passed_ns += spent_ns
             return None
 
-        async def decide_in_no_time(inference: InferenceLoop[Any]) -> None:
-            self._decisions += 1
-            try:
-                await decide(inference)
-            finally:
-                self._decisions -= 1
-
         def select_or_wait(timeout: float | None = None) -> Any:
-            return select(None if self._decisions and timeout else timeout)
+            return select(None if self._holds and timeout else timeout)
 
         def thread_time_ns() -> int:
             return _thread_time_ns() if self._timed and IS_MEASURED.get() else 0
@@ -109,7 +106,9 @@ class HallLoop(VirtualLoop):
         with (
             virtual_clocks(self),
             patch.object(asyncio.Handle, "_run", run_callback),
-            patch.object(InferenceLoop, "_decide", decide_in_no_time),
+            self._in_no_time(InferenceClient, "start"),
+            self._in_no_time(InferenceClient, "stop"),
+            self._in_no_time(worker.WorkerProcess, "request"),
             # Every inference is quick on virtual time. Earlier releases lack these constants.
             patch.multiple(worker, create=True, QUICK_NS=math.inf, BLOCK_MS=60_000),
             patch.object(self._virtual, "select", select_or_wait),

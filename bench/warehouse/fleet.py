@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
 
 MODEL_S: Final = 60
-"""The others start at this time, however long the measured device's model has taken to load."""
+"""The others start at this time, by which the measured device's model must run."""
 LINKING_S: Final = 1
 """Time for new links to pass the check for duplicate names, and to exchange hellos."""
 NEAR_M: Final = 40
@@ -76,8 +76,7 @@ class Fleet:
         """Start and link all devices."""
         make_fleet(self._disk, "warehouse", self._graph.delays_s)
         self._watch_datagrams()
-        with loop.real_time():
-            await loop.as_measured(self._start_measured())
+        await loop.as_measured(self._start_measured())
         await asyncio.sleep(MODEL_S - loop.time())
         others = [name for name in self._graph.delays_s if name != self._measured]
         for name in others:
