@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from unittest.mock import patch
 
 from flockmq.testing.repeatable import Seed
-from flockmq_broker.api.node import WriteThread, background_sync
+from flockmq_broker.api.node import WriteThread, background_sync, read_delay
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -189,6 +189,7 @@ def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     with (
         patch.object(background_sync, "KernelSync", _refuse_kernel_sync),
         patch.object(WriteThread, "run", _write_at_once),
+        patch.object(read_delay, "_newest_data_age_ns", lambda _: 0),  # the kernel counts real time
         patch.multiple(
             time,
             monotonic_ns=monotonic_ns,

@@ -3,9 +3,11 @@
 import asyncio
 import os
 import secrets
+import socket
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from random import Random
 
@@ -13,6 +15,7 @@ import pytest
 
 import flockmq
 from flockmq.testing import LocalFleet, run
+from flockmq_broker.base.runtime.read_delay import STALL_NS, ReadDelay
 from tests.api.repeatable_story import story
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S
@@ -93,3 +96,19 @@ def test_same_story_gives_the_same_messages_at_the_same_times():
         environment = os.environ | {"PYTHONHASHSEED": hash_seed}
         there = subprocess.check_output(command, cwd=ROOT, env=environment, text=True)
         assert there.splitlines() == here
+
+
+def test_stall_of_the_real_machine_does_not_age_a_message():
+    async def story():
+        with (
+            socket.create_server(("127.0.0.1", 0)) as listener,
+            socket.create_connection(listener.getsockname()) as sender,
+            listener.accept()[0] as receiver,
+        ):
+            sender.send(b"x")
+            time.sleep(3 * STALL_NS / 1e9)  # noqa: ASYNC251 - this is the stall
+            delay = ReadDelay()
+            delay.before_packets(receiver.fileno())
+            return delay.since_ns
+
+    assert run(story()) == 0
