@@ -13,16 +13,19 @@ import contextlib
 import math
 import os
 import random
+import selectors
 import time
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
+from bench.common.processes import BenchFailed
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
 from flockmq_agent.core.reports.process_usage import CpuMeter, LoopMeter
 from flockmq_agent.fleet.telemetry import part as telemetry
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.worker import process as worker
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 IS_MEASURED: Final = ContextVar("is_measured", default=False)
 """True in the tasks and callbacks of the measured device."""
+HOLD_S_MAX: Final = 120
+"""Real time for a worker's answer, since the device's own timeouts stand still meanwhile. A start takes seconds."""
 _thread_time_ns: Final = time.thread_time_ns
 
 
@@ -98,7 +103,11 @@ class HallLoop(VirtualLoop):
             return None
 
         def select_or_wait(timeout: float | None = None) -> Any:
-            return select(None if self._holds and timeout else timeout)
+            if not (self._holds and timeout):
+                return select(timeout)
+            if ready := selectors.DefaultSelector.select(self._virtual, HOLD_S_MAX):
+                return ready
+            raise BenchFailed("the model's worker does not answer")
 
         def thread_time_ns() -> int:
             return _thread_time_ns() if self._timed and IS_MEASURED.get() else 0
@@ -106,8 +115,9 @@ class HallLoop(VirtualLoop):
         with (
             virtual_clocks(self),
             patch.object(asyncio.Handle, "_run", run_callback),
-            self._in_no_time(InferenceClient, "start"),
+            self._in_no_time(InferenceClient, "_start_worker"),
             self._in_no_time(InferenceClient, "stop"),
+            self._in_no_time(SharedForkServer, "release"),
             self._in_no_time(worker.WorkerProcess, "request"),
             # Every inference is quick on virtual time. Earlier releases lack these constants.
             patch.multiple(worker, create=True, QUICK_NS=math.inf, BLOCK_MS=60_000),

@@ -107,8 +107,7 @@ class _Stages:
 async def _count(folder, has_model):
     loop, camera, stages = asyncio.get_running_loop(), _Camera(), _Stages()
     async with contextlib.AsyncExitStack() as stack:
-        with loop.real_time():
-            robot = await _start_row(stack, folder, camera, has_model)
+        robot = await _start_row(stack, folder, camera, has_model)
         transport, motor = await loop.create_connection(Motor, "127.0.0.1", robot.port)
         stack.callback(transport.close)
         await asyncio.sleep(1.03 - time.monotonic() % 1)  # between two ticks
@@ -123,8 +122,6 @@ async def _count(folder, has_model):
                 await asyncio.sleep(PERIOD_S)
                 values = [round(value, 1) for _, value in motor.commands]
                 assert values == [round(distance_m, 1)], f"one command for one scan, not {values}"
-        with loop.real_time():
-            await stack.aclose()
     return stages.counters
 
 
