@@ -106,6 +106,7 @@ def test_stall_of_the_real_machine_does_not_age_a_message():
             listener.accept()[0] as receiver,
         ):
             sender.send(b"x")
+            # The kernel measures real time, so only a real wait ages the data. A longer one changes nothing.
             time.sleep(3 * STALL_NS / 1e9)  # noqa: ASYNC251 - this is the stall
             delay = ReadDelay()
             delay.before_packets(receiver.fileno())
