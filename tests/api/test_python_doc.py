@@ -37,10 +37,10 @@ def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch
 
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_examples_of_earlier_releases_print_the_same(release, tmp_path, monkeypatch):
     """Release 0.1.0 had no such page; tests/release/test_compatibility.py runs a program of its time."""
-    path = "docs/python.md" if release < "0.7.0" else "docs/features/python.md"
+    path = "docs/python.md" if release in {"0.2.0", "0.3.0", "0.6.0"} else "docs/features/python.md"
     command = ["git", "show", f"{COMMITS[release]}:{path}"]
     page = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
     if not page:

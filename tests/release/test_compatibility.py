@@ -44,16 +44,17 @@ from flockmq_broker.security.trust import Trust
 from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.storage.store.state_store import Store
+from sim.devices.releases import COMMITS
 from tests.support.paths import DATA
 from tests.support.program import output_of
+from tests.support.releases import long_except
 
 RELEASE = DATA / "release-0.1.0"
 MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
-each_release = pytest.mark.parametrize(
-    "release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
-)
+RECORDED = [each for each in COMMITS if (DATA / f"release-{each}").is_dir()]
+each_release = pytest.mark.parametrize("release", RECORDED)
 
 
 def lines(release, name):
@@ -237,6 +238,15 @@ def test_device_toml_of_release_0_8_0_has_the_same_meaning():
     assert config.model.queue == 100
 
 
+def test_device_toml_of_release_0_9_0_has_the_same_meaning():
+    config = load(DATA / "release-0.9.0" / "device.toml")
+    inputs = config.model.options["inputs"]
+    assert (config.amqtt.guarded, config.ask.keep_answers) == (True, 200)
+    assert (inputs["scene"]["crop"], inputs["scene"]["rest_ms"]) == ([0.25, 0, 1, 0.5], 2000)
+    assert (inputs["tasks"], inputs["goal"]) == ("set/tasks/size", "retained/swarm/goal#x")
+    assert make(config.device, config.model.options).floor is None
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -261,16 +271,15 @@ def manual_of(release, folder):
 
 
 @pytest.mark.parametrize(
-    ("release", "files"), [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37), ("0.8.0", 42)]
+    ("release", "files"),
+    [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37), ("0.8.0", 42), ("0.9.0", 51)],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
     assert len([load(path) for _, path in manual_of(release, tmp_path)]) >= files
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "release", [pytest.param("0.5.0", marks=pytest.mark.long), "0.6.0", "0.7.0", "0.8.0"]
-)
+@pytest.mark.parametrize("release", long_except(RECORDED[4:], *RECORDED[-2:]))
 async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
     """The devices are not started, since the files name other machines."""
     refused = {}

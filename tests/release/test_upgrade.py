@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from sim.devices.releases import COMMITS
 from tests.support.program import device, member_toml
+from tests.support.releases import LAST, long_except
 from tests.support.waiting import DEADLINE_S
 
 ENVIRONMENT = Path(os.environ.get("FLOCKMQ_UPGRADE", ""))
@@ -54,19 +56,7 @@ def publish(port, *options):
     run("mosquitto_pub", "-p", port, "-q", 1, *options)
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        "0.1.0",
-        pytest.param("0.2.0", marks=pytest.mark.long),
-        pytest.param("0.3.0", marks=pytest.mark.long),
-        pytest.param("0.4.0", marks=pytest.mark.long),
-        pytest.param("0.5.0", marks=pytest.mark.long),
-        pytest.param("0.6.0", marks=pytest.mark.long),
-        pytest.param("0.7.0", marks=pytest.mark.long),
-        "0.8.0",
-    ],
-)
+@pytest.mark.parametrize("release", long_except(COMMITS, "0.1.0", LAST))
 def test_nothing_is_lost_by_an_upgrade_and_on_the_way_back(tmp_path, release):
     def check(port):
         """Check what the device keeps for longer than a start."""

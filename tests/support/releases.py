@@ -14,10 +14,15 @@ from tests.support.program import started
 
 NAMES = "deploy/earlier_names"
 """With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones. Later ones use its installed copy."""
-RELEASES = [
-    pytest.param(name, marks=[pytest.mark.long] * (name not in {"0.1.0", "0.3.0", "0.8.0"}))
-    for name in COMMITS
-]
+LAST = [*COMMITS][-1]
+
+
+def long_except(releases, *usual):
+    """Return releases as parameters of a test, of which all but the `usual` ones are left to `make test-long`."""
+    return [pytest.param(each, marks=[pytest.mark.long] * (each not in usual)) for each in releases]
+
+
+RELEASES = long_except(COMMITS, "0.1.0", "0.3.0", LAST)
 """All releases as parameters of an expensive test. Those that resemble a neighbour are left to `make test-long`."""
 
 
