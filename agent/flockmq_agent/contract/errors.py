@@ -18,7 +18,7 @@ other error that reaches the command line, except `FlockmqError`, is a bug. Erro
 handles have their own types, such as `InferenceError` and `PayloadInvalid`.
 """
 
-from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError, Rejected
 
 
 class AgentError(FlockmqError):
@@ -65,15 +65,8 @@ class NotTaught(AgentError):
     """A device cannot learn or forget a label now. The message gives the reason."""
 
 
-class OperationRefused(AgentError, ValueError):
-    """An agent's operation is invalid or beyond a limit, and has changed nothing."""
-
-    def __init__(self, reason: str, remedy: str) -> None:
-        super().__init__(reason, remedy)
-        self.reason, self.remedy = reason, remedy
-
-    def __str__(self) -> str:
-        return f"{self.reason}; {self.remedy}"
+class OperationRefused(AgentError, Rejected):
+    """An agent's operation is invalid or beyond a limit, and has changed nothing. It is a `ValueError`."""
 
 
 class NotAcceptedError(AgentError):

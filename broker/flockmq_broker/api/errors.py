@@ -21,6 +21,7 @@ if TYPE_CHECKING:
         PluginError,
         PortInUse,
         Refused,
+        Rejected,
         SecretUnusable,
         StateInUse,
         StoreFailed,

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
         read_connack,
         read_disconnect,
         read_puback,
+        read_reason_string,
         read_suback,
     )
     from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE

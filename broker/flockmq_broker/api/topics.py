@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from flockmq_broker.topics.device_records import has_records
     from flockmq_broker.topics.device_topics import (
         OPERATION_SERVICE,
+        REFUSED_TOPIC,
         RELEASE_SERVICE,
         RELEASE_TOPIC,
         SCAN_TOPIC,

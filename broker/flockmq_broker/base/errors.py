@@ -4,6 +4,8 @@
     ├── Refused             the node cannot accept a publish now; try again later
     │   └── TooLong         the message is too long for its topic; retrying does not help
     ├── NotBelieved         no device would trust this publish
+    │   └── Rejected        an agent's operation has changed nothing
+    ├── Unfinished          a client's operation is accepted, but may not be acknowledged yet
     ├── RemoteError         a peer violated the protocol; its connection is closed
     │   └── MalformedPacket bytes that are not an MQTT packet, or a packet that is not allowed here
     ├── NotStarted          the node has no port yet
@@ -28,6 +30,13 @@
 Messages say what is wrong, where, and what to do. Any other exception that leaves the package is a defect.
 """
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from asyncio import Future
+
 
 class FlockmqError(Exception):
     """Base class of all exceptions that flockmq raises on purpose."""
@@ -43,6 +52,25 @@ class TooLong(Refused):
 
 class NotBelieved(FlockmqError):
     """No device of the fleet would accept this publish, so it is not sent."""
+
+
+class Rejected(NotBelieved, ValueError):
+    """An agent's operation has changed nothing, and repeating it does not help."""
+
+    def __init__(self, reason: str, remedy: str) -> None:
+        super().__init__(reason, remedy)
+        self.reason, self.remedy = reason, remedy
+
+    def __str__(self) -> str:
+        return f"{self.reason}; {self.remedy}"
+
+
+class Unfinished(FlockmqError):
+    """A client's operation takes several turns. Its acknowledgement must wait for `done`."""
+
+    def __init__(self, done: Future[None]) -> None:
+        super().__init__("the operation has begun")
+        self.done = done
 
 
 class NotStarted(FlockmqError):

@@ -12,7 +12,15 @@ from flockmq_broker.mqtt import properties
 from flockmq_broker.mqtt.packets import parse_packet_id
 from flockmq_broker.mqtt.reason_codes import SUCCESS
 
-__all__ = ["Connack", "Disconnect", "read_connack", "read_disconnect", "read_puback", "read_suback"]
+__all__ = [
+    "Connack",
+    "Disconnect",
+    "read_connack",
+    "read_disconnect",
+    "read_puback",
+    "read_reason_string",
+    "read_suback",
+]
 
 NO_LIMIT: Final = 0xFFFFFFFF
 """A maximum packet size above that of any packet."""
@@ -37,6 +45,7 @@ _CONNACK: Final = frozenset(
         properties.AUTHENTICATION_DATA,
     }
 )
+_ACKNOWLEDGEMENT: Final = frozenset({properties.REASON_STRING})
 _DISCONNECT: Final = frozenset({properties.REASON_STRING, properties.SERVER_REFERENCE})
 
 
@@ -90,6 +99,14 @@ def read_connack(body: bytes) -> Connack:
 def read_puback(body: bytes) -> tuple[int, int]:
     """Return the packet id and the reason code of a PUBACK."""
     return parse_packet_id(body[:2]), body[2] if len(body) > 2 else SUCCESS
+
+
+def read_reason_string(body: bytes) -> str:
+    """Return the reason string of a PUBACK or PUBREC of MQTT 5; empty if it has none."""
+    if len(body) < 4:
+        return ""
+    values = properties.parse_properties(properties.take_block(body, 3)[0], _ACKNOWLEDGEMENT)
+    return str(values.get(properties.REASON_STRING, ""))
 
 
 def read_suback(body: bytes, *, mqtt5: bool) -> bytes:

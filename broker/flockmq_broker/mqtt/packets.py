@@ -218,12 +218,15 @@ def _numbered(first: int, packet_id: int, rest: bytes, *, mqtt5: bool) -> bytes:
     return _packet(first, packet_id.to_bytes(2, "big") + (b"\0" if mqtt5 else b"") + rest)
 
 
-def encode_ack(packet_type: int, packet_id: int, reason_code: int = SUCCESS) -> bytes:
+def encode_ack(
+    packet_type: int, packet_id: int, reason_code: int = SUCCESS, reason: str = ""
+) -> bytes:
     """Encode one of PUBACK, PUBREC, PUBREL, PUBCOMP, UNSUBACK. Other reason codes than SUCCESS need MQTT 5."""
     header, identifier = _ACK_HEADERS[packet_type], packet_id.to_bytes(2, "big")
     if reason_code == SUCCESS:
         return header + identifier
-    return _packet(header[0], identifier + bytes((reason_code,)))
+    block = properties.encode_properties([(properties.REASON_STRING, reason)]) if reason else b""
+    return _packet(header[0], identifier + bytes((reason_code,)) + block)
 
 
 _ACK_HEADERS: Final = {

@@ -9,10 +9,12 @@ from flockmq_broker.topics.topic_names import is_id
 __all__ = [
     "OPERATION_PREFIXES",
     "OPERATION_SERVICE",
+    "REFUSED_TOPIC",
     "RELEASE_SERVICE",
     "RELEASE_TOPIC",
     "SCAN_TOPIC",
     "is_answer_topic",
+    "is_operation",
     "observer_of",
     "robot_to_release",
 ]
@@ -23,6 +25,8 @@ OPERATION_PREFIXES: Final = tuple(
 """How the topics of agents' operations begin. They lack the slash, so that a misspelt `counter/` is reported too."""
 OPERATION_SERVICE: Final = "flockmq-operation"
 """The service through which `flockmq.connect` sends operations to its device."""
+REFUSED_TOPIC: Final = "local/flockmq/refused"
+"""Has a message for each operation that the device refuses, since QoS 0 and MQTT 3.1.1 have no reason codes."""
 RELEASE_TOPIC: Final = "local/flockmq/release"
 """Request topic: releases this device from what it no longer knows. Its subtopics name any robot of the site."""
 RELEASE_SERVICE: Final = "flockmq-release"
@@ -33,7 +37,7 @@ OBSERVER_CHARACTERS_MAX: Final = 15
 """Maximum length of an observer's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 _ANSWERS: Final = re.compile(
     r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
-    r"|readers|obstacles|agents|(floor|setting|label)/.*|(count|set)/[^/]*)"
+    r"|readers|refused|obstacles|agents|(floor|setting|label)/.*|(count|set)/[^/]*)"
 )
 
 
@@ -53,3 +57,8 @@ def robot_to_release(topic: str) -> str:
 def is_answer_topic(topic: str) -> bool:
     """Return whether programs take the messages on a topic for their device's own word."""
     return _ANSWERS.fullmatch(topic) is not None
+
+
+def is_operation(topic: str) -> bool:
+    """Return whether a message on a topic is meant as an agent's operation, even if it is misspelt."""
+    return topic.startswith(OPERATION_PREFIXES) and not is_answer_topic(topic)

@@ -27,6 +27,7 @@ from flockmq_broker.api.mqtt import (
     read_connack,
     read_disconnect,
     read_puback,
+    read_reason_string,
     read_suback,
     reason_text,
     take_block,
@@ -130,6 +131,8 @@ class DeviceClient(PacketConnection):
         """The reason code with which the broker has refused or ended the connection."""
         self.closing_reason = ""
         """The reason string of the broker's DISCONNECT (MQTT 5 only)."""
+        self.refusal = ""
+        """The reason string of the last acknowledgement of a message (MQTT 5 only)."""
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -304,6 +307,7 @@ class DeviceClient(PacketConnection):
             packet_id, code = packets.parse_packet_id(body[:2]), SUCCESS
             if self._mqtt5:
                 packet_id, code = read_puback(body)
+                self.refusal = read_reason_string(body)
             if kind == packets.PUBREC and code < FAILURE:
                 self.write(packets.encode_ack(packets.PUBREL, packet_id))
             else:

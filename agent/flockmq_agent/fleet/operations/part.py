@@ -4,8 +4,8 @@ The node calls it while it publishes the agent's message, so the effect is part 
 The acknowledgement follows that commit, and at QoS 2 the session's record of the message is in it, too. While the mesh
 is full, the node holds the client back as for any other message.
 
-An invalid operation changes nothing. MQTT 3.1.1 cannot refuse a message, so it is acknowledged, and becomes a problem.
-`Device` and `Fleet` raise the same text instead.
+An invalid operation changes nothing, and raises `OperationRefused`. The node passes that on to the client, and
+publishes it on `REFUSED_TOPIC`. Since a client may ignore both, the latest of these messages are problems, too.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -45,7 +46,7 @@ from flockmq_agent.fleet.telemetry.part import TelemetryPart
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import OPERATION_SERVICE
+from flockmq_broker.api.topics import OPERATION_SERVICE, REFUSED_TOPIC
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,6 +68,14 @@ RETRY_S: Final = 0.05
 """The pause before a program's operation is tried again, while the mesh is full."""
 REFUSALS_MAX: Final = 8
 """Maximum topics whose refused operations are listed as problems; the latest stay. An estimate."""
+
+
+class _Refusal(msgspec.Struct):
+    """A message on `REFUSED_TOPIC`."""
+
+    topic: str
+    reason: str
+    remedy: str
 
 
 class OperationsPart(Part):
@@ -119,6 +128,7 @@ class OperationsPart(Part):
         return {
             "task": lambda message, _: self._sets.on_replica(message),
             "obstacle": self._on_obstacle,
+            "local": self._on_local,
             LinkChangedEvent: self._on_link,
         }
 
@@ -166,10 +176,7 @@ class OperationsPart(Part):
         self._emit(CountEvent([(name, amount)], is_published=True))
 
     def _on_message(self, topic: str, payload: bytes) -> None:
-        try:
-            self._apply(read_operation(topic, payload), self._node.device)
-        except OperationRefused as refusal:
-            self._note_refusal(topic[:100], refusal)
+        self._apply(read_operation(topic, payload), self._node.device)
 
     async def _on_call(self, request: Request) -> object:
         """Serve a program that uses `flockmq.connect`. Without identities, the name of its node proves nothing."""
@@ -181,13 +188,21 @@ class OperationsPart(Part):
             return {"refused": [refusal.reason, refusal.remedy]}
         return {}
 
-    def _note_refusal(self, topic: str, refusal: OperationRefused) -> None:
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic == REFUSED_TOPIC:
+            with suppress(msgspec.DecodeError):  # a program of this process may publish anywhere
+                self._note_refusal(msgspec.json.decode(message.payload, type=_Refusal))
+
+    def _note_refusal(self, refusal: _Refusal) -> None:
+        topic = refusal.topic[:100]
         self._refused += 1
         is_new = self._refusals.pop(topic, None) is None
         if is_new and len(self._refusals) >= REFUSALS_MAX:
             del self._refusals[next(iter(self._refusals))]
         elif is_new:
-            logger.warning("%s: %s: %s", self._node.device, topic, refusal)
+            logger.warning(
+                "%s: %s: %s; %s", self._node.device, topic, refusal.reason, refusal.remedy
+            )
         self._refusals[topic] = ProblemFinding(
             "operation", f"an operation on {topic} was refused", refusal.reason, refusal.remedy,
             about=topic, times=self._refused,

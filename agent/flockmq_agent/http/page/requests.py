@@ -194,10 +194,10 @@ class PageRequests:
                 await self._node.committed()
             else:
                 await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
-        except NotBelieved as error:
-            raise web.HTTPForbidden(text=f"{error}\n") from None
         except ValueError as error:
             raise web.HTTPBadRequest(text=f"{error}\n") from None
+        except NotBelieved as error:
+            raise web.HTTPForbidden(text=f"{error}\n") from None
         except (Refused, StoreFailed) as error:
             raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
         self._note(client, f"published on {ask.topic[:200]}")

@@ -16,11 +16,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refused
+from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refused, Unfinished
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
@@ -507,7 +508,8 @@ class EmbeddedBroker:
     def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
         """Publish an amqtt plugin's message through the node, like any other message."""
         try:
-            self._router.publisher.publish(None, topic, payload, qos, retained=retained)
+            with suppress(Unfinished):  # a plugin gets no acknowledgement
+                self._router.publisher.publish(None, topic, payload, qos, retained=retained)
         except Refused:
             self._router.counters.refused += 1
         self._router.ingress.request_flush()

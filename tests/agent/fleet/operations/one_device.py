@@ -1,6 +1,7 @@
 """The operations of one device, with its real world and a fake node, so that a test takes milliseconds."""
 
 import asyncio
+import json
 import time
 from contextlib import suppress
 from itertools import count
@@ -83,6 +84,11 @@ class OneDevice:
         self._retained[message.topic] = message.payload
         outcome = self.world.apply(message, time.monotonic_ns())
         self.part.listens()[classify(message.topic).name](message, outcome)
+
+    def hear_refusal(self, topic):
+        """Tell the part that the node has reported a refusal."""
+        refusal = json.dumps({"topic": topic, "reason": "why", "remedy": "do"}).encode()
+        self.deliver(delivered("a", clock(next(_CLOCKS)), "local/flockmq/refused", refusal))
 
     @property
     def newest(self):

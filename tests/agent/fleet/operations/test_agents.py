@@ -55,8 +55,10 @@ async def test_agent_is_lost_with_its_device_and_if_only_the_device_returns():
 
 async def test_agents_are_limited():
     async with swarm("a") as fleet:
-        for number in range(AGENTS_MAX + 1):
+        for number in range(AGENTS_MAX):
             await send(fleet, "a", f"agent/n{number}/heartbeat", qos=0)
+        with pytest.raises(ValueError, match="32 agents"):
+            await send(fleet, "a", "agent/n32/heartbeat", qos=0)
         assert len(await merged(fleet, "a", "agents")) == AGENTS_MAX
         (problem,) = problems(fleet, "a")
         assert "has 32 agents, so n32 is not watched" in problem

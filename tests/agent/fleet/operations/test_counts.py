@@ -118,7 +118,8 @@ async def test_replaced_disk_loses_no_addition():
 async def test_wrong_operation_changes_nothing_and_is_a_problem_on_every_device():
     async with swarm("a", "b") as fleet:
         await send(fleet, "a", "count/rocks/add", "2")
-        await send(fleet, "a", "count/rocks/add", "one")
+        with pytest.raises(ValueError, match="'one' is refused"):
+            await send(fleet, "a", "count/rocks/add", "one")
         await asyncio.sleep(7)
         assert await merged(fleet, "b", "count/rocks") == 2
         (problem,) = problems(fleet, "b")
@@ -186,5 +187,6 @@ async def test_additions_of_agents_count_once_in_the_hourly_count(monkeypatch):
 
 async def test_node_without_an_agent_says_that_it_takes_no_operations(caplog):
     async with LocalFleet("a") as fleet:
-        await fleet["a"].publish("local/flockmq/count/rocks/add", "1")
+        with pytest.raises(ValueError, match="no agent"):
+            await fleet["a"].publish("local/flockmq/count/rocks/add", "1")
     assert "has no effect, since this node has no agent" in caplog.text

@@ -54,7 +54,7 @@ async def test_latest_refusals_are_problems_and_a_flood_is_not_logged(caplog):
     device = OneDevice()
     topics = [f"local/flockmq/count/n{number}/add" for number in range(REFUSALS_MAX + 1)]
     for topic in (*topics[:-1], topics[0], topics[-1]):
-        device.on_message(topic, b"many")
+        device.hear_refusal(topic)
     assert list(device.problems) == [*topics[2:-1], topics[0], topics[-1]]
     assert device.problems[topics[-1]].times == REFUSALS_MAX + 2
     assert len(caplog.records) == REFUSALS_MAX
@@ -62,7 +62,7 @@ async def test_latest_refusals_are_problems_and_a_flood_is_not_logged(caplog):
 
 async def test_problem_names_only_the_beginning_of_a_long_topic():
     device, topic = OneDevice(), "local/flockmq/" + "x" * 5_000
-    device.on_message(topic, b"")
+    device.hear_refusal(topic)
     assert list(device.problems) == [topic[:100]]
 
 

@@ -206,9 +206,10 @@ async def test_displaced_replica_that_does_not_fit_is_logged_and_given_up(monkey
 async def test_full_set_takes_only_elements_that_it_has(monkeypatch):
     monkeypatch.setattr(sets, "TASKS_MAX", 1)
     device = OneDevice()
-    for element, refused in ("x", 0), ("x", 0), ("y", 1):
-        add_now(device, element)
-        assert len(device.problems) == refused
+    for _ in range(2):
+        add_now(device, "x")
+    with pytest.raises(ValueError, match="1 are possible"):
+        add_now(device, "y")
 
 
 async def test_quota_counts_stored_and_new_sets_once_and_no_deleted_one(monkeypatch):
@@ -216,9 +217,10 @@ async def test_quota_counts_stored_and_new_sets_once_and_no_deleted_one(monkeypa
     monkeypatch.setattr(sets, "_QUOTA", quota._replace(bytes_max=3 * quota.small_cost))
     device, stored = OneDevice(), tasks("a", OrSet().add("a:1", "x"), name="stored")
     device.deliver(stored)
-    for name in "new", "new", "more":
-        add_now(device, "x", name)
-    assert (len(device.published), list(device.problems)) == (2, ["local/flockmq/set/more/add"])
+    for _ in range(2):
+        add_now(device, "x", "new")
+    with pytest.raises(ValueError, match="2 sets fill its quota"):
+        add_now(device, "x", "more")
     device.deliver(deletion(stored, at=1))
     add_now(device, "x", "more")
     assert len(device.published) == 3

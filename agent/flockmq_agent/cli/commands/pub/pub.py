@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.cli.commands.messages.message_line import encoded
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.contract.errors import ConfigError, NotAcceptedError
+from flockmq_agent.contract.text.printable import one_line
 from flockmq_broker.api.mqtt import (
     FAILURE,
     MESSAGE_BYTES_MAX,
@@ -109,9 +110,8 @@ async def pub(
             code = await client.send(topic, each, qos, retained=retained, properties=sent)
             if code >= FAILURE:
                 which = f"line {number}" if payload is None else "the message"
-                raise NotAcceptedError(
-                    f"the broker on {target} refuses {which} on {topic}: {reason_text(code)}"
-                )
+                why = one_line(client.refusal) or reason_text(code)
+                raise NotAcceptedError(f"the broker on {target} refuses {which} on {topic}: {why}")
 
 
 async def _repeated(payload: bytes, repetition: Repetition) -> AsyncIterator[bytes]:

@@ -59,9 +59,8 @@ class ReplyQueue:
                 self._journal.binding = True
                 self._journal.record("take", self._client_id, packet_id)
 
-    def reject(self, packet_type: int, packet_id: int, reason_code: int) -> None:
-        """Reject an MQTT 5 client's PUBLISH with a reason code. At QoS 2 this frees the packet id."""
-        packet = encode_ack(packet_type, packet_id, reason_code)
+    def reject(self, packet: bytes) -> None:
+        """Answer an MQTT 5 client's PUBLISH with a PUBACK or PUBREC of failure. At QoS 2 this frees the packet id."""
         self._uncommitted_acks.append(packet)
         self.is_waiting = True
 

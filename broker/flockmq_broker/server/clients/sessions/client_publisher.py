@@ -7,9 +7,14 @@ codes.
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.errors import NotBelieved, Rejected
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED, SUCCESS, TOPIC_NAME_INVALID
+from flockmq_broker.mqtt.reason_codes import (
+    IMPLEMENTATION_ERROR,
+    NOT_AUTHORIZED,
+    SUCCESS,
+    TOPIC_NAME_INVALID,
+)
 from flockmq_broker.mqtt.topic_filters import first_level, topic_problem
 from flockmq_broker.mqtt.user_properties.alert import read_mark
 from flockmq_broker.mqtt.user_properties.sender import with_sender
@@ -92,9 +97,11 @@ class ClientPublisher:
 
         A forbidden publish is counted and dropped: one on a topic under `mesh/` or starting with `$`, one on a topic
         that the client may not write, or a manifest that no operator has signed. An MQTT 3.1.1 client still gets its
-        acknowledgement, since the only alternative in that version is to disconnect it (3.3.5).
+        acknowledgement, since the only alternative in that version is to disconnect it (3.3.5). For a refused
+        operation, `Session.remark` has the reason and the remedy.
 
         Raises:
+            Unfinished: See `Ingress.client_publish`.
             Refused: The node is full; nothing was published.
             AccessUndecidedError: The topic-access plugins must be asked first.
         """
@@ -122,6 +129,10 @@ class ClientPublisher:
                 self.unrouted.add(session)
                 if self._publishing is not None:
                     self.own[clock] = self._publishing.client_id
+        except Rejected as rejection:
+            if session is not None:
+                session.remark = str(rejection)
+            return IMPLEMENTATION_ERROR
         except NotBelieved as error:
             self._count_forbidden(session, topic, f": {error}")
             return NOT_AUTHORIZED

@@ -112,7 +112,7 @@ class Session:
         self.pasts: list[PastReplay] = []  # running `$past/` replays
         # Topics on which a retained message was sent from the queue, and so may have followed a newer value.
         self.late_topics: set[bytes] = set()
-        self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
+        self.remark = ""  # for the next answer: why an operation or filter is refused, or shortened
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # total levels of all its filters
         self.replies = ReplyQueue(client_id, journal)

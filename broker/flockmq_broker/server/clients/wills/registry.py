@@ -25,7 +25,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.errors import NotBelieved, Refused, Rejected
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.events import ValueReplaced
@@ -320,6 +320,8 @@ class Wills:
                 return
             self._counters.refused += 1
             logger.warning("the will of %s is lost, since the node is full", held.session)
+        except Rejected:
+            pass  # the node has reported it
         except NotBelieved as error:
             self._counters.forbidden += 1
             self._counters.last_forbidden = f"{will.topic} by the will of {held.session}: {error}"
