@@ -28,6 +28,7 @@ from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node, users_from
 from flockmq_agent.fleet.network.part import NetworkPart
+from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_free_ports
 from flockmq_agent.fleet.operations.part import OperationsPart
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
@@ -36,7 +37,7 @@ from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.newest_readings import NewestReadings
-from flockmq_broker.api.errors import StoreFailed
+from flockmq_broker.api.errors import CannotListen, StoreFailed
 from flockmq_broker.api.node import Calls, Store
 from flockmq_broker.api.runtime import Startable, get_logger, timeout_ms, warn_not_started
 from flockmq_broker.api.topics import topic_names
@@ -191,6 +192,7 @@ class Device(Startable):
     ) -> None:
         if not isinstance(config, Config):
             config = load(config)
+        config, self._port_problem = with_free_ports(config)
         self._config = config
         self._name = config.device
         self._starting = asyncio.Lock()
@@ -231,6 +233,8 @@ class Device(Startable):
 
             self._amqtt = amqtt.AmqttPart(config, node, users)
             parts.add("amqtt", self._amqtt)
+        elif self._port_problem is not None:
+            parts.add("amqtt", WithoutAmqttPart(self._port_problem))
         for name, import_path, is_needed in PARTS:
             if is_needed(self._context):
                 folder, _, kind = import_path.partition(":")
@@ -260,7 +264,11 @@ class Device(Startable):
             if not self._is_started:
                 if self._amqtt is not None:
                     await self._amqtt.open()
-                await self.node.start()
+                try:
+                    await self.node.start()
+                except CannotListen as error:
+                    name_key(error, self._config)
+                    raise
                 await self._parts.start()
                 self._is_started = True
 
@@ -290,8 +298,10 @@ class Device(Startable):
                 await self._amqtt.close()
 
     def reload(self) -> None:
-        """Read the users file and the device's certificate again, as SIGHUP does. Problems are logged."""
+        """Read the users file and the device's certificates again, as SIGHUP does. Problems are logged."""
         self.node.reload()
+        if self._amqtt is not None:
+            self._amqtt.reload()
         credentials = self._parts.require(NetworkPart).credentials
         if credentials is not None:
             credentials.reload()

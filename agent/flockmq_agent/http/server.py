@@ -25,7 +25,7 @@ from flockmq_agent.http.client import CLIENT, HttpClient, name_and_password
 from flockmq_agent.http.connections import HttpConnection, HttpConnections
 from flockmq_agent.http.port_opener import PortOpener
 from flockmq_broker.api.mqtt import REFUSED_UNAVAILABLE
-from flockmq_broker.api.node import listen_on
+from flockmq_broker.api.node import listen_on, listen_on_ipv6_loopback
 from flockmq_broker.api.runtime import get_logger, start_task
 from flockmq_broker.api.security import ClientRefusedError, TlsListener
 
@@ -82,7 +82,7 @@ class HttpServer:
             app, access_log=None, handler_cancellation=True, shutdown_timeout=STOP_S
         )
         self._connections: HttpConnections | None = None
-        self._listener: _HttpListener | None = None
+        self._listeners: list[_HttpListener] = []
         self._task: asyncio.Task[None] | None = None
         at = Address(config.host, config.port)
         self._port_opener = PortOpener(node.device, "HTTP server", at, "port", self._listen)
@@ -103,16 +103,16 @@ class HttpServer:
         """Close everything. Harmless if the server was not started."""
         if self._task is not None:
             self._task.cancel()
-        if self._listener is not None:
-            self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         await self._runner.cleanup()
 
     @property
     def port(self) -> int:
         """The listening port; 0 while it could not be opened."""
-        if self._listener is None:
+        if not self._listeners:
             return 0
-        port: int = next(iter(self._listener.sockets)).getsockname()[1]
+        port: int = next(iter(self._listeners[0].sockets)).getsockname()[1]
         return port
 
     def report(self) -> HttpStatus:
@@ -138,10 +138,11 @@ class HttpServer:
         if self._tls is not None and trust is not None:
             listener = TlsListener(trust, self._tls, self._admission.connections, new)
             listener.listen(host, port)
-            self._listener = listener
+            self._listeners.append(listener)
         else:
-            loop = asyncio.get_running_loop()
-            self._listener = await loop.create_server(new, sock=listen_on(host, port))
+            loop, first = asyncio.get_running_loop(), listen_on(host, port)
+            for each in filter(None, (first, listen_on_ipv6_loopback(first))):
+                self._listeners.append(await loop.create_server(new, sock=each))
         logger.info("%s: HTTP server on %s", self._node.device, self.report().address)
 
     async def _supervise(self, connections: HttpConnections) -> None:

@@ -12,6 +12,7 @@ from flockmq_broker.api.errors import TextFileError
 from flockmq_broker.api.runtime import read_text
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 __all__ = ["parse_table", "read_table"]
@@ -28,7 +29,10 @@ _LONG_KEY: Final = re.compile(
 
 
 def read_table(
-    path: Path, what: str = "the configuration", advice: str = "name your device.toml with --config"
+    path: Path,
+    what: str = "the configuration",
+    advice: str = "name your device.toml with --config",
+    prepare: Callable[[str], str] = str,
 ) -> dict[str, Any]:
     """Return the contents of a TOML file.
 
@@ -36,6 +40,7 @@ def read_table(
         path: The file.
         what: Names its contents in messages.
         advice: The remedy if there is no such file.
+        prepare: Changes the text before it is parsed.
 
     Raises:
         ConfigError: The file cannot be read, or is not TOML.
@@ -49,7 +54,7 @@ def read_table(
     except TextFileError as error:
         raise ConfigError(str(error)) from None
     try:
-        return parse_table(text)
+        return parse_table(prepare(text))
     except ValueError as error:
         raise ConfigError(f"{path} is not TOML: {error}") from None
 

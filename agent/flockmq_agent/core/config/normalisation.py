@@ -96,7 +96,7 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
 
 
 def _make_room_for_amqtt(table: dict[str, Any]) -> None:
-    """Swap the default ports if amqtt takes flockmq's, unless `[broker]` names a port."""
+    """Swap the default ports if amqtt takes flockmq's, for files of earlier releases, which state only one."""
     if any(entry.get("port") == amqtt.STANDARD_PORT for _, entry in _tables(table, "amqtt")):
         table.setdefault("broker", {})
         for _, entry in _tables(table, "broker"):

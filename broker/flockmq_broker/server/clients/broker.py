@@ -176,6 +176,7 @@ class EmbeddedBroker:
         self._rights = SessionRights(self._router, self._users, self._trust)
         self._logins = None if users is None else PasswordLogins(users.users, limits, counters)
         self._plugins = self._load_plugins(plugins, limits) if plugins else None
+        self.has_login_plugin = self._plugins is not None and self._plugins.authenticates
         self._authenticator = ClientAuthenticator(
             self._trust,
             self._logins,
@@ -476,22 +477,27 @@ class EmbeddedBroker:
             # resolver, which takes 0.4 MB.
             if is_any_ipv6(host) or is_ipv4(host):
                 address = {"sock": listen_on(host, port)}
-            if name == _WEBSOCKET:
-                from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms
-
-                return await listen_for_websockets(
-                    self._connections, self.proxies, self._new_connection, address
-                )
-            loop = asyncio.get_running_loop()
-            return await loop.create_server(
-                lambda: self.proxies.before(self._new_connection()), reuse_address=True, **address
-            )
+            listener = await self._serve(name, address)
+            if "sock" in address and (second := self.proxies.second_socket(address["sock"])):
+                self._listeners[f"{name} on ::1"] = await self._serve(name, {"sock": second})
         except OSError as error:
             if "sock" in address:
                 address["sock"].close()
             if error.errno == errno.EADDRINUSE:
                 raise PortInUse(name, host or "*", port) from None
             raise CannotListen(name, host or "*", port, error_text(error)) from None
+        return listener
+
+    async def _serve(self, name: str, address: dict[str, Any]) -> Listener:
+        if name == _WEBSOCKET:
+            from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms
+
+            return await listen_for_websockets(
+                self._connections, self.proxies, self._new_connection, address
+            )
+        return await asyncio.get_running_loop().create_server(
+            lambda: self.proxies.before(self._new_connection()), reuse_address=True, **address
+        )
 
     def _new_connection(self) -> Connection:
         return Connection(self._connections, self._router, self._authenticator, self._links)

@@ -24,6 +24,7 @@ from flockmq_broker.server.transport.proxy_header import (
     parse_address,
     parse_header,
 )
+from flockmq_broker.server.transport.sockets import listen_on_ipv6_loopback
 
 __all__ = ["Peer", "Proxies", "with_peer"]
 
@@ -73,6 +74,11 @@ class Proxies:
         self._networks = [ip_network(network, strict=False) for network in networks]
         self.connections = connections
         self.pending: dict[_PendingHeader, None] = {}  # the oldest first
+
+    def second_socket(self, first: socket.socket, backlog: int = 128) -> socket.socket | None:
+        """Return a socket on ::1 beside one on 127.0.0.1, unless only one of these addresses is a proxy's."""
+        is_alike = self.includes("127.0.0.1") == self.includes("::1")
+        return listen_on_ipv6_loopback(first, backlog) if is_alike else None
 
     def includes(self, address: str) -> bool:
         """Return whether an address is a proxy's."""

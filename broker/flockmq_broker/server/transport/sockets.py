@@ -53,6 +53,17 @@ def listen_on(host: str, port: int, backlog: int = 128) -> socket.socket:
     return listener
 
 
+def listen_on_ipv6_loopback(beside: socket.socket, backlog: int = 128) -> socket.socket | None:
+    """Return a socket on ::1 with the port of one that listens on 127.0.0.1, since `localhost` may mean either.
+
+    Returns None for any other address, and if the machine has no IPv6 or another socket has that address.
+    """
+    host, port = beside.getsockname()[:2]
+    with contextlib.suppress(OSError):
+        return listen_on("::1", port, backlog) if host == "127.0.0.1" else None
+    return None
+
+
 def retransmit_without_backoff(transport: asyncio.BaseTransport) -> None:
     """Keep TCP's first six retransmission time-outs from doubling while little is in flight, as during a roam."""
     connection = transport.get_extra_info("socket")

@@ -21,3 +21,4 @@ class _SameLoop:
 def one_loop_on_virtual_time(request, monkeypatch):
     if request.node.get_closest_marker("virtual_time"):
         monkeypatch.setattr("flockmq_agent.fleet.network.embedded_amqtt.part.LoopThread", _SameLoop)
+        monkeypatch.setattr("flockmq_broker.server.admission.plugins.LoopThread", _SameLoop)

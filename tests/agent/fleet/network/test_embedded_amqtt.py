@@ -28,6 +28,7 @@ from tests.support.program import output_of
 from tests.support.waiting import DEADLINE_S, until
 
 SETTINGS = "flockmq_agent.fleet.network.embedded_amqtt.settings"
+PASSWORD = f"{__name__}.Password"
 LISTENER = "listeners: {default: {bind: '127.0.0.1:0'}}\n"
 ALIASES = "".join(f"k{n + 1}: &k{n + 1} [{f'*k{n}, ' * 9}]\n" for n in range(12))
 
@@ -109,7 +110,7 @@ async def test_neighbour_that_dials_a_limited_port_is_told_the_right_one(tmp_pat
 @pytest.mark.virtual_time
 async def test_file_of_the_manual_works(tmp_path):
     manual = (ROOT / "docs" / "features" / "amqtt.md").read_text()
-    text = re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1].replace("1884", "0")
+    text = re.search(r"```yaml\n(.*?)```", manual, re.DOTALL)[1].replace("1883", "0")
     async with device_with(tmp_path, text=text) as device, client_at(device, "flock/#") as client:
         await until(lambda: client.got, "a message")
 
@@ -195,6 +196,55 @@ async def test_listener_that_bypasses_the_users_is_a_problem(
     async with device_with(tmp_path, text=configured({plugin: {}}), users=users) as device:
         await asyncio.sleep(3)
         assert ("amqtt_open" in problems_of(device)) is is_problem
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("plugin", "own_plugin", "anonymous", "is_problem"),
+    [
+        (PASSWORD, None, None, True),
+        (PASSWORD, None, "device", True),
+        (PASSWORD, None, "refused", False),
+        (PASSWORD, PASSWORD, None, False),
+        (ANONYMOUS, None, None, False),
+    ],
+)
+async def test_own_port_that_bypasses_amqtts_logins_is_a_problem(
+    tmp_path, plugin, own_plugin, anonymous, is_problem
+):
+    tables = {"broker": {"port": 0, "plugins": {own_plugin: {}} if own_plugin else {}}}
+    if anonymous:
+        (tmp_path / "users").touch(0o600)
+        tables["users"] = {"file": tmp_path / "users", "anonymous": anonymous}
+    async with device_with(tmp_path, text=configured({plugin: {}}), **tables) as device:
+        await asyncio.sleep(3)
+        assert ("amqtt_bypassed" in problems_of(device)) is is_problem
+
+
+@pytest.mark.parametrize("kind", ["tcp", "ws"])
+async def test_reload_renews_a_listeners_certificate_unless_it_is_broken(tmp_path, kind):
+    authority = Authority(tmp_path)
+    files = tmp_path / "site.pem", tmp_path / "site.key"
+
+    def install(name):
+        for issued, file in zip(authority.issue(name, "127.0.0.1"), files, strict=True):
+            file.write_bytes(issued.read_bytes())
+        return files[0].read_text()
+
+    def served():
+        return asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", port_of(device, "tls")))
+
+    old = install("old")
+    listener = {"type": kind, "ssl": True, "certfile": str(files[0]), "keyfile": str(files[1])}
+    async with node_with(tmp_path, configured(tls=listener)) as device:
+        files[0].write_text("half a file")
+        device._amqtt.reload()
+        assert await served() == old
+        assert [each.kind for each in device._amqtt.problems()] == ["amqtt_certificate"]
+        new = install("new")
+        device._amqtt.reload()
+        assert await served() == new
+        assert not list(device._amqtt.problems())
 
 
 @pytest.mark.parametrize(

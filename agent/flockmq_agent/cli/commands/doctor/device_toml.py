@@ -28,6 +28,7 @@ from flockmq_agent.core.interfaces.features import INSTEAD, Features
 from flockmq_agent.core.interfaces.sensor import ChecksModel, Sensor
 from flockmq_agent.core.problems.own_problems import IPV6_REMEDY
 from flockmq_agent.core.problems.report_problems import report_problems
+from flockmq_agent.fleet.network.ports import is_taken, with_free_ports
 from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
@@ -65,10 +66,13 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
     yield Finding("ok", f"{path}: device {config.device} of site {config.site}")
     report = _fetch_own_report(config)
     is_running = report is not None
+    config, without_amqtt = with_free_ports(config, (lambda *_: False) if is_running else is_taken)
+    if without_amqtt is not None:
+        yield Finding("warn", f"{without_amqtt.what}: {without_amqtt.why}", without_amqtt.do)
     if report is not None:
         yield from _check_running(report)
     else:
-        ports = [check_port(host, port) for host, port in config.listeners().values()]
+        ports = [check_port(*address, key) for key, address in config.listeners().items()]
         is_running = any(
             port.state != "ok" for port in ports
         )  # the device may be running but require a login
@@ -237,7 +241,7 @@ def _check_amqtt(table: AmqttConfig, config: Config, *, is_running: bool) -> Ite
         return
     yield Finding("ok", "amqtt's configuration")
     if not is_running:
-        yield from (check_port(host, port) for host, port in settings.addresses.values())
+        yield from (check_port(*at, settings.key(name)) for name, at in settings.addresses.items())
 
 
 def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:

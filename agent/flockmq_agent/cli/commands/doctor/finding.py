@@ -16,8 +16,8 @@ class Finding(NamedTuple):
     advice: str = ""
 
 
-def check_port(host: str, port: int) -> Finding:
-    """Check whether a device can listen on a port."""
+def check_port(host: str, port: int, key: str = "") -> Finding:
+    """Check whether a device can listen on a port, which `key` sets."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -28,6 +28,6 @@ def check_port(host: str, port: int) -> Finding:
                 "warn",
                 f"port {port} on {host} cannot be used: {error.strerror}",
                 f"`ss -ltnp 'sport = :{port}'` shows which program uses it: stop it unless it is this device, or "
-                "choose another port",
+                f"choose another port{key and f' with {key}'}",
             )
     return Finding("ok", f"port {port} on {host} is free")

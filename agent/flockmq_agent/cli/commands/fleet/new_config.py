@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.cli.commands.run.systemd import how_to_start
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config import default_ports
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_broker.api.errors import SecretUnusable
@@ -24,8 +25,6 @@ if TYPE_CHECKING:
 
 __all__ = ["configure"]
 
-AMQTT: Final = "[amqtt]\nport = 1883\nguarded = true\n"
-"""The table that gives amqtt the standard port. Users that the device gets later apply there, too."""
 PAGE: Final = "[http]\n"
 """The table that enables the device's web page, for browsers on the same machine."""
 
@@ -52,7 +51,7 @@ def configure(
             f'[[bridge]]\nname = "backbone"\nhost = {json.dumps(backbone)}\nsites = true\n'
         )
     if not path_exists(config):
-        _create(config, "\n".join([*tables.values(), AMQTT, PAGE]))
+        _create(config, "\n".join([*tables.values(), *default_ports.TABLES, PAGE]))
     elif missing := _missing_tables(config, tables, identity):
         print_line(
             f"{config} already exists and was not changed. Add these lines to it, and remove other values of the same "

@@ -17,7 +17,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.core.config.addresses import is_loopback
-from flockmq_agent.core.config.tables.amqtt import EVERYTHING
+from flockmq_agent.core.config.tables.amqtt import EVERYTHING, PORT, STANDARD_PORT
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.network.embedded_amqtt.logs import LogLimit
@@ -66,7 +66,7 @@ class AmqttPart(Part):
         self._users = users
         self._settings = read_settings(table, config)
         self._bypasses_guards = bypasses_guards(table, config)
-        self._own_host = config.broker.host
+        self._own = config.broker
         self._rules = CrossingRules(
             _filters(table.inward),
             _filters(table.outward),
@@ -85,6 +85,9 @@ class AmqttPart(Part):
         self._broker: AmqttBroker | None = None
         self._log_limit: LogLimit | None = None
         self._admits_strangers = self._is_user_refused = False
+        self._server = node.clients
+        self._unrenewed: dict[str, str] = {}
+        """By listener: why the last reload could not renew its certificate."""
         self.ports = self._port.ports
         """The port of each listener, once amqtt is open."""
 
@@ -123,6 +126,13 @@ class AmqttPart(Part):
             logger.warning("amqtt did not stop cleanly: %s", root_reason(error))
         self._end_thread()
 
+    def reload(self) -> None:
+        """Read the certificates of the listeners again."""
+        if self._broker is not None:
+            self._unrenewed = self._broker.renew_certificates()
+        for name, reason in self._unrenewed.items():
+            logger.error("amqtt's listener %s keeps its old certificate: %s", name, reason)
+
     def runs(self) -> PartTasks:
         """Try the password of the device's user until the plugins accept it."""
         return {"amqtt": self._retry_login} if self._settings.passwords else {}
@@ -149,10 +159,21 @@ class AmqttPart(Part):
                 f"anybody who reaches port {ports} has the rights of a program on this device",
                 "write guarded = true in [amqtt]",
             )  # fmt: skip
+        if not (self._admits_strangers or self._own_port_checks_logins()):
+            yield ProblemFinding(
+                "amqtt_bypassed", "flockmq's own port bypasses amqtt's logins",
+                f"the plugins in {source} check logins at port {ports}, but port {self._server.port} admits anybody",
+                "add [users] to device.toml, or name the same plugin in plugins of [broker]", NOTE,
+            )  # fmt: skip
+        for name, reason in self._unrenewed.items():
+            yield ProblemFinding(
+                "amqtt_certificate", f"amqtt's listener {name} keeps its old certificate", reason,
+                f"correct the files that {source} names, and send the device SIGHUP", about=name,
+            )  # fmt: skip
         if (
             self._bypasses_guards
             and self._table.port is not None
-            and not is_loopback(self._own_host)
+            and not is_loopback(self._own.host)
         ):
             yield ProblemFinding(
                 "amqtt_loopback", f"other machines cannot reach amqtt's port {ports}",
@@ -183,6 +204,9 @@ class AmqttPart(Part):
                 "amqtt_plugin", "amqtt drops messages and subscriptions, since a topic plugin fails",
                 broker.last_failure, f"check the plugins in {source}", times=failures,
             )  # fmt: skip
+
+    def _own_port_checks_logins(self) -> bool:
+        return self._users_limit_strangers() or self._server.has_login_plugin
 
     def _users_limit_strangers(self) -> bool:
         users = self._users
@@ -225,11 +249,12 @@ class AmqttPart(Part):
         closed = [each for each in self._settings.addresses if each not in self.ports]
         if not closed or not isinstance(cause, OSError):
             return None
-        host, port = self._settings.addresses[closed[0]]
-        if cause.errno == errno.EADDRINUSE:
-            key = "`bind` in amqtt's config_file" if self._table.config_file else "port in [amqtt]"
-            return ConfigError(
-                f"port {port} of listener {closed[0]} is in use; stop the other program, or choose another port "
-                f"with {key}"
+        (host, port), key = self._settings.addresses[closed[0]], self._settings.key(closed[0])
+        if cause.errno != errno.EADDRINUSE:
+            return ConfigError(f"{key}: {host}:{port} cannot be used: {error_text(cause)}")
+        remedy = f"stop the other program, or choose another port with {key}"
+        if (self._table.port, self._own.port) == (STANDARD_PORT, PORT):
+            remedy += (
+                f"; if [broker] has no port, also write port = {PORT} there, or it moves to {port}"
             )
-        return ConfigError(f"listener {closed[0]} cannot use {host}:{port}: {error_text(cause)}")
+        return ConfigError(f"port {port} of listener {closed[0]} is in use; {remedy}")

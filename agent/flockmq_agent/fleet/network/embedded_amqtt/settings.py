@@ -12,7 +12,7 @@ from amqtt.utils import import_string
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import is_loopback
-from flockmq_agent.core.config.tables.amqtt import PORT
+from flockmq_agent.core.config.tables.amqtt import PORT, STANDARD_PORT
 from flockmq_broker.api.errors import TextFileError
 from flockmq_broker.api.runtime import hide_secrets, read_passwords, read_text, root_reason
 
@@ -45,6 +45,13 @@ class Settings(NamedTuple):
     passwords: list[str]
     """The possible passwords in `password_file`."""
 
+    def key(self, listener: str) -> str:
+        """Return the key that sets a listener's port, for messages."""
+        is_default = self.source == _TABLE
+        return (
+            "port in [amqtt]" if is_default else f"`bind` of listener {listener} in {self.source}"
+        )
+
 
 def read_settings(table: AmqttConfig, config: Config) -> Settings:
     """Read the files that `[amqtt]` names, and import the plugins.
@@ -63,7 +70,7 @@ def read_settings(table: AmqttConfig, config: Config) -> Settings:
         for name, listener in broker.listeners.items():
             if listener.bind is not None and listener.type != ListenerType.EXTERNAL:
                 host, port = split(listener.bind, DEFAULT_PORTS[listener.type])
-                addresses[name] = host or _EVERYWHERE, port
+                addresses[name] = (host or _EVERYWHERE).strip("[]"), port
     except Exception as error:  # noqa: BLE001 - amqtt passes on the errors of several libraries
         raise ConfigError(f"{source}: {root_reason(error)}") from None
     for plugin in broker.plugins or ():
@@ -143,15 +150,13 @@ def _is_shallow(options: object) -> bool:
 def _check_listeners(settings: Settings, config: Config) -> None:
     taken = {port: key for key, (_, port) in config.listeners().items() if port}
     for name, (_, port) in settings.addresses.items():
-        where = (
-            "port in [amqtt]"
-            if settings.source == _TABLE
-            else f"{settings.source}: listener {name}"
-        )
+        where = settings.key(name)
         if port in taken:
-            raise ConfigError(f"{where} and {taken[port]} are both {port}; change one")
+            is_swapped = (port, config.broker.port) == (STANDARD_PORT, STANDARD_PORT)
+            remedy = f"write port = {PORT} in [broker]" if is_swapped else "change one"
+            raise ConfigError(f"{where} and {taken[port]} are both {port}; {remedy}")
         if name in settings.public and not settings.broker.listeners[name].ssl:
             raise ConfigError(
                 f"{where} can be reached from other machines, and is not encrypted; bind it to 127.0.0.1, give "
-                "it ssl, or write plain_listen = true in [broker] if the network is closed"
+                "the listener ssl, or write plain_listen = true in [broker] if the network is closed"
             )

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import amqtt
 from amqtt.broker import Broker
 from amqtt.contexts import Action, ListenerType
+from amqtt.errors import BrokerError
 from amqtt.mqtt.packet import MQTTFixedHeader
 from amqtt.session import Session as AmqttSession
 
@@ -52,7 +53,7 @@ T = TypeVar("T")
 
 _REQUIRED: Final = {
     Broker: (
-        "_create_server_instance", "_client_connected", "_session_monitor", "_authenticate",
+        "_create_server_instance", "_client_connected", "_session_monitor", "_authenticate", "_create_ssl_context",
         "internal_message_broadcast", "retain_message", "add_subscription", "create_offline_session",
     ),
     AmqttSession: ("_init_states",),
@@ -65,6 +66,10 @@ def _login(client_id: str, name: str | None, password: str | None) -> PluginSess
     secret = None if password is None else password.encode()
     connect = Connect(ACCEPTED, client_id, username=name, password=secret)
     return PluginSession(connect, _OWN_ADDRESS, None)
+
+
+def _switch_context(renewed: ssl.SSLContext, connection: ssl.SSLObject, *_: object) -> None:
+    connection.context = renewed
 
 
 class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
@@ -94,6 +99,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self.last_failure = ""
         self._listeners = listeners
         self._requests = requests
+        self._tls: dict[str, ssl.SSLContext] = {}
         self._node_loop = node_loop
         self._own_loop = asyncio.get_running_loop()
         self._firing: asyncio.Task[None] | None = None
@@ -142,8 +148,9 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         ssl_context: ssl.SSLContext | None,
     ) -> None:
         """Bind the addresses that amqtt would bind, and hand the sockets to the server."""
+        host = address and address.strip("[]")  # amqtt leaves the brackets of IPv6 in
         server = await self._own_loop.create_server(
-            asyncio.Protocol, address, port, reuse_address=True, start_serving=False
+            asyncio.Protocol, host, port, reuse_address=True, start_serving=False
         )
         try:
             sockets = [each.dup() for each in server.sockets]
@@ -151,6 +158,24 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             server.close()
         is_websocket = listener_type == ListenerType.WS
         self._listeners.add(listener_name, sockets, ssl_context, is_websocket=is_websocket)
+        if ssl_context is not None:
+            self._tls[listener_name] = ssl_context
+
+    def renew_certificates(self) -> dict[str, str]:
+        """Give new connections the present files of each listener with TLS. Any thread may call it.
+
+        Returns the error of each listener whose files cannot be used. Such a listener keeps what it has.
+        """
+        errors = {}
+        for name, serving in self._tls.items():
+            try:
+                renewed = self._create_ssl_context(self.listeners_config[name])
+            except (OSError, BrokerError) as error:
+                errors[name] = root_reason(error)
+            else:
+                # A server cannot replace its context, but each handshake can, with or without a server name.
+                serving.sni_callback = partial(_switch_context, renewed)
+        return errors
 
     async def _client_connected(
         self, listener_name: str, reader: ReaderAdapter, writer: WriterAdapter

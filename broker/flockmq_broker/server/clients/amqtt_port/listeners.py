@@ -117,6 +117,9 @@ class Listeners:
 
     async def start(self) -> None:
         """Accept connections."""
+        for each in list(self._bound):  # only now, since another listener may have named ::1
+            if second := self._proxies.second_socket(each.socket, _BACKLOG):
+                self._bound.append(each._replace(socket=second))
         while self._bound:
             self._serving.append(await self._listen(self._bound.pop()))
         self._has_started.set()

@@ -147,9 +147,8 @@ async def test_failing_topic_plugin_allows_nothing_and_its_reason_is_named(tmp_p
         node_with(tmp_path, PASSWORDS) as device,
         client_at(device, reads=False, **ADMIN) as client,
     ):
-        assert not list(device._amqtt.problems())
         assert await client.subscribe("fails") == 0x80
-        (problem,) = device._amqtt.problems()
+        _, problem = device._amqtt.problems()
         assert (problem.kind, problem.times) == ("amqtt_plugin", 1)
         assert "no database" in str(problem)
 
@@ -200,7 +199,7 @@ async def test_refused_password_of_the_device_is_tried_until_it_is_accepted(tmp_
         node_with(tmp_path, PASSWORDS, {"username": "guest", "password_file": file}) as device,
         client_at(device, "+", **ADMIN) as admin,
     ):
-        assert [each.kind for each in device._amqtt.problems()] == ["amqtt_login"]
+        assert [each.kind for each in device._amqtt.problems()] == ["amqtt_bypassed", "amqtt_login"]
         await device.node.publish("t", b"early", qos=1)
         monkeypatch.setattr(Password, "authenticate", accept)
         async with asyncio.timeout(11):
@@ -208,7 +207,8 @@ async def test_refused_password_of_the_device_is_tried_until_it_is_accepted(tmp_
         for topic in "secret", "t":
             await device.node.publish(topic, b"late", qos=1)
         await asyncio.sleep(0.1)
-        assert (admin.got, list(device._amqtt.problems())) == ([("t", b"late", 1, False)], [])
+        assert admin.got == [("t", b"late", 1, False)]
+        assert [each.kind for each in device._amqtt.problems()] == ["amqtt_bypassed"]
 
 
 async def test_failed_tls_handshake_is_a_refused_login_but_a_closed_socket_is_not(tmp_path):
