@@ -101,6 +101,9 @@ class Readers:
             for was, now in zip(old.classes, new.classes, strict=False):
                 if was != now:
                     return f'{reader}, which was "{was:.30}" and is now "{now:.30}"'
+            was_unscaled = any(each.is_unscaled and each.name == old.output for each in before)
+            if was_unscaled and any(each.is_float and each.name == new.output for each in after):
+                return f"{reader}, which was an integer and is now a real number"
             if old.output != new.output and any(each.name == old.output for each in after):
                 return f"{reader}, which was in {old.output} and is now in {new.output}"
         return ""

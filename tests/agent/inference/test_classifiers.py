@@ -152,10 +152,8 @@ async def test_single_logit_gets_a_sigmoid_and_is_the_best_only_from_a_half(work
 
 
 @pytest.mark.slow
-async def test_sixteen_bits_in_a_package_of_an_earlier_release_pass_the_trial_and_are_scaled(
-    workbench,
-):
-    """Those releases declared the integers, and had them in the sample."""
+async def test_sixteen_bits_in_a_package_of_release_0_8_0_stay_integers(workbench):
+    """That release declared the integers, and had them in the sample."""
     model, replace = kinds.tflite_sigmoid_16(), msgspec.structs.replace
     draft = workbench.version(model)
     sample = replace(draft.sample, low=-20_000, high=20_000)
@@ -177,10 +175,20 @@ async def test_sixteen_bits_in_a_package_of_an_earlier_release_pass_the_trial_an
         sample=replace(sample, expected=tuple((y[0] * 32768).tolist()), tolerance=1),
     )
     assert "off by 0;" in check_sample(earlier, Kind.TFLITE, model, "it")
-    async with workbench.device(TABLE) as pi:
+    rule = '[[rule]]\nname = "loud"\nwhen = "inference/pi/m/forecast.0"\nabove = 30000'
+    async with workbench.device(TABLE + rule) as pi:
         assert not await pi.publish(earlier)
+        result = await pi.ask({"x": [400, 12_000, 0, 0]})
+        assert result["outputs"]["y"] == [[17_182, 31_104, 16_384, 16_384]]
+        assert "runs on the integers of its quantised tensors: x, y" in pi.problems
+
+        later, printed = workbench.pack(model)
+        assert "y is quantised: results have real numbers from -1 to 1, not int16" in printed
+        assert "rule loud reads forecast.0, which was an integer" in await pi.publish(later)
+        await workbench.upload(later, pi, "--replace-cases --ignore-readers --wait-for 1")
         result = await pi.ask({"x": [-4, 0, 1, 4]})
         assert result["outputs"]["y"] == [pytest.approx([0.018, 0.5, 0.731, 0.982], abs=1e-3)]
+        assert not pi.problems
 
 
 def test_only_a_package_with_a_usage_is_unreadable_without_knowing_the_guard(workbench):

@@ -141,6 +141,8 @@ class TensorInfo(NamedTuple):
     """For a categorical input: one valid category per column, used to build sample inputs. None allows any value."""
     graph_name: str = ""
     """The tensor's name in the graph of a TFLite file, if `name` is another one from the file's signature."""
+    is_unscaled: bool = False
+    """Whether the file has a scale that is not applied, since the model's package declares the integers."""
     classes: tuple[str, ...] = ()
     """For an output with scores: the class names from the model's package."""
     pixels: tuple[tuple[float, ...], ...] = ()
@@ -226,6 +228,9 @@ class Backend(Protocol):
     def step(self, arrays: Sequence[Array]) -> list[Array]:
         """Run one inference like `run`, but from the state that the last inference has left."""
         return self.run(arrays)
+
+    def ignore_wide_scales(self) -> None:
+        """From now on, take and give the integers of tensors that are quantised with more than 8 bits."""
 
 
 class Runtime(NamedTuple):

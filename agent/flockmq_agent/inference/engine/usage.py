@@ -75,6 +75,8 @@ class Usage(
     """The position of the output whose logits become probabilities."""
     has_wide_integers: bool = False
     """Whether a tensor is quantised with more than 8 bits. This keeps out release 0.8.0, which ignores such scales."""
+    integers: tuple[str, ...] = ()
+    """The tensors that the manifest declares as integers of more than 8 bits. `Draft.usage` derives this."""
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
@@ -83,7 +85,7 @@ class Usage(
 
     @property
     def softmax_output(self) -> tuple[int, str] | None:
-        """The last argument of `bind`."""
+        """The argument `softmax` of `bind`."""
         return None if self.softmax is None else (self.softmax, "")
 
     def state_of(self, found: StateKind) -> StateKind:

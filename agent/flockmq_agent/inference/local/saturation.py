@@ -1,7 +1,7 @@
-"""Notices when a quantised model is given bytes or raw samples in place of the real numbers that it takes.
+"""Notices when a quantised model may be given integers in place of real numbers, or the reverse.
 
-Nearly all such values saturate, so that the model sees a white picture. They are not refused, since an anomaly may lie
-far outside the range too.
+Nearly all bytes or raw samples saturate, so that the model sees a white picture. They are not refused, since an anomaly
+may lie far outside the range too.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.tensors.named_arrays import (
     describe_saturation,
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.engine.results import ModelInfo
 
-__all__ = ["SaturationCheck"]
+__all__ = ["SaturationCheck", "unscaled_problems"]
 
 LASTING_S: Final = 5.0
 """Time for which inputs must saturate before that is a problem. An estimate."""
@@ -58,3 +59,14 @@ class SaturationCheck:
                 "model", f"the inputs of model {self._name} are far outside its range", self._found,
                 "scale them as in its training, or limit them to that range", about="range", after_s=LASTING_S,
             )  # fmt: skip
+
+
+def unscaled_problems(name: str, model: ModelInfo) -> Iterator[ProblemFinding]:
+    """Yield a note if a version runs on integers, since release 0.9.0 ran the same version on real numbers."""
+    if tensors := [each.name for each in (*model.inputs, *model.outputs) if each.is_unscaled]:
+        yield ProblemFinding(
+            "model", f"model {name} runs on the integers of its quantised tensors: {', '.join(tensors)}",
+            "its package is of release 0.8.0 or earlier, and declares them; release 0.9.0 used real numbers instead",
+            "if your readings and limits are integers, it works; for real numbers, pack it again, and publish it with "
+            "--replace-cases and --ignore-readers", NOTE, about="integers",
+        )  # fmt: skip

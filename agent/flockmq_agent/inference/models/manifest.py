@@ -120,6 +120,8 @@ NOT_SHARED: Final = (
 FEEDBACK_NOT_SHARED: Final = "a model whose outputs are fed back runs only in [model]"
 """The reason why such a model is neither offloaded nor served to programs."""
 
+_WIDE_INTEGERS: Final = "int16", "int32", "int64"
+
 GUARD: Final = {"kind": "this version needs flockmq 0.8.0"}
 
 
@@ -366,7 +368,12 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def usage(self) -> Usage:
         """How the model is meant to be run."""
-        return self.declared or AS_DECLARED
+        usage = self.declared or AS_DECLARED
+        if self.tensors is None or self.variant(Kind.TFLITE) is None:
+            return usage  # only TFLite's inputs and outputs have scales
+        forms = *self.tensors.inputs, *self.tensors.outputs
+        integers = tuple(each.name for each in forms if each.dtype.endswith(_WIDE_INTEGERS))
+        return msgspec.structs.replace(usage, integers=integers) if integers else usage
 
     @property
     def results(self) -> tuple[TensorInfo, ...]:
@@ -396,7 +403,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
 
     def with_usage(self, **changes: Any) -> Self:
         """Return the version with changed fields of its usage."""
-        usage = msgspec.structs.replace(self.usage, **changes)
+        usage = msgspec.structs.replace(self.declared or AS_DECLARED, **changes)
         return msgspec.structs.replace(
             self, declared=msgspec.UNSET if usage == AS_DECLARED else usage
         )

@@ -160,6 +160,10 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
                 f"{each.name} is quantised: give it real numbers from {low:.3g} to {high:.3g}; only a program's "
                 f"array of {each.dtype} is taken as it is"
             )
+    for each in backend.outputs:
+        if each.is_wide_quantised:
+            low, high = real_range(each)
+            yield f"{each.name} is quantised: results have real numbers from {low:.3g} to {high:.3g}, not {each.dtype}"
     if usage.state is StateKind.CLEARED:
         yield f"its state is cleared before each inference; for a streaming model, add --state {KEEP}"
     if usage.state is StateKind.KEPT:

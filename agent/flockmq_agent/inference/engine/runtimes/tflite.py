@@ -187,6 +187,12 @@ class TfliteBackend(Backend):
             if input_details
         ]
 
+    def ignore_wide_scales(self) -> None:
+        """See Backend.ignore_wide_scales."""
+        self.inputs = tuple(map(_unscaled, self.inputs))
+        self.outputs = tuple(map(_unscaled, self.outputs))
+        self._raw_outputs = [(index, _unscaled(tensor)) for index, tensor in self._raw_outputs]
+
     def invoke(self, features: InputArray) -> FloatArray:
         """Run one inference; see Backend.invoke."""
         if not self.plain or self.state is StateKind.KEPT:
@@ -324,6 +330,12 @@ def _describe_tensor(kind: str, detail: dict[str, Any], name: str) -> TensorInfo
     if not (math.isfinite(scale) and scale > 0):
         raise ModelRejected(f"{kind} {name} is {dtype.name} with the scale {scale}")
     return tensor._replace(scale=float(scale), zero_point=int(zero_point))
+
+
+def _unscaled(tensor: TensorInfo) -> TensorInfo:
+    """Return a tensor without its scale, if it is quantised with more than 8 bits."""
+    is_wide = tensor.is_wide_quantised
+    return tensor._replace(scale=0.0, zero_point=0, is_unscaled=True) if is_wide else tensor
 
 
 def _real(raw: Any, tensor: TensorInfo) -> Array:

@@ -30,8 +30,9 @@ def bind(
     constants: Mapping[str, float],
     shapes: Mapping[str, Sequence[int]],
     softmax: tuple[int, str] | None = None,
+    integers: Sequence[str] = (),
 ) -> Backend:
-    """Return a backend as a package describes it: without the bound inputs, and with its softmax.
+    """Return a backend as a package describes it: without the bound inputs, with its softmax, and with its integers.
 
     Args:
         backend: The model as its file declares it.
@@ -39,10 +40,15 @@ def bind(
         constants: By input: the value of all its elements.
         shapes: By input: a fixed shape in place of an open one.
         softmax: The output that needs one; see `SoftmaxBackend`.
+        integers: The tensors that the package declares as integers. If one of them has a scale, the package is of a
+            release up to 0.8.0, which applied only the scales of 8-bit tensors. Its users rely on that.
 
     Raises:
         ModelRejected: The model has no tensor of one of these names, or no other one.
     """
+    tensors = *backend.inputs, *backend.outputs
+    if any(each.is_wide_quantised and each.name in integers for each in tensors):
+        backend.ignore_wide_scales()
     if feedback or constants or shapes:
         backend = _BoundBackend(backend, feedback, constants, shapes)
     return backend if softmax is None else SoftmaxBackend(backend, *softmax)

@@ -159,7 +159,8 @@ def unpack_loaded(packed: bytes) -> LoadedModel:
 
 def _read_tensor(raw: Any) -> TensorInfo:
     """Decode a tensor. Raises ValueError, TypeError."""
-    shape, dtype, scale, zero_point, name, free, labels, categories, graph_name, *_of_package = raw
+    shape, dtype, scale, zero_point, name, free, labels, categories, graph_name = raw[:9]
+    is_unscaled, *_of_package = raw[9:]
     tensor = TensorInfo(
         tuple(shape),
         dtype,
@@ -170,6 +171,7 @@ def _read_tensor(raw: Any) -> TensorInfo:
         tuple(labels),
         tuple(categories),
         graph_name,
+        bool(is_unscaled),
     )
     whole = all(isinstance(size, int) and size > 0 for size in shape)
     known = all(isinstance(text, str) for text in (dtype, name, graph_name, *labels))

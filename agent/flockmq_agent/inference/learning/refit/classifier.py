@@ -9,6 +9,7 @@ import msgspec
 
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable, StateKind
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.usage import AS_DECLARED
 from flockmq_agent.inference.learning.refit.layers.linear import NoLinearLayerError
 from flockmq_agent.inference.learning.refit.layers.onnx_layer import onnx_layer
 from flockmq_agent.inference.learning.refit.layers.tflite_layer import tflite_layer
@@ -29,7 +30,7 @@ def cpu_variants(draft: Draft) -> list[Variant]:
 def version_id(draft: Draft) -> str:
     """Return a digest of what decides a version's answers. Its name and a compiled file do not count."""
     files = [each.content.sha256 for each in cpu_variants(draft)]
-    return sha256(msgspec.json.encode((files[:1], draft.usage))).hexdigest()
+    return sha256(msgspec.json.encode((files[:1], draft.declared or AS_DECLARED))).hexdigest()
 
 
 def scores_output(usage: Usage) -> int:

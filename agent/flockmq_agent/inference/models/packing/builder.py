@@ -55,7 +55,6 @@ from flockmq_agent.inference.models.packing.case_file import check_case_names, r
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.inference.models.packing.open_lengths import has_open_length
 from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
-from flockmq_agent.inference.models.rollout.unscaled_samples import as_integers, as_real_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -163,7 +162,7 @@ def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DEC
             remedy = f"it leaves a length open, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
     try:
-        backend = bind(backend, *usage.bindings, usage.softmax_output)
+        backend = bind(backend, *usage.bindings, usage.softmax_output, usage.integers)
     except ModelRejected as error:
         raise ModelUnusable(f"{what} {error.reason}; correct --state or --constant") from None
     _show_sizes(backend, what)
@@ -301,7 +300,7 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             f"{what}: the sample's output is off by {deviation:.3g}, and {tolerance:.3g} is allowed; pack the version "
             f"again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
-    run_cases(draft.cases, backend, what, draft.tensors)
+    run_cases(draft.cases, backend, what)
     passed = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
     return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed{passed}"
 
@@ -315,7 +314,7 @@ def difference(draft: Draft, backend: Backend) -> float:
     wrong = shape_mismatch(draft, backend)
     if wrong:
         raise ModelUnusable(wrong)
-    outputs = _run(backend, draft.sample, draft.tensors)[:: draft.sample.stride]
+    outputs = _run(backend, draft.sample)[:: draft.sample.stride]
     deviation = np.abs(outputs - np.array(draft.sample.expected, np.float32))
     return float(np.max(deviation, initial=0.0))
 
@@ -400,19 +399,14 @@ def make_sample(
     return msgspec.structs.replace(sample, expected=short, tolerance=tolerance)
 
 
-def _run(backend: Backend, sample: Sample, declared: Tensors | None = None) -> FloatArray:
-    """Return the concatenated output for a sample of a version that has `declared` its tensors."""
-    features = as_real_numbers(
-        sample_features(sample, backend.input.shape), declared, backend.inputs
-    )
-    features = with_categories(features, backend.inputs)
+def _run(backend: Backend, sample: Sample) -> FloatArray:
+    """Return the concatenated output for a sample."""
+    features = with_categories(sample_features(sample, backend.input.shape), backend.inputs)
     try:
         if backend.state is StateKind.NONE:
-            output = np.asarray(backend.invoke(features), np.float32)
-        else:
-            backend.invoke(with_categories(np.zeros_like(features), backend.inputs))
-            outputs = backend.step(split_flattened(features, backend.inputs))
-            output = flatten_outputs(outputs, backend.outputs)
-        return as_integers(output.ravel(), declared, backend.outputs)
+            return np.asarray(backend.invoke(features), np.float32).ravel()
+        backend.invoke(with_categories(np.zeros_like(features), backend.inputs))
+        outputs = backend.step(split_flattened(features, backend.inputs))
+        return flatten_outputs(outputs, backend.outputs).ravel()
     except InferenceError as error:
         raise ModelUnusable(f"the sample does not run: {error.reason}") from None

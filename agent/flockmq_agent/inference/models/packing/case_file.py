@@ -21,7 +21,6 @@ from flockmq_agent.inference.models.cases import (
     describe_violation,
     inputs_of,
 )
-from flockmq_agent.inference.models.rollout.unscaled_samples import case_inputs, case_outputs
 from flockmq_broker.api.errors import TextFileError
 from flockmq_broker.api.runtime import read_text
 
@@ -30,7 +29,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import Backend
-    from flockmq_agent.inference.models.manifest import Tensors
 
 __all__ = ["check_case_names", "read_cases", "run_cases"]
 
@@ -162,8 +160,8 @@ def check_case_names(cases: Sequence[Case], backend: Backend) -> None:
                     )
 
 
-def run_cases(cases: Sequence[Case], backend: Backend, what: str, declared: Tensors | None) -> None:
-    """Run cases on a loaded model, whose manifest has `declared` its tensors.
+def run_cases(cases: Sequence[Case], backend: Backend, what: str) -> None:
+    """Run cases on a loaded model.
 
     Raises:
         ModelUnusable: A case does not fit the model, or cases fail. The message has all that fail.
@@ -172,9 +170,8 @@ def run_cases(cases: Sequence[Case], backend: Backend, what: str, declared: Tens
     names = [tensor.name for tensor in backend.outputs]
     for case in cases:
         try:
-            given = case_inputs(inputs_of(case, backend.inputs), declared, backend.inputs)
-            outputs = dict(zip(names, backend.run(arrays_of(given, backend.inputs)), strict=True))
-            violation = describe_violation(case, case_outputs(outputs, declared, backend.outputs))
+            outputs = backend.run(arrays_of(inputs_of(case, backend.inputs), backend.inputs))
+            violation = describe_violation(case, dict(zip(names, outputs, strict=True)))
         except InferenceError as error:
             raise ModelUnusable(f"the case {case} does not fit {what}: {error.reason}") from None
         if violation:

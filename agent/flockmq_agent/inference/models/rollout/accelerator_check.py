@@ -40,7 +40,7 @@ async def check_accelerator(manifest: Draft, client: InferenceClient, info: Mode
         InferenceError: An inference failed.
     """
     wrong = await _sample_mismatch(client, manifest.sample, info)
-    return wrong or await failed_case(client, info, manifest.cases, declared=manifest.tensors)
+    return wrong or await failed_case(client, info, manifest.cases)
 
 
 async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:
