@@ -76,8 +76,14 @@ class SensorsPart(Part, ReadsClientTopics):
         self._device = context.config.device
         self._parts = context.parts
         self._context = context
-        self._program_readings = ProgramReadings(context.here, context.parts.emit)
-        self._has_features = context.parts.has_listeners(ProgramReadingEvent)
+        is_wanted = context.config.model.program_readings if context.config.model else False
+        self._program_readings = ProgramReadings(
+            context.here, context.parts.emit, lambda: not is_wanted and bool(self._sensors)
+        )
+        self._has_features = is_wanted is not False and context.parts.has_listeners(
+            ProgramReadingEvent
+        )
+        """Whether the model has Python features that may want programs' readings."""
         self._sensors = {
             name: self._publishing(name, each) for name, each in context.sensors.items()
         }
@@ -146,6 +152,7 @@ class SensorsPart(Part, ReadsClientTopics):
                 yield from sensor.find_problems()
         for each in self._sensors.values():
             yield from each.problems()
+        yield from self._program_readings.problems()
         why, times = self._refused_scan
         if times:
             why, _, do = why.rpartition("; ")

@@ -1,6 +1,8 @@
 """Finds the readings of this device that a client or program has published, for Python features.
 
 Features get a sensor's observations first-hand, with their sightings, so a sensor's messages must not reach them again.
+Features that were written for a sensor would mix another program's readings into its own, so they get these only if
+`program_readings` in `[model]` asks for that. Release 0.9.0 gave them to all features, so a note names the key.
 """
 
 from __future__ import annotations
@@ -10,12 +12,14 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.messages import SensorReading, decode
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import ProgramReadingEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.outcomes import Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_broker.api.topics import Delivered
@@ -27,9 +31,20 @@ UNDELIVERED_MAX: Final = 4_096
 
 
 class ProgramReadings:
-    """Emits a `ProgramReadingEvent` for each reading of a device that none of its sensors has published."""
+    """Emits a `ProgramReadingEvent` for each reading of a device that none of its sensors has published.
 
-    def __init__(self, here: LocalDevice, emit: Callable[[object], None]) -> None:
+    Args:
+        here: This device.
+        emit: Takes the events.
+        is_withheld: Returns whether the features must not get such a reading now.
+    """
+
+    def __init__(
+        self, here: LocalDevice, emit: Callable[[object], None], is_withheld: Callable[[], bool]
+    ) -> None:
+        self._is_withheld = is_withheld
+        self._withheld = ""
+        """The name of the last reading that was withheld."""
         self._prefix, self._emit = f"flock/v1/{here.site}/sensor/{here.device}/", emit
         self.sensor_clocks: deque[int] = deque(maxlen=UNDELIVERED_MAX)
         """The clocks of the sensors' readings that have not been delivered yet."""
@@ -41,8 +56,21 @@ class ProgramReadings:
         if message.clock in self.sensor_clocks:
             self.sensor_clocks.remove(message.clock)
         elif outcome is Outcome.APPLIED:
+            name = message.topic.removeprefix(self._prefix)
+            if self._is_withheld():
+                self._withheld = name
+                return
             decoded = decode("sensor", message.payload)
             reading = dict(decoded.values) if isinstance(decoded, SensorReading) else decoded
-            name = message.topic.removeprefix(self._prefix)
             captured_ns = message.made_ns or time.monotonic_ns()
             self._emit(ProgramReadingEvent(Observation(captured_ns, reading, name=name)))
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield a note if a reading was withheld."""
+        if self._withheld:
+            yield ProblemFinding(
+                "model", f"the model's features do not get the reading {self._withheld}, which a program has published",
+                "they get only the observations of this device's sensors; release 0.9.0 gave them both",
+                "write program_readings = true in [model] if they need it, and otherwise false", NOTE,
+                about="program_readings",
+            )  # fmt: skip

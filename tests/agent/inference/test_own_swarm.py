@@ -8,6 +8,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.sensors.part import SensorsPart
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
 from tests.support.waiting import until
@@ -104,6 +105,8 @@ def test_window_over_a_fleet_value_is_refused():
 
 
 NOTED = []
+DOOR = '[sensor]\nreadings = [{ topic = "local/door", name = "door" }]\n'
+NOTING = f'{MODEL}features = "{__name__}:Noting"\n'
 
 
 class Noting:
@@ -124,7 +127,7 @@ class Noting:
 
 @pytest.mark.slow
 async def test_python_features_see_each_reading_of_their_device_once(workbench):
-    tables = f'[sensor]\nreadings = [{{ topic = "local/door", name = "door" }}]\n{MODEL}features = "{__name__}:Noting"'
+    tables = f"{DOOR}{NOTING}program_readings = true"
     async with workbench.device(tables) as pi, workbench.device("", "other", pi) as other:
         await pi.device.linked("other")
         assert not await pi.publish(workbench.version(kinds.linear([[1]])))
@@ -137,3 +140,26 @@ async def test_python_features_see_each_reading_of_their_device_once(workbench):
         await pi.device.publish("flock/v1/home/sensor/pi/door", {"x": 4})
         assert await is_fed(pi, 4)
         assert NOTED == [("s", 1), ("s", 2), ("door", 3), ("door", 4)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key", "is_named"), [("", True), ("program_readings = false", False)])
+async def test_python_features_of_a_sensor_get_no_reading_of_a_program(workbench, key, is_named):
+    async with workbench.device(DOOR + NOTING + key) as pi:
+        assert not await pi.publish(workbench.version(kinds.linear([[1]])))
+        pi.send({"x": 9}, sensor="fan")
+        await until(lambda: ("pi", "fan") in pi.device.readings, "the program's reading")
+        await pi.device.publish("local/door", {"x": 3})
+        assert await is_fed(pi, 3)
+        assert NOTED == [("door", 3)]
+        problems = [each.what for each in pi.device._parts.require(SensorsPart).problems()]
+        assert any("do not get the reading fan" in each for each in problems) == is_named
+
+
+@pytest.mark.slow
+async def test_python_features_without_a_sensor_get_the_readings_of_programs(workbench):
+    async with workbench.device(NOTING) as pi:
+        assert not await pi.publish(workbench.version(kinds.linear([[1]])))
+        pi.send({"x": 9})
+        assert await is_fed(pi, 9)
+        assert not list(pi.device._parts.require(SensorsPart).problems())

@@ -55,7 +55,8 @@ class Features(Protocol):
     def note(self, observation: Observation, world: Snapshot) -> bool | None:
         """Record an observation and the world at that moment. Called for each observation, in order.
 
-        A reading that a client or program publishes in this device's name is an observation, too.
+        With `program_readings` in `[model]`, or on a device without sensors, a reading that a client or program
+        publishes in this device's name is an observation, too.
 
         Return False if the observation is not meant for the model; no inference runs then.
         """
