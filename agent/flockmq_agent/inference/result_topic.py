@@ -116,6 +116,8 @@ class ResultTopic:
         self.newest_outputs = orjson.dumps(outputs)
         try:
             payload = encode(message)
+            if message.forecast and message.classes and not message.best:
+                payload = payload[:-1] + b',"best":""}'  # a classifier's results all have the field
             if outputs:  # they are valid JSON already, which `encode` would decode again
                 payload = b'%b,"outputs":%b}' % (payload[:-1], self.newest_outputs)
             self._here.node.publish_nowait(self.topic, payload)

@@ -147,7 +147,7 @@ async def test_single_logit_gets_a_sigmoid_and_is_the_best_only_from_a_half(work
     async with workbench.device(TABLE) as pi:
         await pi.publish(workbench.version(kinds.linear([[1]]), "--softmax", ["leak"]))
         low, high = [await pi.ask({"x": each}) for each in (-2, 2)]
-        assert (low.get("best"), low["classes"]) == (None, {"leak": pytest.approx(0.1192029)})
+        assert (low["best"], low["classes"]) == ("", {"leak": pytest.approx(0.1192029)})
         assert (high["best"], high["classes"]) == ("leak", {"leak": pytest.approx(0.8807971)})
 
 

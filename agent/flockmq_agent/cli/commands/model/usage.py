@@ -180,7 +180,10 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
             yield f"a softmax turns the logits in {each.name} into probabilities"
         if not each.classes:
             continue
-        yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
+        if len(each.classes) == 1:
+            yield f"results have {each.classes[0]} as best from a score of 0.5, and an empty best below that"
+        else:
+            yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
         if (scores := probe_scores(backend, at)) is not None and not scores.are_probabilities:
             yield (
                 f"warning: the scores in {each.name} are no probabilities, since they reach from {scores.low:.3g} to "
