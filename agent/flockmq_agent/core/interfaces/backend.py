@@ -231,6 +231,7 @@ class Backend(Protocol):
 
     def ignore_wide_scales(self) -> None:
         """From now on, take and give the integers of tensors that are quantised with more than 8 bits."""
+        return  # only TFLite has such tensors
 
 
 class Runtime(NamedTuple):
