@@ -47,6 +47,8 @@ class ClassMapping(NamedTuple):
     """The position and the name of each class that only the other model has."""
     lacking: frozenset[str]
     """The names of the own classes that the other model lacks."""
+    may_be_partly_renamed: bool
+    """Whether the other model has as many classes, and the common ones in the same places, but not only those."""
 
     @property
     def has_common_class(self) -> bool:
@@ -87,7 +89,9 @@ def class_mapping(own: Classes, other: Classes) -> ClassMapping:
             positions[at] = candidates.popleft()
     further = tuple((at, name) for at, name in enumerate(other_names) if positions[at] < 0)
     lacking = frozenset(own_names) - {own_names[at] for at in positions if at >= 0}
-    return ClassMapping(positions, len(own_names), further, lacking)
+    is_in_place = all(each in {at, -1} for at, each in enumerate(positions.tolist()))
+    is_alike = bool(further) and is_in_place and len(other_names) == len(own_names)
+    return ClassMapping(positions, len(own_names), further, lacking, is_alike)
 
 
 def _comparable(name: str) -> str:

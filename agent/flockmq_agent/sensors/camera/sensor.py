@@ -216,8 +216,7 @@ class CameraSensor:
 
     def find_problems(self) -> Iterator[ProblemFinding]:
         """See `FindsProblems.find_problems`."""
-        if self._detector.local is not None:
-            yield from self._detector.local.problems()
+        yield from self._detector.problems()
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
         is_delivering = self._capture and self._capture.statistics().state == "delivering"

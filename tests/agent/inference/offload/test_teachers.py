@@ -209,6 +209,14 @@ async def test_teacher_with_translated_labels_answers_by_position_with_a_problem
         assert "rule r" not in camera.problems
 
 
+async def test_teacher_with_one_other_name_in_the_same_place_is_named_without_a_rule(workbench):
+    labels = [*list(COLOURS)[:2], "navy"]
+    large = workbench.version(classifier(16, [0, 1, 2]), f"--name large {SIGNED}", labels)
+    async with camera_and_gateway(workbench, CAMERA + ALWAYS, [large], student(workbench)) as both:
+        assert (await classify(both[0], "blue"))["best"] == "navy"
+        assert 'may be misread: it has "navy" in the place of a class' in both[0].problems
+
+
 async def test_helper_describes_a_version_that_is_not_the_published_one(workbench, monkeypatch):
     models = [teacher(workbench)], student(workbench)
     later = teacher(workbench, list(COLOURS), SIGNED)

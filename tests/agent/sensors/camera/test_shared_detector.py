@@ -168,6 +168,8 @@ def test_package_of_the_answering_version_names_the_classes(tmp_path, of_camera,
 
     sensor.use(helper(published, run, answering))
     assert first_sightings(sensor)[:2] == kinds
+    is_named = any("labels in [sensor] is not used" in each.what for each in sensor.find_problems())
+    assert is_named == (of_camera == "dog car person")
 
 
 @pytest.mark.slow

@@ -129,7 +129,14 @@ class Consultant:
         elif own.classes is None or other.classes is None:
             scores = MappedScores(output, {}, int(output.argmax()))
         else:
-            scores = class_mapping(own.classes, other.classes).apply(output, own.output.shape)
+            mapping = class_mapping(own.classes, other.classes)
+            scores = mapping.apply(output, own.output.shape)
+            if mapping.may_be_partly_renamed and not self._caveats[name].why:
+                self._caveats[name] = _Caveat(
+                    f'it has "{mapping.further[0][1]:.40}" in the place of a class of this device\'s model, and '
+                    "classes with different names are taken to be different",
+                    f"if they are the same, pack {name} with the --labels of {query.manifest.name}, and publish it",
+                )
         step = answered.steps[-1]
         provenance = Provenance(
             step.device, step.version, answered.kind, further_classes=scores.further

@@ -13,9 +13,10 @@ from flockmq_agent.sensors.camera.detection.model_files import read_own_labels
 from flockmq_agent.sensors.camera.detection.shared_worker import LocalModel
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
     from flockmq_agent.sensors.camera.options import Options
 
@@ -35,6 +36,10 @@ class Detector(Protocol):
     @property
     def problem(self) -> str:
         """Why there is no model yet; empty if there is one."""
+
+    def problems(self) -> Iterable[ProblemFinding]:
+        """Return what is wrong although there is a model."""
+        return () if self.local is None else self.local.problems()
 
     async def start(self) -> tuple[int, int]:
         """Wait until there is a model. Return the height and the width of its input.

@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import numpy as np
 
 from flockmq_agent.contract.errors import NoAnswer, SensorError
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, NoModel
 from flockmq_agent.inference.engine.tensors.image_input import PixelConverter, Pixels
 from flockmq_agent.inference.engine.tensors.picture_tensor import picture_as_input
@@ -29,7 +31,7 @@ from flockmq_agent.sensors.camera.detection.model import ClassSelection, Detecti
 from flockmq_broker.api.runtime import log_failure
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.inference.models.manifest import Manifest
@@ -97,6 +99,18 @@ class SharedDetector(Detector):
     def problem(self) -> str:
         """See `Detector.problem`."""
         return self._problem
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """See `Detector.problems`."""
+        yield from super().problems()
+        packed = self._manifest.detection.labels if self._manifest else ()
+        if self._labels is not None and (name := _renumbered(packed, self._labels)):
+            yield ProblemFinding(
+                "model", f"labels in [sensor] is not used for the detector {self._name}",
+                f'it gives "{name:.40}" another number than the package, whose names count',
+                "remove labels; if the package is wrong, pack it with the right --labels, and publish it", NOTE,
+                about=f"{self._name}/labels",
+            )  # fmt: skip
 
     async def start(self) -> tuple[int, int]:
         """See `Detector.start`."""
@@ -224,13 +238,20 @@ def _labels_for(packed: Sequence[str], of_camera: Labels | None) -> Labels | Non
     """Return the class names of a package. The camera's `labels` may rename its classes, but not renumber them."""
     if not packed:
         return of_camera
-    if of_camera is not None:
-        numbers = {name.casefold(): number for number, name in enumerate(packed)}
-        given = of_camera.fit(None)
-        renames = any(name not in packed for name in given.values())
-        if renames and all(numbers.get(name.casefold(), at) == at for at, name in given.items()):
+    if of_camera is not None and not _renumbered(packed, of_camera):
+        renames = any(name not in packed for name in of_camera.fit(None).values())
+        if renames:
             return of_camera
     return Labels({number: name for number, name in enumerate(packed) if name})
+
+
+def _renumbered(packed: Sequence[str], of_camera: Labels) -> str:
+    """Return a class that has another number in the camera's `labels` than in a package; empty if there is none."""
+    names = [each.casefold() for each in packed]
+    for at, name in of_camera.fit(None).items():
+        if name.casefold() in names and name.casefold() not in names[at : at + 1]:
+            return name
+    return ""
 
 
 def _converter(version: ModelInterface, default: Pixels) -> Callable[[InputArray], InputArray]:
