@@ -122,9 +122,7 @@ PARTS: Final = (
     _PartSpec("commands", "actions.commands:CommandsPart", lambda context: context.config.command),
     _PartSpec("release", "actions.release:ReleasePart"),
     _PartSpec("learning", "inference.learning:LearningPart"),
-    _PartSpec(
-        "refit", "inference.learning.refit:RefitPart", lambda context: context.config.learning
-    ),
+    _PartSpec("refit", "inference.learning.refit:RefitPart", lambda context: context.config.refits),
     _PartSpec("sites", "fleet.sites:SitesPart"),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
     _PartSpec(

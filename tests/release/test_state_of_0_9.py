@@ -20,9 +20,12 @@ import pytest
 import flockmq
 from bench.common.archives import unpack
 from flockmq.testing import until
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.learning.examples import ExampleFolder
 from flockmq_agent.inference.learning.refit.answer_folder import AnswerFolder
 from flockmq_agent.inference.learning.refit.classifier import version_id
+from flockmq_agent.inference.learning.refit.fitter import Fitter, FitterSettings
+from flockmq_agent.inference.learning.refit.messages import Count
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import check_sample
 from flockmq_broker.storage.store.state_store import Store
@@ -115,6 +118,20 @@ def test_answers_and_lessons_are_there_for_the_next_refit(folders):
     }
     (lesson,) = ExampleFolder(folders / "state" / "door" / "lessons").load()
     assert (lesson.label, lesson.examples) == ("fox", 21)
+
+
+@pytest.mark.parametrize("has_opted_in", [False, True])
+def test_lessons_enter_a_refit_only_if_the_device_has_opted_in(folders, has_opted_in):
+    """They look like those of release 0.8.0, which promised that they stay on the device."""
+    package, lessons = read_package(folders / "small-1"), folders / "state" / "door" / "lessons"
+    draft = package.draft
+    sources = "", str(lessons), 0.0, has_opted_in
+    settings = FitterSettings(Kind.TFLITE, draft.usage, version_id(draft), *sources)
+    counted = Fitter(settings, package.read(Kind.TFLITE), lambda _: None).do(
+        Count(settings.version)
+    )
+    assert any("refit = true in [learn]" in each for each in counted.unused) != has_opted_in
+    assert bool(counted.classes) == has_opted_in
 
 
 @pytest.mark.parametrize("name", ["small-2", "loud-1"])

@@ -46,6 +46,7 @@ class _About(msgspec.Struct, frozen=True):
     at_ms: Annotated[int, Meta(ge=0)]
     examples: Annotated[int, Meta(ge=1)]
     format: int = FORMAT
+    for_refits: bool = False
 
 
 class StoredLesson(NamedTuple):
@@ -59,6 +60,8 @@ class StoredLesson(NamedTuple):
     examples: int
     path: Path
     size_bytes: int
+    for_refits: bool = True
+    """False for a lesson of a release up to 0.9.0, whose teacher may have been promised that it stays on the device."""
 
 
 class ExampleFolder:
@@ -91,7 +94,7 @@ class ExampleFolder:
                     path.rename(path.with_suffix(".damaged"))
                 continue
             if about.format == FORMAT:
-                found.append(StoredLesson(*_of(about), path, size_bytes))
+                found.append(StoredLesson(*_of(about), path, size_bytes, about.for_refits))
             else:
                 logger.warning("%s was written by a later release, and is not used", path)
         return found
@@ -105,7 +108,7 @@ class ExampleFolder:
             at_ms: When the lesson was taught, in milliseconds since 1970.
             examples: The model inputs; each is an array or a dictionary of arrays.
         """
-        about = _About(label, by, at_ms, len(examples))
+        about = _About(label, by, at_ms, len(examples), for_refits=True)
         arrays: dict[str, Any] = {_ABOUT: np.array(msgspec.json.encode(about).decode())}
         for number, given in enumerate(examples):
             if isinstance(given, dict):

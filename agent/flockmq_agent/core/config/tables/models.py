@@ -88,3 +88,6 @@ class LearnConfig(ConfigTable, frozen=True):
     """Publish the mean of each label's examples to the other devices of the site."""
     output: Annotated[str, Meta(max_length=128)] = ""
     """The output with the features, if the model has several."""
+    refit: bool | None = None
+    """Whether the device takes part in `flockmq model refit`, whose updates reveal which classes were taught. By
+    default it does, but uses labels from before release 0.10.0 only with `share` or `keep_answers`."""

@@ -57,6 +57,9 @@ HELD_BACK: Final = 5
 """One in this many examples is held back."""
 OTHER_VERSION: Final = "answers for another version"
 NO_CLASS: Final = "taught examples whose label is no class of the model"
+EARLIER: Final = (
+    "examples that were taught before release 0.10.0; refit = true in [learn] uses them"
+)
 REPEATED: Final = "examples that repeat others"
 UNFIT: Final = "examples that do not fit the model, or give NaN"
 
@@ -72,6 +75,8 @@ class FitterSettings(msgspec.Struct, frozen=True):
     """The folder of kept answers; empty if the device keeps none."""
     lessons: str
     teacher_share: float
+    uses_earlier_lessons: bool = False
+    """Whether the device has opted in for the lessons without `for_refits`."""
 
 
 class _Example(NamedTuple):
@@ -192,6 +197,8 @@ class Fitter:
             position = positions.get(label_key(lesson.label))
             if position is None:
                 self._unused[NO_CLASS] += lesson.examples
+            elif not (lesson.for_refits or settings.uses_earlier_lessons):
+                self._unused[EARLIER] += lesson.examples
             else:
                 wanted = np.zeros(self._layer.classes, np.float32)
                 wanted[position] = 1

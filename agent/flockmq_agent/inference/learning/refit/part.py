@@ -28,6 +28,7 @@ class RefitPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         config, tls, ask = context.config, context.tls, context.config.ask
+        learn = config.learn
         inference = context.parts.require(MakesLearner)
         self._keeper: AnswerKeeper | None = None
         answers, teacher_share = None, 0.0
@@ -42,6 +43,7 @@ class RefitPart(Part):
             answers,
             Path(config.state) / LESSONS,
             teacher_share,
+            uses_earlier_lessons=bool(answers or (learn and (learn.refit or learn.share))),
         )
         context.calls.serve(SERVICE, self._service.answer)
 

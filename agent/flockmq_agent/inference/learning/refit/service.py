@@ -79,6 +79,7 @@ class RefitService:
         answers: The folder of kept answers; None if the device keeps none.
         lessons: The folder of lessons.
         teacher_share: The share of its inputs about which the device asks a teacher.
+        uses_earlier_lessons: See `FitterSettings`.
     """
 
     def __init__(
@@ -90,12 +91,14 @@ class RefitService:
         answers: Path | None,
         lessons: Path,
         teacher_share: float,
+        *,
+        uses_earlier_lessons: bool = False,
     ) -> None:
         self._here = here
         self._trust = trust
         self._follower = follower
         self._library = library
-        self._sources = str(answers or ""), str(lessons), teacher_share
+        self._sources = str(answers or ""), str(lessons), teacher_share, uses_earlier_lessons
         self._offered = secrets.token_hex(16)
         """The name of the next session."""
         self._session: _Session | None = None
