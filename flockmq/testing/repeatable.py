@@ -8,6 +8,7 @@ The functions of the module `random`, such as `random.randint`, are left to the 
 from __future__ import annotations
 
 import inspect
+import logging
 import os
 import random
 import sys
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 __all__ = ["SEED_VARIABLE", "Seed"]
+
+logger = logging.getLogger(__name__)
 
 SEED_VARIABLE: Final = "FLOCKMQ_SEED"
 _GENERATORS: Final = frozenset({__name__, "random", "secrets", "uuid"})
@@ -47,7 +50,17 @@ class Seed:
     def __init__(self, number: int | None = None) -> None:
         self._number = _from_environment() if number is None else number
         self._how = f"{SEED_VARIABLE}={self._number}" if number is None else f"seed={number}"
+        self._is_chosen = number is not None or bool(os.environ.get(SEED_VARIABLE, "").strip())
         self._sources: dict[str, random.Random] = {}
+
+    def warn_of_repetition(self) -> None:
+        """Warn if the program's own code has drawn seeded numbers, although nobody has chosen a seed."""
+        own = [] if self._is_chosen else sorted(filter(_is_programs_own, self._sources))
+        if own:
+            logger.warning(
+                "%s gets the same os.urandom, secrets and uuid4 in every run; if they must differ, draw them before "
+                "flockmq.testing.run, and otherwise give it a seed", own[0],
+            )  # fmt: skip
 
     @contextmanager
     def applied(self) -> Iterator[None]:
@@ -93,6 +106,14 @@ def _caller() -> str:
     while frame is not None and frame.f_globals.get("__name__") in _GENERATORS:
         frame = frame.f_back
     return "" if frame is None else f"{frame.f_globals.get('__name__')}:{frame.f_code.co_name}"
+
+
+def _is_programs_own(caller: str) -> bool:
+    """Return whether a `_caller` belongs neither to flockmq nor to Python or an installed library."""
+    module = caller.partition(":")[0]
+    file = getattr(sys.modules.get(module), "__file__", None) or ""
+    is_pythons = module.partition(".")[0] in sys.stdlib_module_names
+    return not (module.startswith("flockmq") or is_pythons or "-packages" in file)
 
 
 def _from_environment() -> int:

@@ -129,7 +129,8 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | Non
     `flockmq.connect` need real time.
 
     With the same seed, a test gets the same messages at the same times. A failure prints its seed. The seed also
-    decides `os.urandom`, `secrets` and `uuid4` in this thread, so keep no key that a test has made.
+    decides `os.urandom`, `secrets` and `uuid4` in this thread, so keep no key that a test has made. If your code
+    draws from them and you have chosen no seed, the run warns.
 
     Args:
         main: The coroutine.
@@ -148,7 +149,10 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | Non
         seeded.applied(),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
-        return runner.run(_within(main, timeout))
+        try:
+            return runner.run(_within(main, timeout))
+        finally:
+            seeded.warn_of_repetition()
 
 
 async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:

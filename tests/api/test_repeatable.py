@@ -40,6 +40,15 @@ def test_seed_decides_the_random_choices(monkeypatch):
     assert run(draw()) == other
 
 
+def test_program_that_draws_without_choosing_a_seed_is_warned(monkeypatch, caplog):
+    monkeypatch.delenv("FLOCKMQ_SEED", raising=False)
+    run(incarnation())
+    run(draw(), seed=1)
+    assert "in every run" not in caplog.text
+    run(draw())
+    assert f"{__name__}:draw gets the same os.urandom, secrets and uuid4" in caplog.text
+
+
 def test_other_threads_and_later_code_get_real_randomness():
     async def in_thread():
         return await asyncio.to_thread(os.urandom, 16)
