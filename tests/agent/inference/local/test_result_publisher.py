@@ -78,7 +78,7 @@ async def test_crowd_lists_the_best_object_of_each_class_first_with_its_outputs(
     assert rig.published[-1]["others"][0]["outputs"] == {"y": [[12]]}
 
 
-@pytest.mark.parametrize(("score", "best"), [(0.4, None), (0.5, "jay")])
+@pytest.mark.parametrize(("score", "best"), [(0.4, ""), (0.5, "jay")])
 async def test_only_class_of_a_model_is_the_best_from_a_score_of_a_half(score, best):
     async with Rig(running=model(outputs=(SCORE,))) as rig:
         await rig.send(score)

@@ -90,4 +90,4 @@ class LearnConfig(ConfigTable, frozen=True):
     """The output with the features, if the model has several."""
     refit: bool | None = None
     """Whether the device takes part in `flockmq model refit`, whose updates reveal which classes were taught. By
-    default it does, but uses labels from before release 0.10.0 only with `share` or `keep_answers`."""
+    default it does, but uses the labels of an earlier release only with `share` or `keep_answers`."""
