@@ -36,6 +36,7 @@ async def test_model_reads_the_swarms_state_and_emptiness_is_a_value(workbench):
     tables = f"[floor]\npose = [0, 0, 0]\n{MODEL}inputs.x = [{NEAREST}, {paths}]"
     async with workbench.device(tables) as pi:
         assert not await pi.publish(workbench.version(kinds.linear(np.eye(7))))
+        await pi.device.heartbeat("mast", timeout_s=600)
         assert await is_fed(pi, 0, 0, 0, 0, 0, 1, 0)
         await pi.device.report_obstacle("a", "rock", 3, 4)
         await pi.device.add_to_count("rocks", 2)

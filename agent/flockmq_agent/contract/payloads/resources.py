@@ -96,6 +96,8 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The device's commands. It publishes this message whenever one switches to or from its fallback."""
     cameras: Annotated[tuple[Id, ...], Meta(max_length=SENSORS_MAX)] = ()
     """The names of the readings of the device's cameras, which do not satisfy `requires` in place of scans."""
+    frame: Annotated[str, Meta(max_length=32)] = ""
+    """The frame of the device's `[floor]`; empty if it has none."""
     quiet: Tally = 0
     """The checksum of the device's own quiet readings (`fleet/readings/`)."""
     absent: Tally = 0

@@ -109,17 +109,6 @@ async def test_obstacles_are_limited_until_their_lifetimes_end():
         assert await places(fleet, "a") == {"more": 1, "r0": 7}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("frame", "notes"), [("map", []), ("Map", ["they use Map"])])
-async def test_obstacles_in_another_frame_than_the_floors_are_noted(frame, notes):
-    async with swarm("a", floor={"pose": [0, 0, 0]}) as fleet:
-        await send(
-            fleet, "a", "obstacle/r/report", {"kind": "rock", "x": 3, "y": 1, "frame": frame}
-        )
-        await asyncio.sleep(20)
-        assert [each["why"] for each in fleet.device("a").report()["problems"]] == notes
-
-
 async def report(device, name="r", **more):
     await device.do("obstacle", name, "report", {"kind": "rock", "x": 1, "y": 2, **more})
     return device.newest

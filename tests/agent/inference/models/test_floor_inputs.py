@@ -82,9 +82,14 @@ def test_robot_without_a_current_pose_has_no_inputs(source):
 
 
 @pytest.mark.parametrize("source", [{"nearest": 1, "of": "present"}, f"{NEAREST}.present"])
-def test_floor_that_nobody_has_scanned_is_empty_except_for_a_device_with_commands(source):
-    assert values(source, world_of(layout("robot", (0, 0, 0)))) == [0]
+def test_floor_is_empty_only_with_a_living_agent_and_never_for_a_device_with_commands(source):
     world = world_of(layout("robot", (0, 0, 0)))
+    with pytest.raises(InputRefused, match="no agent sends heartbeats"):
+        values(source, world)
+    world.floor_state.set_frames_with_agents(frozenset(["hall"]))
+    assert values(source, world) == [0]
+    world = world_of(layout("robot", (0, 0, 0)))
+    world.floor_state.set_frames_with_agents(frozenset(["hall"]))
     world.floor_state.required.add(S, (), 5)
     with pytest.raises(InputRefused, match="no observer reports"):
         values(source, world)

@@ -28,6 +28,7 @@ from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.sensors.floor.poses import PoseHistory
+from flockmq_agent.world.fleet_frames import frames_with_agents
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
 from flockmq_broker.api.node import LOGICAL_BITS
@@ -92,7 +93,8 @@ class RecordedDevice:
         self._halls.put(hall_setting(self._floor_config.frame), None)
         if body := self._floor_config.body:
             self._world.floor_state.set_own_body(body.kind, body.radius_m)
-        self._world.floor_state.default_frame = config.floor.frame if config.floor else ""
+        if floor := config.floor:
+            self._world.floor_state.configure(floor.frame, needs_scans=floor.needs_scans)
         for command in config.command:
             self._world.floor_state.required.add(command.age_max_ms * 1_000_000, (), -math.inf)
         if config.keeps_lost_objects:
@@ -171,6 +173,10 @@ class RecordedDevice:
         for message in batch:
             self._take_register(message)
         outcomes = world.apply_batch(batch, self._now_ns)
+        if self._uses_floor:
+            world.floor_state.set_frames_with_agents(
+                frames_with_agents(world.snapshot(), self._now_ns)
+            )
         applied = [
             each
             for each, outcome in zip(batch, outcomes, strict=True)

@@ -13,6 +13,7 @@ from msgspec.structs import force_setattr
 from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.contract.payloads.floor import (
     BLIND_SPOTS_MAX,
+    DEFAULT_FRAME,
     KINDS_MAX,
     OWN_FRAME,
     POLYGON_POINTS_MAX,
@@ -109,7 +110,7 @@ class PlanConfig(ConfigTable, frozen=True):
 class FloorConfig(ConfigTable, frozen=True):
     """`[floor]`: puts this device and its observers on the map, where the detections of all devices are fused."""
 
-    frame: Frame = "map"
+    frame: Frame = DEFAULT_FRAME
     """The name of the map's coordinate system. Only detections in the same frame are fused."""
     pose: Place | str | None = None
     """A fixed device's x, y and heading in radians; or the name of the reading in which a robot gives its pose."""
@@ -131,6 +132,9 @@ class FloorConfig(ConfigTable, frozen=True):
         default_factory=dict
     )
     """By the name of a sensor or of a scan topic. A sensor without a name is `sensor`."""
+    needs_scans: bool | None = None
+    """Whether only a living observer can show that no object is near. Otherwise a living agent can, too. By default
+    this is true with `observers`, and once the device has heard a scan. With commands it is always true."""
     plan: PlanConfig | None = None
     """A picture to draw below the map."""
     body: BodyConfig | None = None
@@ -145,9 +149,11 @@ class FloorConfig(ConfigTable, frozen=True):
     `ignore` takes a key for the program's own, and `read` gives it that meaning. Default: commands take the safer."""
 
     def __post_init__(self) -> None:
-        """Accept polygons that repeat their first point."""
+        """Accept polygons that repeat their first point, and expect the scans of listed observers."""
         force_setattr(self, "zones", {name: opened(each) for name, each in self.zones.items()})
         force_setattr(self, "walls", self.walls and opened(self.walls))
+        if self.needs_scans is None:
+            force_setattr(self, "needs_scans", bool(self.observers) or None)
         force_setattr(self, "solid", tuple(map(opened, self.solid)))
 
     @property

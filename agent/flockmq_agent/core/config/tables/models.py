@@ -23,14 +23,14 @@ class ModelConfig(ConfigTable, frozen=True):
     Most models need `inputs` in place of `features` and `options`. It gives each input of the model a path as in
     `[[rule]]`, one of the tables of inputs, or a list of them: `inputs.X = ["sensor/pump/motor/rms", { value = 1 }]`.
 
-    The model gives no result while a value is missing or too old. Emptiness is a value: no obstacle gives `nearest`
-    rows of zeros, and a counter or set that nobody has written gives 0. A model that takes only counters, sets,
-    settings, retained values and who is alive runs at each change, and once a second.
+    The model gives no result while a value is missing or too old. A counter or set that nobody has written gives 0. A
+    model that takes only counters, sets, settings, retained values and who is alive runs at each change, and once a
+    second.
 
     Unwatched ground is not empty, so the model gives no result on the count of an unwatched zone, unless it also takes
-    the zone's `watched`. `nearest` needs a living observer once one has scanned the map, and always on a device with
-    commands, unless the model also takes a `watched` or a grid. The device remembers a scan across restarts, so to
-    give up scans for good, choose another `frame` in `[floor]`.
+    the zone's `watched`. Likewise, no obstacle gives `nearest` rows of zeros only while something lives that could
+    report one: an observer, or an agent unless `[floor]` has `needs_scans`. A model that also takes a `watched` or a
+    grid runs without either.
 
     A model with inputs from the map runs five to ten times a second, and at once for news on its ground. An encoder
     of scikit-learn gives no result on an unknown category, unless it was made with `handle_unknown`.

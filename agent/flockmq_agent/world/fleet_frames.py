@@ -1,0 +1,35 @@
+"""Says which frames the fleet's `[floor]` tables have, and in which of them a living agent could report obstacles.
+
+A device names its frame in its resources message. Releases up to 0.9.0 do not, so theirs is known only from the zones
+and the pose that they publish. This module does no I/O and reads no clock.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_agent.contract.payloads.floor import DEFAULT_FRAME
+
+if TYPE_CHECKING:
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["configured_frames", "frames_with_agents"]
+
+
+def configured_frames(world: Snapshot) -> set[str]:
+    """Return the frames that a device's `[floor]` or a hall is known to have."""
+    return {*_frames_by_device(world).values(), *(each.frame for each in world.layouts.values())}
+
+
+def frames_with_agents(world: Snapshot, now_ns: int) -> frozenset[str]:
+    """Return the frames of the devices that have a living agent. Its reports are in that frame unless they name one."""
+    devices = {device for (device, _), state in world.agents(now_ns).items() if state == "up"}
+    frames = _frames_by_device(world) if devices else {}
+    return frozenset(frames.get(each, DEFAULT_FRAME) for each in devices)
+
+
+def _frames_by_device(world: Snapshot) -> dict[str, str]:
+    frames = {device: each.frame for (device, _), each in world.layouts.items() if each.zones}
+    frames |= {device: frame for frame, floor in world.floors.items() for device in floor.poses}
+    stated = {device: heard.message.frame for device, heard in world.resources.items()}
+    return frames | {device: frame for device, frame in stated.items() if frame}
