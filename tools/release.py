@@ -14,6 +14,8 @@ from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from tools.upgrade_notes import faults_of
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -44,6 +46,9 @@ def release(root: Path, build: Sequence[str], today: date) -> str:
         raise ReleaseError(f"VERSION in {_VERSION} must be above {last[1]}, the last release")
     if _git(root, "tag", "--list", f"v{version}"):
         raise ReleaseError(f"the tag v{version} exists already; raise VERSION in {_VERSION}")
+    if faults := list(faults_of((root / _CHANGELOG).read_text())):
+        what = f'flockmq must warn of every change under "Upgrading" in {_CHANGELOG}:'
+        raise ReleaseError("\n  ".join([what, *faults]))
 
     try:
         _replace(root / _VERSION, f'"{version}.dev"', f'"{version}"')

@@ -10,6 +10,7 @@ import pytest
 from flockmq.version import VERSION
 from tests.support.paths import ROOT
 from tools.release import ReleaseError, release
+from tools.upgrade_notes import HEADING, faults_of
 
 pytestmark = pytest.mark.skipif(
     not VERSION.endswith(".dev") or not shutil.which("git"), reason="needs git, and no release"
@@ -86,3 +87,46 @@ def test_uncommitted_changes_are_refused_and_kept(repository):
     with pytest.raises(ReleaseError, match="uncommitted changes"):
         release(repository, ["true"], TODAY)
     assert (repository / "CHANGELOG.md").read_text() == "mine"
+
+
+TABLE = f"State stays.\n\n{HEADING}\n|---|---|---|---|\n"
+
+
+def changelog_with(upgrading):
+    return (
+        f"## Unreleased\n\n### Upgrading\n\n{upgrading}\n\n### More\n\n- A feature.\n\n## 0.1.0\n"
+    )
+
+
+def test_changelog_has_no_change_without_a_warning():
+    assert not list(faults_of((ROOT / "CHANGELOG.md").read_text()))
+
+
+@pytest.mark.parametrize(
+    ("upgrading", "fault"),
+    [
+        (TABLE + '| a | b | "the agent … is lost" | c |', None),
+        ("State stays.\nSo do files.", None),
+        (TABLE + '| a | b | "the agent … has gone fishing" | c |', "not in the code"),
+        (TABLE + '| a | b | "The failure detector for the agents" | c |', "not in the code"),
+        (TABLE + '| a | b | "is lost" | c |', "must quote"),
+        (TABLE + "| a | b | nothing | c |", "must quote"),
+        (TABLE + "| a | b | | c |", "must quote"),
+        (TABLE + "| a | b | c |", "is no row"),
+        ("- A counter is now 0.", "is no row"),
+        ("State stays.\n- A counter is now 0.", "is no row"),
+        ("State stays.\n\nA counter is now 0.", "is no row"),
+        ("**flockmq does not\nwarn you of this.**", "let flockmq warn"),
+    ],
+)
+def test_each_change_must_quote_a_warning_of_the_code(upgrading, fault):
+    faults = list(faults_of(changelog_with(upgrading)))
+    assert fault in faults[0] if fault else not faults
+
+
+def test_change_without_a_warning_stops_the_release(repository):
+    (repository / "CHANGELOG.md").write_text(changelog_with("- A counter is now 0."))
+    git(repository, "commit", "--all", "--message", "Change a meaning")
+    with pytest.raises(ReleaseError, match="must warn of every change"):
+        release(repository, ["true"], TODAY)
+    assert not git(repository, "tag")
