@@ -1,4 +1,4 @@
-"""Parses the packets of MQTT 3.1.1 as amqtt's codec does, which tolerates many violations of the standard.
+"""Parses the packets of MQTT 3 as amqtt's codec does, which tolerates many violations of the standard.
 
 Firmware may rely on that, so amqtt's port keeps those that harm no other client. docs/features/amqtt.md lists them.
 
@@ -27,8 +27,8 @@ FIRST_BYTES: Final = packets.FIRST_BYTES | {
 IGNORED: Final = frozenset({packets.CONNACK, packets.SUBACK, packets.UNSUBACK, packets.PINGRESP})
 CONNECT_BYTES_MAX: Final = 10 + 5 * 65_537
 """The longest CONNECT of MQTT 3.1.1: its header and five fields."""
-_PROTOCOL: Final = b"\0\4MQTT\4"
-_HEADER_BYTES: Final = 10
+_PROTOCOLS: Final = (b"\0\4MQTT\4", b"\0\4MQTT\x84", b"\0\6MQIsdp\3", b"\0\6MQIsdp\x83")
+"""How a CONNECT of MQTT 3.1.1 and of 3.1 begins, from a client and from a bridge."""
 
 
 def text(data: bytes) -> str:
@@ -55,12 +55,13 @@ def _fields(body: bytes, start: int, trailer_bytes: int = 0) -> Iterator[tuple[b
 
 
 def read_connect(fixed_flags: int, body: bytes) -> Connect:
-    """Parse a CONNECT. Those of other MQTT versions and of bridges must follow the standard."""
-    if not body.startswith(_PROTOCOL) or len(body) < _HEADER_BYTES:
+    """Parse a CONNECT. Those of MQTT 5 must follow the standard."""
+    start = next((len(each) for each in _PROTOCOLS if body.startswith(each)), 0)
+    if not start or len(body) < start + 3:
         if fixed_flags:
             raise MalformedPacket(f"a CONNECT with flags {fixed_flags}")
         return parse_connect(body)
-    flags, fields = body[7], (field for field, _ in _fields(body, _HEADER_BYTES))
+    flags, fields = body[start], (field for field, _ in _fields(body, start + 3))
     client_id, will, will_problem = text(next(fields, b"")), None, ""
     if flags & 0x01:
         raise MalformedPacket("a CONNECT with its reserved flag")
@@ -76,12 +77,13 @@ def read_connect(fixed_flags: int, body: bytes) -> Connect:
     password = next(fields, None) if flags & 0x40 else None
     if (flags & 0xC0 and name is None) or (flags & 0x40 and password is None):
         return Connect(REFUSED_CREDENTIALS)
-    clean, keep_alive_s = bool(flags & 0x02), int.from_bytes(body[8:10], "big")
+    clean, keep_alive_s = bool(flags & 0x02), int.from_bytes(body[start + 1 : start + 3], "big")
     if not client_id and not clean:
         return Connect(REFUSED_IDENTIFIER)
     username = None if name is None else text(name)
     return Connect(
-        ACCEPTED, client_id, clean, keep_alive_s, will, username, password, will_problem=will_problem
+        ACCEPTED, client_id, clean, keep_alive_s, will, username, password,
+        bridge=bool(body[start - 1] & 0x80), mqtt31=body[start - 1] & 0x7F == 3, will_problem=will_problem,
     )  # fmt: skip
 
 

@@ -112,6 +112,10 @@ class Limits:
     wrong_password_pauses: float = 4.0
     # Timeout for one request to amqtt's plugins, which may query a server. The value is an estimate.
     plugin_answer_s: float = 5.0
+    # While a plugin fails, it is asked again at this interval. A client's packet waits for as long as the plugin's
+    # server may take to restart, and then the client is disconnected without an answer. Both values are estimates.
+    plugin_retry_s: float = 1.0
+    plugin_outage_s: float = 30.0
     # A TLS or WebSocket handshake takes milliseconds, or perhaps two seconds on a Pi behind a mobile network.
     handshake_s: float = 10.0
     # Concurrent handshakes, for TLS and WebSocket separately, 50 KB each. Beyond this the oldest is dropped, which is

@@ -34,6 +34,8 @@ class Counters:
         0  # passwords not checked (throttled): too many at once, or too many wrong
     )
     last_login_refused: str = ""  # the latest of either kind: the reason and the address
+    plugin_failures: int = 0  # questions on which a plugin of amqtt raised or timed out
+    last_plugin_failure: str = ""
     connections_refused: int = 0  # over the connection limit or the rate limit
     last_connection_refused: str = ""  # who, and the reason
     handshakes_dropped: int = 0  # dropped because too many were pending

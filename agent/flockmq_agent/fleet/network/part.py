@@ -11,12 +11,15 @@ from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
 from flockmq_agent.core.parts.protocols import ReadsClientTopics
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
 from flockmq_agent.fleet.network.retired import RetiredDevices
 from flockmq_broker.api.node import DEVICE_TOPIC, Neighbourhood, introduction, serve_traces
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.security import CredentialUpdater
@@ -69,6 +72,15 @@ class NetworkPart(Part):
         report |= self.neighbourhood.report()
         if self.trust is not None and self.credentials is not None:
             report["identity"] = identity_report(self.trust, self.credentials)
+
+    def problems(self) -> Iterable[ProblemFinding]:
+        counters = self._context.node.clients.counters
+        if counters.plugin_failures:
+            yield ProblemFinding(
+                "amqtt_plugin", "logins are refused and messages wait, since a plugin fails",
+                counters.last_plugin_failure,
+                "check the plugins of [broker] and [amqtt], and their servers", times=counters.plugin_failures,
+            )  # fmt: skip
 
     def _is_read(self, topic: str) -> bool:
         return self._context.parts.require(ReadsClientTopics).read(topic)

@@ -27,9 +27,11 @@ class AmqttLogin(NamedTuple):
 
     username: str
     is_apart: bool
-    """Whether plugins or rules make the port differ from flockmq's, so that the session belongs to it."""
+    """Whether the session belongs to that port: see `session_names.py` there."""
     is_guarded: bool
     """Whether the device's own users and plugins have judged the login, too."""
+    is_remote: bool = False
+    """Whether the client has come over an open network, so that it is no program of the device."""
 
 
 class AdmittedClient(NamedTuple):
@@ -54,10 +56,11 @@ class AdmittedClient(NamedTuple):
         return self.amqtt is not None and self.amqtt.is_apart
 
     @property
-    def depends_on_plugins(self) -> bool:
-        """Whether plugins have admitted the client, or decide about its topics."""
+    def stays_on_device(self) -> bool:
+        """Whether the client's session must not migrate, since other devices may judge the client differently."""
         asks_plugins = self.access is not None and self.access.asks_plugins
-        return self.plugin_user is not None or self.is_apart or asks_plugins
+        is_unguarded = self.amqtt is not None and not self.amqtt.is_guarded
+        return self.plugin_user is not None or self.is_apart or asks_plugins or is_unguarded
 
     def identities(self, device: str) -> tuple[Identity | None, ...]:
         """Return the identities that must all permit the client's actions. None stands for a local program."""

@@ -178,21 +178,24 @@ class ClientAuthenticator:
         access, plugin_user = admitted.access, None
         try:
             if plugins.authenticates:
-                if not await plugins.authenticate(client):
+                if not await plugins.judge.admits(client):
                     raise self.refuse("a plugin refuses it", address)
                 plugin_user = connect.username
             if plugins.checks_topics:
                 access = TopicAccess(
-                    lambda action, topic: plugins.may(client, action, topic),
+                    partial(plugins.judge.may, client),
                     self._limits,
                     partial(self._rules, admitted),
                 )
                 if connect.will is not None:  # cached for the later check of the will
                     await access.decide(PUBLISH, connect.will.topic)
         except PluginFailedError as error:
-            reason = f"a plugin failed: {error}"
-            raise self.refuse(reason, address, REFUSED_UNAVAILABLE) from None
+            raise self.put_off(error, address) from None
         return admitted._replace(plugin_user=plugin_user, access=access)
+
+    def put_off(self, failure: PluginFailedError, address: str) -> ClientRefusedError:
+        """Like `refuse`, for a login that a plugin has failed to judge. The client is told to try again."""
+        return self.refuse(f"a plugin failed: {failure}", address, REFUSED_UNAVAILABLE)
 
     def refuse(
         self, reason: str, address: str, code: int = REFUSED_NOT_AUTHORIZED

@@ -1,24 +1,21 @@
-"""Runs amqtt's authentication and topic-access plugins.
+"""Runs the plugins of `[broker]`: amqtt's plugins for authentication and topic access.
 
-amqtt's plugin manager loads the configured plugins with their options, and starts, queries and
-stops them. flockmq handles listeners, sessions and messages itself.
+amqtt's plugin manager loads the configured plugins with their options, and starts and stops them. `plugin_judge.py`
+asks them. flockmq handles listeners, sessions and messages itself.
 
-Decides: which plugins are accepted, how their answers are combined (as in amqtt's broker), and how long a plugin may
-take to answer. Plugins run in their own thread and event loop, since they may block: `FileAuthPlugin` takes 50 ms of
-CPU time per password.
+Decides: which plugins are accepted. They run in their own thread and event loop, since they may block:
+`FileAuthPlugin` takes 50 ms of CPU time per password.
 
 Assumes: amqtt 0.12.x. This module is imported only if a plugin is configured, since amqtt adds an estimated half second
-to the start on a Pi. On failure: `start` raises `PluginError`. Later, a plugin that raises an exception or does not
-answer in time causes `PluginFailedError` for the client in question.
+to the start on a Pi. On failure: `start` raises `PluginError`.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final
 
 from amqtt.broker import BrokerContext
-from amqtt.contexts import Action
 from amqtt.events import BrokerEvents, MQTTEvents
 from amqtt.plugins.base import BaseAuthPlugin, BaseTopicPlugin
 from amqtt.plugins.manager import PluginManager
@@ -29,7 +26,8 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.loop_thread import LoopThread
 from flockmq_broker.base.values.redaction import hide_secrets, root_reason
 from flockmq_broker.mqtt.client_packets import Connect
-from flockmq_broker.server.admission.topic_access import PluginFailedError
+from flockmq_broker.server.admission.plugin_judge import PluginJudge
+from flockmq_broker.server.statistics import Counters
 
 logger = get_logger(__name__)
 
@@ -92,17 +90,25 @@ class Plugins:
         plugins: Options by the dotted path of the plugin's class, as in amqtt's own configuration.
         publish: Receives the plugins' messages, in the event loop that called `start`.
         answer_s: Timeout for a plugin's answer.
+        counters: Count the plugins' failures.
     """
 
+    judge: PluginJudge
+    """Available after `start`."""
+
     def __init__(
-        self, plugins: Mapping[str, Mapping[str, Any]], publish: Publish, answer_s: float
+        self,
+        plugins: Mapping[str, Mapping[str, Any]],
+        publish: Publish,
+        answer_s: float,
+        counters: Counters,
     ) -> None:
         self._plugins = plugins
         self._publish = publish
         self._answer_s = answer_s
         self._thread = LoopThread("amqtt-plugins")
         self._manager: PluginManager | None = None
-        self._last_failure = ""
+        self._counters = counters
         classes = check_plugins(plugins)
         self.authenticates = any(issubclass(one, BaseAuthPlugin) for one in classes)
         """Whether there is an authentication plugin."""
@@ -133,6 +139,13 @@ class Plugins:
             self._thread.stop()
             names = ", ".join(self._plugins)
             raise PluginError(f"{names}: amqtt cannot start it: {root_reason(error)}") from None
+        self.judge = PluginJudge(
+            self._manager,
+            self._thread.call,
+            self._counters,
+            login_s=self._answer_s,
+            topic_s=self._answer_s,
+        )
 
     async def close(self) -> None:
         """Stop the plugins. A plugin that does not respond is abandoned."""
@@ -157,45 +170,6 @@ class Plugins:
     def describe(connect: Connect, transport: asyncio.Transport) -> PluginClient:
         """Return the description of a connecting client that plugins receive."""
         return PluginClient(connect, transport)
-
-    async def authenticate(self, client: PluginClient) -> bool:
-        """Ask the authentication plugins whether a client may connect. At least one must accept, and none refuse.
-
-        Raises:
-            PluginFailedError: A plugin raised an exception or did not answer in time.
-        """
-        assert self._manager is not None, "started"
-        answers = await self._ask(client, self._manager.map_plugin_auth(session=client))
-        decided = [answer for answer in answers if answer is not None]
-        return bool(decided) and all(decided)
-
-    async def may(self, client: PluginClient, action: str, topic: str) -> bool:
-        """Ask the topic-access plugins whether a client may `subscribe` to, `publish` to or `receive` from a topic.
-
-        All plugins must allow the action.
-
-        Raises:
-            PluginFailedError: A plugin raised an exception or did not answer in time.
-        """
-        assert self._manager is not None, "started"
-        request = self._manager.map_plugin_topic(session=client, topic=topic, action=Action(action))
-        return all(await self._ask(client, request))
-
-    async def _ask(
-        self, client: PluginClient, request: Coroutine[Any, Any, Mapping[object, object]]
-    ) -> list[object]:
-        """Return the plugins' answers: true, false, or None where a plugin does not decide."""
-        try:
-            async with asyncio.timeout(self._answer_s):
-                return list((await self._thread.call(request)).values())
-        except TimeoutError:
-            failure = f"no answer within {self._answer_s:g} s"
-        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-            failure = root_reason(error)
-        if failure != self._last_failure:  # skip repeats, or clients could fill the log
-            self._last_failure = failure
-            logger.error("an amqtt plugin failed for client %s: %s", client.client_id, failure)
-        raise PluginFailedError(failure)
 
 
 def check_plugins(paths: Iterable[str]) -> list[type]:

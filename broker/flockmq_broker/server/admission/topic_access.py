@@ -2,26 +2,30 @@
 
 Decides: rules and plugins must both allow an access. As in Mosquitto, rules allow every subscription, and filter the
 messages instead; `may_share` is the exception. Decisions are cached until the client reconnects or rights change; a
-full cache is emptied.
-Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: the client is disconnected, since a
-message must neither be lost nor reach a client that may not see it.
+full cache is emptied. At amqtt's port, the plugins are asked about each message instead, as in stock amqtt.
+Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: a message for the client waits until the
+plugins answer, since it must neither be lost nor reach a client that may not see it. A live one at QoS 0 is dropped.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import islice
-from typing import Final
+from math import inf
+from typing import Final, TypeVar
 
 from flockmq_broker.security.acl.topic_rules import Access, TopicRules
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.trace_messages import belongs_to_trace
+
+T = TypeVar("T")
 
 SUBSCRIBE: Final = "subscribe"
 PUBLISH: Final = "publish"
 RECEIVE: Final = "receive"
 
 _ASKED_AT_ONCE: Final = 64
-"""Topics of one client's queued messages that are checked concurrently, so that a plugin which queries a server costs
+"""Queued messages of one client that are checked concurrently, so that a plugin which queries a server costs
 one round trip for all of them. The value is an estimate."""
 
 
@@ -31,6 +35,21 @@ class PluginFailedError(Exception):
 
 class AccessUndecidedError(Exception):
     """The plugins have not been asked yet whether the client may publish to this topic."""
+
+
+async def until_answered(
+    ask: Callable[[], Awaitable[T]], limits: Limits, patience_s: float = inf
+) -> T:
+    """Repeat a question while the plugins fail. Raises `PluginFailedError` once `patience_s` has passed."""
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + patience_s
+    while True:
+        try:
+            return await ask()
+        except PluginFailedError:
+            if loop.time() >= end_s:
+                raise
+        await asyncio.sleep(limits.plugin_retry_s)
 
 
 class TopicAccess:
@@ -56,20 +75,23 @@ class TopicAccess:
         self.all_clients: Callable[[], list[TopicAccess]] = list
         """Returns the decisions of all clients, whose caches share a limit."""
         self._decisions: dict[tuple[str, str], bool] = {}
+        self._asks_each_message = False
+        self._answers: dict[tuple[str, bool], deque[bool]] = {}
+        """The answers about the next messages, each for one, by topic and whether the message may wait."""
+        self._has_failed = False
+        """Whether a plugin has failed on the last question about a queued message."""
         self._asking: asyncio.Task[None] | None = None
         self.on_decided: Callable[[], None] = lambda: None
         """Called when the decisions that `may_receive` requested are available."""
-        self.on_failure: Callable[[], None] = lambda: None
-        """Called when a plugin failed on a request of `may_receive`."""
 
     def also_ask(self, ask: Callable[[str, str], Awaitable[bool]]) -> None:
-        """Add further plugins, which must allow each access, too."""
+        """Add the plugins of amqtt's port, which must allow each access, too, and may count messages."""
         first = self._ask
 
         async def ask_both(action: str, topic: str) -> bool:
             return (first is None or await first(action, topic)) and await ask(action, topic)
 
-        self._ask, self.asks_plugins = ask_both, True
+        self._ask, self.asks_plugins, self._asks_each_message = ask_both, True, True
         self._decisions.clear()
 
     def may_publish(self, topic: str) -> bool:
@@ -102,9 +124,15 @@ class TopicAccess:
         """
         return self.rules is None or self.rules.may_read_some(topic_filter)
 
+    def forget(self, action: str, topic: str) -> None:
+        """Remove one decision from the cache."""
+        self._decisions.pop((action, topic), None)
+
     def forget_decisions(self) -> None:
         """Empty the cache and take the current rules, since the rights have changed."""
         self._decisions.clear()
+        if not self._asks_each_message:  # those answers have counted already
+            self._answers.clear()
         self.rules = self._current_rules()
 
     @property
@@ -121,12 +149,16 @@ class TopicAccess:
         decision = self._decisions.get((action, topic))
         if decision is not None:
             return decision
-        allowed = self._rules_allow(action, topic)
-        # Traces reveal topics that the client may not read.
-        allowed = allowed and (self.allows_everything or not belongs_to_trace(topic))
+        allowed = self._may_be_allowed(action, topic)
         if allowed and self.asks_plugins:
             return None
         return self._remember(action, topic, decision=allowed)
+
+    def _may_be_allowed(self, action: str, topic: str) -> bool:
+        """Return whether an access is allowed unless a plugin objects."""
+        # Traces reveal topics that the client may not read.
+        is_harmless = self.allows_everything or not belongs_to_trace(topic)
+        return is_harmless and self._rules_allow(action, topic)
 
     def _rules_allow(self, action: str, topic: str) -> bool:
         if self.rules is None or action == SUBSCRIBE:
@@ -149,37 +181,72 @@ class TopicAccess:
         """Whether the plugins are being asked what the client may receive."""
         return self._asking is not None
 
-    def may_receive(self, topic_field: bytes, following: Iterable[bytes] = ()) -> bool:
-        """Return whether the client may receive a message with this encoded topic.
+    def may_receive(
+        self, topic_field: bytes, following: Iterable[bytes] = (), *, may_wait: bool = True
+    ) -> bool:
+        """Return whether the client may receive its next message, which has this encoded topic.
 
-        Also returns False if the decision is not cached. The plugins are then asked about this topic and the first few
-        of the `following` ones, and `is_asking` is true until `on_decided` is called.
+        Also returns False if the plugins must be asked first. They are then asked about this message and the first few
+        `following` ones, and `is_asking` is true until `on_decided` is called. Without `may_wait`, a failure of theirs
+        counts as a refusal of these messages.
         """
-        return self.receive_decision(topic_field, following) or False
+        topic = topic_field[2:].decode()
+        if answers := self._answers.get((topic, may_wait)):
+            return answers.popleft()
+        decision = None if self._asks_each_message else self._known(RECEIVE, topic)
+        if decision is None:
+            self._ask_about(topic, following, may_wait=may_wait, each=self._asks_each_message)
+        return decision or False
 
     def receive_decision(self, topic_field: bytes, following: Iterable[bytes]) -> bool | None:
-        """Return whether the client may receive a message, as `may_receive` does; None while the plugins decide."""
+        """Return whether the client may receive on a topic, by the cache; None while the plugins decide.
+
+        This is for shared subscriptions, which consider a message several times before they hand it out.
+        """
         topic = topic_field[2:].decode()
         decision = self._known(RECEIVE, topic)
-        if decision is None and self._asking is None:
-            others = {field[2:].decode() for field in islice(following, _ASKED_AT_ONCE)}
-            loop = asyncio.get_running_loop()
-            self._asking = loop.create_task(self._decide_all({topic, *others}))
+        if decision is None:
+            self._ask_about(topic, following, may_wait=True, each=False)
         return decision
 
     def close(self) -> None:
         """Cancel pending requests to the plugins, since the client has disconnected."""
-        self.on_decided = self.on_failure = lambda: None  # they refer to the connection, in a cycle
+        self.on_decided = lambda: None  # it refers to the connection, in a cycle
         if self._asking is not None:
             self._asking.cancel()
             self._asking = None
 
-    async def _decide_all(self, topics: set[str]) -> None:
+    def _ask_about(
+        self, topic: str, following: Iterable[bytes], *, may_wait: bool, each: bool
+    ) -> None:
+        if self._asking is None:
+            more = 0 if self._has_failed and may_wait else _ASKED_AT_ONCE
+            topics = [topic, *(field[2:].decode() for field in islice(following, more))]
+            asking = self._decide_all(topics, may_wait=may_wait, each=each)
+            self._asking = asyncio.get_running_loop().create_task(asking)
+
+    async def _decide_all(self, topics: list[str], *, may_wait: bool, each: bool) -> None:
+        """Ask about `each` of these messages, or else once about each topic."""
+        if not each:
+            topics = list(dict.fromkeys(topics))
         try:
-            await asyncio.gather(*(self.decide(RECEIVE, topic) for topic in topics))
-        except PluginFailedError:
-            self.on_failure()
-            return
+            results = await asyncio.gather(*(self._try(topic, each=each) for topic in topics))
+            self._answers, self._has_failed = {}, results[0] is None
+            for topic, result in zip(topics, results, strict=True):
+                if result is not None or not may_wait:
+                    self._answers.setdefault((topic, may_wait), deque()).append(bool(result))
+            if self._has_failed and may_wait:
+                await asyncio.sleep(self._limits.plugin_retry_s)
         finally:
             self._asking = None
         self.on_decided()
+
+    async def _try(self, topic: str, *, each: bool) -> bool | None:
+        """Return whether the client may receive on a topic; None if a plugin fails."""
+        assert self._ask is not None, "only plugins leave a decision open"
+        try:
+            if each:
+                return self._may_be_allowed(RECEIVE, topic) and await self._ask(RECEIVE, topic)
+            return await self.decide(RECEIVE, topic)
+        except PluginFailedError:
+            return None

@@ -116,8 +116,11 @@ class CrossingHooks(Protocol):
     def hides(self, session: Session, topic: str) -> bool:
         """Return whether the fleet's messages on a topic do not reach a session."""
 
-    def filter_problem(self, topic_filter: str) -> str:
-        """Return why the port's clients cannot use a filter; empty if they can."""
+    def is_request(self, topic: str) -> bool:
+        """Return whether a client's message is for the plugins alone."""
+
+    def filter_problem(self, session: Session, topic_filter: str) -> str:
+        """Return why a session of the port cannot use a filter; empty if it can."""
 
     def initial_values(
         self, session: Session, topic_filter: str, options: int, values: list[InitialValue]

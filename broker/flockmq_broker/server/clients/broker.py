@@ -192,7 +192,7 @@ class EmbeddedBroker:
     def _load_plugins(self, plugins: Mapping[str, Mapping[str, object]], limits: Limits) -> Plugins:
         from flockmq_broker.server.admission.plugins import Plugins  # noqa: PLC0415 - amqtt takes long to import
 
-        return Plugins(plugins, self.publish_for_plugin, limits.plugin_answer_s)
+        return Plugins(plugins, self.publish_for_plugin, limits.plugin_answer_s, self.counters)
 
     # Called by the node.
 

@@ -17,7 +17,7 @@ def session_key(name: str, client: AdmittedClient) -> int | None:
 
     Returns None if this device's plugins took part in admitting the client, so that its session must not migrate.
     """
-    if client.depends_on_plugins:
+    if client.stays_on_device:
         return None
     by_certificate = "" if client.holder is None else client.holder.identity.role
     by_password = "" if client.user is None else client.user.role

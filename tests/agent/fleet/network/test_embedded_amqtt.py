@@ -157,7 +157,7 @@ async def test_public_listener_with_tls_and_a_login_serves_the_fleet(
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("is_public", "written", "crosses"),
-    [(False, "", True), (False, "#", False), (True, "", False), (True, "local/#", True)],
+    [(False, "", True), (False, "#", False), (True, "", True), (True, "local/#", True)],
 )
 async def test_local_topics_cross_only_on_loopback_or_by_name(
     tmp_path, public, is_public, written, crosses

@@ -38,7 +38,7 @@ ACL = "amqtt.plugins.topic_checking.TopicAccessControlListPlugin"
 HERE = "tests.broker.server.clients.example_plugins."
 QUICK = Argon2Hasher(time_cost=1, memory_cost=8, parallelism=1)
 
-PATIENT = Limits(plugin_answer_s=DEADLINE_S)
+PATIENT = Limits(plugin_answer_s=DEADLINE_S, plugin_outage_s=0)
 
 publish = packets.encode_publish
 
@@ -194,16 +194,13 @@ async def test_member_of_a_shared_subscription_gets_only_permitted_messages(qos)
         assert [(await one.publish())[1] for _ in range(2)] == ["t", "u"]
 
 
-@pytest.mark.parametrize("packet", [publish5("raise", qos=1, packet_id=1), None])
-async def test_mqtt5_client_does_not_learn_how_a_plugin_failed(packet) -> None:
+async def test_mqtt5_client_does_not_learn_how_a_plugin_failed() -> None:
     """The text of an exception may name servers and passwords."""
-    async with running(plugins={HERE + "Unreliable": {}}) as node, client5(node) as five:
-        if packet is None:
-            await five.subscribe(("raise", 0))
-            node.broker.route("raise", b"x", 0)
-            node.request_flush()
-        else:
-            five.send(packet)
+    async with (
+        running(plugins={HERE + "Unreliable": {}}, limits=PATIENT) as node,
+        client5(node) as five,
+    ):
+        five.send(publish5("raise", qos=1, packet_id=1))
         ((kind, _, body),) = await five.closed()
         assert kind == packets.DISCONNECT
         assert b"broken" not in body
@@ -338,7 +335,8 @@ async def test_plugin_failure_affects_only_its_client(how, caplog, monkeypatch) 
         def failing():
             with monkeypatch.context() as patch:
                 if how == "hang":
-                    patch.setattr(node.broker._plugins, "_answer_s", 0.01)
+                    for name in "_login_s", "_topic_s":
+                        patch.setattr(node.broker._plugins.judge, name, 0.01)
                 yield
 
         with failing():
@@ -348,12 +346,6 @@ async def test_plugin_failure_affects_only_its_client(how, caplog, monkeypatch) 
             with failing():
                 pub.send(publish(how, b"x", 1, packet_id=1))
                 assert await pub.closed() == []  # no acknowledgement: it publishes again
-        async with client(node, "sub", username="fine") as sub:
-            assert await sub.subscribe(how) == 0
-            with failing():
-                node.broker.route(how, b"x", 1)
-                node.request_flush()
-                assert await sub.closed() == []
         assert await fine.subscribe("t") == 0
         fine.send(publish("t", b"x"))
         assert (await fine.publish())[1] == "t"

@@ -417,7 +417,9 @@ async def test_refusal_of_the_plugins_holds_at_once_and_ends_with_the_connection
     router = router_with()
     client = Client(router, "c", "t", clean=False)
     client.take()
-    access = SimpleNamespace(may_receive=lambda *_: False, is_asking=False, close=lambda: None)
+    access = SimpleNamespace(
+        may_receive=lambda *_, **__: False, is_asking=False, close=lambda: None
+    )
     client.session.restrict(access)
     router.route("t", b"1", qos)
     assert client.take() == []
@@ -461,7 +463,7 @@ async def test_client_that_has_caught_up_does_not_lag_while_plugins_decide_on_it
     router = router_with(lag_messages=2)
     client, allowed = Client(router, "c", "+"), set()
     client.take()
-    access = SimpleNamespace(may_receive=lambda field, *_: field in allowed, is_asking=True)
+    access = SimpleNamespace(may_receive=lambda field, *_, **__: field in allowed, is_asking=True)
     client.session.restrict(access)
     for topic in "aaab":
         router.route(topic, topic.encode(), 1)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
@@ -36,9 +36,9 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     outward: Crossings = EVERYTHING
     """Messages from the mesh to amqtt's clients; default: all."""
     username: str | None = None
-    """Only what amqtt's plugins let this user subscribe to enters the fleet, and only what it may publish reaches
-    amqtt. Default: the rights of an anonymous client, if the plugins admit one; the status then reports what they keep
-    from crossing."""
+    """Only the topics to which amqtt's plugins let this user subscribe enter the fleet, and only those that it may
+    publish reach amqtt. Default: the rights of an anonymous client, if the plugins admit one; the status then reports
+    what they keep from crossing."""
     password_file: str | None = None
     """File with that user's password, for plugins that derive rights from it; mode 0600."""
     messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
@@ -51,7 +51,10 @@ class AmqttConfig(ConfigTable, frozen=True, rename={"inward": "in", "outward": "
     guarded: bool = False
     """Whether `[users]`, `plugins` and `proxies` of `[broker]`, and the limits for connections and message size apply
     at amqtt's listeners too. Otherwise only amqtt's own plugins judge a login there. A certificate of the fleet counts
-    in either case."""
+    in either case. Only with it can a session move between the two ports, and to other devices."""
+    log_level: Literal["warning", "info", "debug"] = "warning"
+    """The lowest level at which the plugins' lines appear in the device's log. amqtt's logger of events needs `info`,
+    and that of packets `debug`. Each statement writes at most 20 lines a minute."""
 
     def problem(self) -> str:
         """Check the port, and filters and login like those of a bridge. Return the first error, or an empty string."""

@@ -1,28 +1,48 @@
-"""Bounds the log of amqtt's thread. A plugin may warn about each client or message, often with a traceback."""
+"""Sets the log level of amqtt's plugins, and bounds the log of their thread.
+
+A plugin may warn about each client or message, often with a traceback.
+"""
 
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.api.node import PLUGINS_LOGGER
 from flockmq_broker.api.runtime import TokenBucket, root_reason
 
-__all__ = ["LogLimit"]
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+__all__ = ["PluginLog"]
 
 _LOGGERS: Final = ("amqtt", "asyncio", "flockmq.broker.server.clients.amqtt_port")
 _BURST: Final = 20
 _LINES_S: Final = 0.1
 """After a burst, the thread logs at most 3 MB a day."""
 _CHARACTERS_MAX: Final = 300
+_PASSWORD: Final = re.compile(r", password=.*", re.DOTALL)
+"""The end of a CONNECT as amqtt's packet logger prints it."""
 
 
-class LogLimit(logging.Filter):
-    """Limits the warnings of the thread that creates it, and makes each one line."""
+class PluginLog(logging.Filter):
+    """Limits the warnings of the thread that creates it, and makes each one line.
 
-    def __init__(self) -> None:
+    Args:
+        level: The lowest level of the plugins' lines that is shown. With `warning`, the program's levels stay.
+        plugins: The dotted paths of the plugins, whose modules may have loggers of their own.
+    """
+
+    def __init__(self, level: str = "warning", plugins: Iterable[str] = ()) -> None:
         super().__init__()
+        names = [PLUGINS_LOGGER, *(each.rpartition(".")[0] for each in plugins)]
+        loggers = [] if level == "warning" else list(map(logging.getLogger, names))
+        self._earlier_levels = {each: each.level for each in loggers}
+        for each in loggers:
+            each.setLevel(level.upper())
         self.is_muted = False
         """Whether the warnings of libraries are dropped, since the caller reports the failure itself."""
         self._thread = threading.get_ident()
@@ -40,15 +60,20 @@ class LogLimit(logging.Filter):
             each.addFilter(self)
 
     def detach(self) -> None:
-        """Undo `attach`."""
+        """Undo `attach`, and restore the levels."""
+        for each, level in self._earlier_levels.items():
+            each.setLevel(level)
         for each in self._loggers:
             each.removeFilter(self)
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether a record is logged, and shorten it."""
-        if record.thread != self._thread or record.levelno < logging.WARNING:
+        if record.thread != self._thread:
             return True
-        if self.is_muted and not record.name.startswith("amqtt.broker.plugins"):
+        if record.levelno < logging.WARNING:
+            record.msg, record.args = _PASSWORD.sub("", record.getMessage()), ()
+            return record.name != PLUGINS_LOGGER  # the manager has a line for each event
+        if self.is_muted and not record.name.startswith(PLUGINS_LOGGER):
             return False
         self._lines.refill(time.monotonic())
         if self._lines.tokens < 1:

@@ -20,7 +20,7 @@ from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.config.tables.amqtt import EVERYTHING, PORT, STANDARD_PORT
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.fleet.network.embedded_amqtt.logs import LogLimit
+from flockmq_agent.fleet.network.embedded_amqtt.logs import PluginLog
 from flockmq_agent.fleet.network.embedded_amqtt.settings import bypasses_guards, read_settings
 from flockmq_broker.api.node import AmqttPort, CrossingFilter, CrossingRules
 from flockmq_broker.api.runtime import LoopThread, error_text, get_logger, root_reason
@@ -77,14 +77,14 @@ class AmqttPart(Part):
             node.clients,
             self._rules,
             f"amqtt-{short_hash(config.device)}",
+            public=self._settings.public,
             messages_s=table.messages_s,
             is_guarded=table.guarded,
             has_moved_server=table.port is not None,
         )
         self._thread = LoopThread("amqtt")
         self._broker: AmqttBroker | None = None
-        self._log_limit: LogLimit | None = None
-        self._admits_strangers = self._is_user_refused = False
+        self._log: PluginLog | None = None
         self._server = node.clients
         self._unrenewed: dict[str, str] = {}
         """By listener: why the last reload could not renew its certificate."""
@@ -98,9 +98,11 @@ class AmqttPart(Part):
         await self._thread.start()
         try:
             async with asyncio.timeout(START_S):
-                broker = await self._thread.call(self._open(asyncio.get_running_loop()))
-                await self._log_in(broker)
-                self._port.attach(broker, admits_strangers=self._admits_strangers)
+                broker = await self._thread.call(self._load(asyncio.get_running_loop()))
+                await self._port.examine(broker)
+                self._check_public_listeners()
+                await self._thread.call(self._start(broker))
+                await self._port.attach(broker, self._table.username, self._settings.passwords)
                 self._broker = broker
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             reason = error if isinstance(error, ConfigError) else root_reason(error)
@@ -112,6 +114,7 @@ class AmqttPart(Part):
         for name, port in self.ports.items():
             host = self._settings.addresses[name][0]
             logger.info("%s: amqtt listens on %s:%d", self._device, host, port)
+        self._log_limits()
 
     async def close(self) -> None:
         """Shut amqtt down. A plugin that does not respond is abandoned."""
@@ -137,15 +140,12 @@ class AmqttPart(Part):
         """Try the password of the device's user until the plugins accept it."""
         return {"amqtt": self._retry_login} if self._settings.passwords else {}
 
-    async def _log_in(self, broker: AmqttBroker) -> None:
-        name, passwords = self._table.username, self._settings.passwords
-        self._is_user_refused = not await self._port.log_in(broker, name, passwords)
-
     async def _retry_login(self) -> None:
-        while self._is_user_refused:
+        user = self._port.user
+        while user.is_refused or not user.is_decided:
             await asyncio.sleep(_LOGIN_RETRY_S)
             if self._broker is not None:
-                await self._log_in(self._broker)
+                await user.log_in()
 
     def problems(self) -> Iterable[ProblemFinding]:
         """Return the problems of amqtt. The server reports those of its clients."""
@@ -153,13 +153,13 @@ class AmqttPart(Part):
         if broker is None:
             return
         ports = ", ".join(map(str, self.ports.values()))
-        if self._bypasses_guards and self._admits_strangers and self._users_limit_strangers():
+        if self._bypasses_guards and self._port.admits_strangers and self._users_limit_strangers():
             yield ProblemFinding(
                 "amqtt_open", "amqtt's port bypasses [users]",
                 f"anybody who reaches port {ports} has the rights of a program on this device",
                 "write guarded = true in [amqtt]",
             )  # fmt: skip
-        if not (self._admits_strangers or self._own_port_checks_logins()):
+        if not (self._port.admits_strangers or self._own_port_checks_logins()):
             yield ProblemFinding(
                 "amqtt_bypassed", "flockmq's own port bypasses amqtt's logins",
                 f"the plugins in {source} check logins at port {ports}, but port {self._server.port} admits anybody",
@@ -180,7 +180,7 @@ class AmqttPart(Part):
                 "it listens only on 127.0.0.1, since it does not check logins as flockmq's port does",
                 "write guarded = true in [amqtt]", NOTE,
             )  # fmt: skip
-        if self._is_user_refused:
+        if self._port.user.is_refused:
             yield ProblemFinding(
                 "amqtt_login", "nothing crosses between amqtt and the fleet",
                 f"the plugins in {source} refuse the password of {self._table.username}",
@@ -199,11 +199,6 @@ class AmqttPart(Part):
                 f"{dropped} in all, since a plugin blocks or is too slow",
                 f"check the plugins in {source}", NOTE, times=dropped,
             )  # fmt: skip
-        if failures := broker.failures:
-            yield ProblemFinding(
-                "amqtt_plugin", "amqtt drops messages and subscriptions, since a topic plugin fails",
-                broker.last_failure, f"check the plugins in {source}", times=failures,
-            )  # fmt: skip
 
     def _own_port_checks_logins(self) -> bool:
         return self._users_limit_strangers() or self._server.has_login_plugin
@@ -218,32 +213,52 @@ class AmqttPart(Part):
 
     def _end_thread(self) -> None:
         self._thread.stop()
-        if self._log_limit is not None:
-            self._log_limit.detach()
+        if self._log is not None:
+            self._log.detach()
+
+    def _check_public_listeners(self) -> None:
+        public, asks_for_login = (
+            self._settings.public,
+            self._table.guarded and self._refuses_strangers(),
+        )
+        if public and self._port.admits_strangers and not asks_for_login:
+            raise ConfigError(
+                f"listener {public[0]} can be reached from other machines, and the plugins admit anybody; "
+                "require a password or a certificate, or write plain_listen = true in [broker] if the network is closed"
+            )
+
+    def _log_limits(self) -> None:
+        """Say what this configuration keeps apart, since release 0.9.0 did not."""
+        if self._port.names.has_same_rights and not (self._table.guarded or self._settings.public):
+            logger.info(
+                "%s: amqtt's sessions are apart from those of flockmq's port and of other devices; if clients move "
+                "between them, write guarded = true in [amqtt]", self._device,
+            )  # fmt: skip
+        if self._rules.shuts_out_remote("local/"):
+            logger.info(
+                "%s: the clients of amqtt's listener %s share no topic below local/ with the programs of this device; "
+                "name those that they need in `in` and `out` of [amqtt]", self._device, self._settings.public[0],
+            )  # fmt: skip
+
+    def _refuses_strangers(self) -> bool:
+        return self._users is not None and self._users.anonymous is Anonymous.REFUSED
 
     # In amqtt's thread.
 
-    async def _open(self, node_loop: asyncio.AbstractEventLoop) -> AmqttBroker:
-        settings, self._log_limit = self._settings, LogLimit()
-        broker = self._port.make_broker(settings.broker, node_loop)
-        self._log_limit.attach()
-        self._admits_strangers = await broker.admits_strangers()
-        asks_for_login = self._table.guarded and self._refuses_strangers()
-        if settings.public and self._admits_strangers and not asks_for_login:
-            raise ConfigError(
-                f"listener {settings.public[0]} can be reached from other machines, and the plugins admit anybody; "
-                "require a password or a certificate, or write plain_listen = true in [broker] if the network is closed"
-            )
-        self._log_limit.is_muted = True
+    async def _load(self, node_loop: asyncio.AbstractEventLoop) -> AmqttBroker:
+        self._log = PluginLog(self._table.log_level, self._settings.plugins)
+        broker = self._port.make_broker(self._settings.broker, node_loop)
+        self._log.attach()
+        return broker
+
+    async def _start(self, broker: AmqttBroker) -> None:
+        assert self._log is not None, "`_load` has run"
+        self._log.is_muted = True
         try:
             await broker.start()
         except BrokerError as error:
             raise self._listener_problem(error.__cause__) or error from None
-        self._log_limit.is_muted = False
-        return broker
-
-    def _refuses_strangers(self) -> bool:
-        return self._users is not None and self._users.anonymous is Anonymous.REFUSED
+        self._log.is_muted = False
 
     def _listener_problem(self, cause: object) -> ConfigError | None:
         closed = [each for each in self._settings.addresses if each not in self.ports]

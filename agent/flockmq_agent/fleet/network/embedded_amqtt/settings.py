@@ -45,6 +45,11 @@ class Settings(NamedTuple):
     passwords: list[str]
     """The possible passwords in `password_file`."""
 
+    @property
+    def plugins(self) -> list[str]:
+        """The dotted paths of the plugins."""
+        return list(self.broker.plugins or ())
+
     def key(self, listener: str) -> str:
         """Return the key that sets a listener's port, for messages."""
         is_default = self.source == _TABLE

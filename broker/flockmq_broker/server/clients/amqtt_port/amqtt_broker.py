@@ -1,17 +1,15 @@
 """`AmqttBroker`: amqtt's own broker, which reads its configuration and runs its plugins in a thread of its own.
 
-It creates each listener's address and TLS context, and its plugins admit each client. The connections themselves belong
-to the device's server (`listeners.py`), which also does what plugins ask for (`plugin_requests.py`).
+It creates each listener's address and TLS context, and its plugins admit each client. The connections themselves
+belong to the device's server (`listeners.py`), which also does what plugins ask for (`plugin_requests.py`).
 
 Assumes: the pinned release of amqtt, whose methods are overridden here and in `plugin_session.py`. On failure: if one
-of them is missing, amqtt's own delivery would run unnoticed, so `PluginError` ends the start. A plugin that raises an
-exception allows nothing.
+of them is missing, amqtt's own delivery would run unnoticed, so `PluginError` ends the start.
 """
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 import socket
 from contextlib import suppress
 from functools import partial
@@ -19,53 +17,44 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import amqtt
 from amqtt.broker import Broker
-from amqtt.contexts import Action, ListenerType
+from amqtt.contexts import ListenerType
 from amqtt.errors import BrokerError
 from amqtt.mqtt.packet import MQTTFixedHeader
 from amqtt.session import Session as AmqttSession
 
 from flockmq_broker.base.errors import PluginError
-from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.values.redaction import root_reason
 from flockmq_broker.mqtt import packets
-from flockmq_broker.mqtt.client_packets import ACCEPTED, Connect
+from flockmq_broker.server.admission.plugin_judge import PluginJudge
 from flockmq_broker.server.admission.topic_access import SUBSCRIBE
-from flockmq_broker.server.clients.amqtt_port.plugin_events import CLIENT_ID, PluginEvents
-from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
+from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
+from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, made_up_login
 from flockmq_broker.server.limits import READ_BYTES
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from amqtt.adapters import ReaderAdapter, WriterAdapter
     from amqtt.contexts import BrokerConfig
 
     from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
     from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
+    from flockmq_broker.server.clients.sessions.router import Router
 
 __all__ = ["AmqttBroker"]
-
-logger = get_logger(__name__)
 
 T = TypeVar("T")
 
 _REQUIRED: Final = {
     Broker: (
-        "_create_server_instance", "_client_connected", "_session_monitor", "_authenticate", "_create_ssl_context",
+        "_create_server_instance", "_client_connected", "_session_monitor", "_create_ssl_context",
         "internal_message_broadcast", "retain_message", "add_subscription", "create_offline_session",
     ),
     AmqttSession: ("_init_states",),
 }  # fmt: skip
 """The methods that are overridden, and the private ones that are called."""
-_OWN_ADDRESS: Final = ("127.0.0.1", 0)
-
-
-def _login(client_id: str, name: str | None, password: str | None) -> PluginSession:
-    secret = None if password is None else password.encode()
-    connect = Connect(ACCEPTED, client_id, username=name, password=secret)
-    return PluginSession(connect, _OWN_ADDRESS, None)
 
 
 def _switch_context(renewed: ssl.SSLContext, connection: ssl.SSLObject, *_: object) -> None:
@@ -80,6 +69,7 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         config: BrokerConfig,
         listeners: Listeners,
         requests: PluginRequests,
+        router: Router,
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
         for kind, names in _REQUIRED.items():
@@ -94,9 +84,15 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         self.checks_topics = bool(manager.is_topic_filtering_enabled()) and any(
             hasattr(each, "topic_filtering") for each in manager.plugins
         )
-        self.failures = 0
-        """How often a topic plugin has raised an exception."""
-        self.last_failure = ""
+        # Logins may wait for each other's password hashes, so they get all the time that their connection has.
+        limits = router.limits
+        self.judge = PluginJudge(
+            manager,
+            self.call,
+            router.counters,
+            login_s=limits.authentication_s,
+            topic_s=limits.plugin_answer_s,
+        )
         self._listeners = listeners
         self._requests = requests
         self._tls: dict[str, ssl.SSLContext] = {}
@@ -123,13 +119,15 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
                 self._requests.restore_value, topic, bytes(value.data), value.qos or 0
             )
         for login, _ in list(self.sessions.values()):
-            await self._request(self._requests.restore, login, self._take_restored(login.client_id))
+            messages = await self.take_restored(login.client_id)
+            await self._request(self._requests.restore, login, messages)
 
     async def shutdown(self) -> None:
         """Fire the remaining events, and stop the plugins."""
         try:
             await self.events.catch_up(0)
         finally:
+            self.events.close()
             if self._firing is not None:
                 self._firing.cancel()
         await super().shutdown()
@@ -206,57 +204,10 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
             requests.cancel()
             to_server.close()
 
-    # Questions to the plugins.
+    # Sessions that plugins have restored.
 
-    async def admit(self, login: PluginSession, listener: str) -> Restored | None:
-        """Authenticate a client, and return the messages that plugins have queued for it; None if they refuse it.
-
-        Any exception of a plugin is passed on.
-        """
-        if not await self._authenticate(login, self.listeners_config[listener]):
-            return None
-        return self._take_restored(login.client_id)
-
-    async def admits_strangers(self) -> bool:
-        """Return whether the plugins accept a client without a login, or with an invented one."""
-        for secret in (None, secrets.token_hex(8)):
-            if await self._accepts(_login("flockmq-check", secret, secret)):
-                return True
-        return False
-
-    async def identify(
-        self, name: str | None, passwords: Sequence[str]
-    ) -> tuple[PluginSession, bool]:
-        """Try each password of the device's own user, and return the session and whether the plugins accepted it.
-
-        A plugin may have stored the user's rights in that session, so topic checks must use it.
-        """
-        for password in passwords or (None,):
-            if is_accepted := await self._accepts(login := _login(CLIENT_ID, name, password)):
-                break
-        return login, is_accepted
-
-    async def _accepts(self, login: PluginSession) -> bool:
-        try:
-            return bool(await self._authenticate(login, self.listeners_config["default"]))
-        except Exception as error:  # noqa: BLE001 - a plugin that needs its database does check logins
-            logger.debug("amqtt's plugins cannot judge a login yet: %s", root_reason(error))
-            return False
-
-    async def may(self, login: PluginSession, action: str, topic: str) -> bool:
-        """Return whether all topic plugins let a session publish on, subscribe to or receive a topic."""
-        try:
-            answers = await self.plugins_manager.map_plugin_topic(
-                session=login, topic=topic, action=Action(action)
-            )
-        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-            self.failures += 1
-            self.last_failure = root_reason(error)
-            logger.warning("a plugin of amqtt has failed: %s", self.last_failure)
-            return False
-        return all(answers.values())
-
-    def _take_restored(self, client_id: str) -> Restored:
+    async def take_restored(self, client_id: str) -> Restored:
+        """Remove and return the messages that plugins have queued for a client."""
         if (stored := self.sessions.get(client_id)) is None:
             return []
         queue = stored[0].retained_messages
@@ -278,13 +229,13 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         data: bytes | None,
         qos: int | None = None,
     ) -> None:
-        """Retain a plugin's value for amqtt's clients."""
+        """Retain a plugin's value, like one of amqtt's clients, but without sending it to them."""
         await super().retain_message(source_session, topic_name, data, qos)
         await self._request(self._requests.retain, topic_name, bytes(data or b""), qos or 0)
 
     def create_offline_session(self, client_id: str) -> tuple[None, PluginSession]:
         """Create a session for an offline client, as a plugin asks. The server creates its own on first use."""
-        login = _login(client_id, None, None)
+        login = made_up_login(client_id, None, None)
         login.clean_session, login.is_of_plugin = None, True
         login.set_connected(is_connected=False)
         return None, login
@@ -292,8 +243,9 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
     async def add_subscription(self, subscription: tuple[str, int], session: PluginSession) -> int:
         """Subscribe a session for a plugin. Return the code that a SUBACK would have."""
         topic_filter, qos = subscription[0], min(subscription[1], 2)
-        if self._requests.crossing.filter_problem(topic_filter) or (
-            self.checks_topics and not await self.may(session, SUBSCRIBE, topic_filter)
+        if self._requests.crossing.filter_problem(session.served, topic_filter) or (
+            self.checks_topics
+            and not await self._in_node(self.judge.may(session, SUBSCRIBE, topic_filter))
         ):
             return packets.SUBACK_REFUSED
         self.events.set_filter(session, topic_filter, qos)

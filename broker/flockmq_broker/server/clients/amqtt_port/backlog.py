@@ -1,6 +1,6 @@
 """`Backlog`: queues the fleet's messages in the delivery log until they may be forwarded to amqtt's clients.
 
-They wait for the rate limit `messages_s`, or for the plugins' first decision about their topic. They never wait for a
+They wait for the rate limit `messages_s`, or for the plugins' decision about their topic. They never wait for a
 client: each session has its own queue.
 """
 
@@ -9,9 +9,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.token_bucket import TokenBucket
+from flockmq_broker.server.admission.topic_access import PluginFailedError, until_answered
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
@@ -96,8 +99,8 @@ class Backlog:
     async def drain(self, reader: LogReader, deliver: Callable[[LogEntry, Rule], None]) -> None:
         """Deliver a reader's messages as the rate limit allows, until cancelled."""
         async for entry in read_forever(self._router, reader):
-            rule = await self._rules.decide(entry.topic)
-            if rule.outward_qos is not None and not entry.has_expired:
+            rule = await self._decide(entry)
+            if rule is not None and rule.outward_qos is not None and not entry.has_expired:
                 may_wait = rule.is_kept or entry.qos or entry.retained
                 while not (has_token := self._take_token()) and may_wait:  # noqa: ASYNC110 - tokens come with time
                     await asyncio.sleep((1 - self._rate.tokens) / self._messages_s)
@@ -107,6 +110,17 @@ class Backlog:
             self._logged[key] -= 1
             if self._logged[key] <= 0:
                 del self._logged[key]
+
+    async def _decide(self, entry: LogEntry) -> Rule | None:
+        """Return the rule for a message. While the plugins fail, it waits, or at QoS 0, gets None."""
+        ask, patience_s = (
+            partial(self._rules.decide, entry.topic),
+            inf if entry.qos or entry.retained else 0,
+        )
+        try:
+            return await until_answered(ask, self._router.limits, patience_s)
+        except PluginFailedError:
+            return None
 
     def _take_token(self) -> bool:
         if not self._messages_s:

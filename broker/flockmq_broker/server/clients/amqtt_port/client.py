@@ -6,6 +6,9 @@ Decides, in this order, who is admitted:
 2. With `guarded = true`, the device's own users and plugins check the login (`admission/authentication.py`).
 3. amqtt's authentication plugins must accept it.
 
+A client of a public listener is *remote*, and `rules.py` keeps it from `local/`. While there is such a listener, so is
+a client that a proxy or an external listener has brought from another machine. All others are programs of the device.
+
 A neighbour may link to this port only if it grants the same rights as flockmq's own. Otherwise neighbours and flockmq's
 commands get a notice with the number of the right port (`links/port_notice.py`).
 
@@ -22,7 +25,6 @@ from typing import TYPE_CHECKING, Final
 from amqtt.session import IncomingApplicationMessage
 
 from flockmq_broker.base.errors import MalformedPacket, NotAdmitted
-from flockmq_broker.base.values.redaction import root_reason
 from flockmq_broker.mqtt import packets, tolerant
 from flockmq_broker.mqtt.client_packets import ACCEPTED, REFUSED_PROTOCOL, Connect
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S
@@ -33,6 +35,7 @@ from flockmq_broker.server.admission.topic_access import (
     RECEIVE,
     SUBSCRIBE,
     AccessUndecidedError,
+    PluginFailedError,
     TopicAccess,
 )
 from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession, server_id
@@ -42,19 +45,23 @@ from flockmq_broker.server.clients.shared_subscriptions.filters import matched_f
 from flockmq_broker.server.links.link import claimed_device, is_link_request
 from flockmq_broker.server.links.port_notice import PORT_QUERY_PREFIX, port_query_id
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
+from flockmq_broker.server.transport.proxy_header import parse_address
 from flockmq_broker.server.transport.sockets import own_address, peer_address
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import Collection
 
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.server.admission.admitted_client import AmqttLogin
     from flockmq_broker.server.admission.authentication import ClientAuthenticator
     from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
     from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
-    from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests
+    from flockmq_broker.server.clients.amqtt_port.device_user import DeviceUser
+    from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
+    from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.links.port_notice import PortNotice
@@ -65,6 +72,14 @@ _TLS_START: Final = (6, 3)
 """The flags and the length that the first two bytes of a TLS handshake give if they are parsed as a CONNECT."""
 _NO_TLS: Final = b"no TLS\n"
 """Any answer in plain text tells a TLS client that the port is wrong. A bare close could also mean overload."""
+
+
+def _is_elsewhere(peer: str) -> bool:
+    """Return whether a peer is on another machine. That of a Unix socket has no IP address."""
+    try:
+        return not parse_address(peer).is_loopback
+    except ValueError:
+        return False
 
 
 def _message(topic: str, payload: bytes, flags: int, packet_id: int) -> IncomingApplicationMessage:
@@ -82,10 +97,14 @@ class PortContext:
     broker: AmqttBroker
     crossing: Crossing
     requests: PluginRequests
+    user: DeviceUser
+    names: SessionNames
     login: AmqttLogin
-    """The login of a client without a user name."""
+    """The login of a program of the device that has no user name."""
+    public: Collection[str]
+    """The listeners that machines of an open network can reach."""
     equals_own_port: bool
-    """Whether a client that amqtt's plugins admit has the same topics and access checks as at flockmq's port."""
+    """Whether a program that amqtt's plugins admit has the same topics and access checks as at flockmq's port."""
     slots: dict[str, asyncio.Semaphore]
     """The free connections of each listener that sets `max_connections`. As in stock amqtt, further clients wait."""
     notice: PortNotice
@@ -116,13 +135,12 @@ class AmqttClient:
         self._slot: asyncio.Semaphore | None = None
         self._session: Session | None = None
         self._decisions_end: asyncio.TimerHandle | None = None
-        self._shows_first = self._broker.checks_topics and self._events.has_receiver
-        """Whether plugins see each message before it is published. Stock amqtt runs their handlers while it asks its
-        topic plugins, so that they can change the payload."""
-        self._shown: IncomingApplicationMessage | None = None
-        """With `_shows_first`: the message that is being published, whose payload the plugins may change."""
-        self._unshown: IncomingApplicationMessage | None = None
-        """The same message, until `prepare_publish` has passed it to the plugins."""
+        self._is_remote = False
+        self._judged: IncomingApplicationMessage | None = None
+        """With topic plugins: the message that is being published. They are asked about each one. Stock amqtt runs the
+        handlers of its receipt meanwhile, so that these can change the payload."""
+        self._is_shown = False
+        """Whether that message has been passed to those handlers."""
 
     # The login.
 
@@ -142,12 +160,19 @@ class AmqttClient:
             keep_alive_s = 0
         self._tls = self._tls or transport.get_extra_info("ssl_object")
         peer = transport.get_extra_info("peername") or (peer_address(transport), 0)
+        public = self._port.public
+        self._is_remote = self._listener in public or (bool(public) and _is_elsewhere(peer[0]))
         is_link = self._is_link(connect)
         connect = connect._replace(keep_alive_s=keep_alive_s)
         self._login = self._named = PluginSession(connect, peer, self._tls)
         self._login.client_id = connect.client_id or f"amqtt/{secrets.token_hex(8)}"
         if self.hears_packets:
             self._events.on_connect_packet(self._login)
+        will, rules = connect.will, self._port.crossing.rules
+        if will is not None and self._is_remote and rules.shuts_out_remote(will.topic):
+            # A will may outlast its session, and then nothing tells where it came from.
+            problem = f"{will.topic[:80]!r}, which is for programs of the device"
+            connect = connect._replace(will=None, will_problem=problem)
         return connect if is_link else connect._replace(client_id=server_id(connect.client_id))
 
     def _is_link(self, connect: Connect) -> bool:
@@ -158,6 +183,7 @@ class AmqttClient:
             and connect == Connect(ACCEPTED, connect.client_id, keep_alive_s=KEEP_ALIVE_S)
             and not forbidden_character(connect.client_id)
             and port.equals_own_port
+            and not self._is_remote
             and not self._broker.checks_topics
             and (port.trust is None or self._tls is not None)
         )
@@ -179,28 +205,40 @@ class AmqttClient:
             self._slot = slot
         client = await self._identify(connect)
         try:
-            restored = await self._broker.call(self._broker.admit(login, self._listener))
-        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-            raise self._refuse(f"a plugin of amqtt failed: {root_reason(error)}") from None
-        if restored is None:
+            return await self._ask_plugins(client, connect)
+        except PluginFailedError as error:
+            raise port.authenticator.put_off(error, login.remote_address) from None
+
+    async def _ask_plugins(self, client: AdmittedClient, connect: Connect) -> AdmittedClient:
+        port, broker, login, will = self._port, self._broker, self._login, connect.will
+        if not await broker.judge.admits(login):
             if claimed_device(login.client_id) is not None and login.username is None:
                 self._tell_ports()
             raise self._refuse("a plugin of amqtt refuses it")
         if claimed_device(connect.client_id) is not None:
             return client
-        client = client._replace(amqtt=port.login._replace(username=connect.username or ""))
-        if self._broker.checks_topics:
-            access = client.access or TopicAccess(None, port.router.limits)
+        if not port.user.is_decided:
+            await port.user.log_in(plugins_work=True)
+        access = client.access
+        if broker.checks_topics:
+            access = access or TopicAccess(None, port.router.limits)
             access.also_ask(self._may)
-            client = client._replace(access=access)
-            if connect.will is not None:  # cached for the later check of the will
-                await access.decide(PUBLISH, connect.will.topic)
-        if connect.will is not None:
-            await port.crossing.rules.decide(connect.will.topic)
+        if will is not None:  # cached for the later check of the will
+            if access is not None:
+                await access.decide(PUBLISH, will.topic)
+            await port.crossing.rules.decide(will.topic)
+        named = port.login._replace(username=connect.username or "", is_remote=self._is_remote)
+        client = port.names.place(
+            client._replace(access=access), named, connect.client_id, resumes=not connect.clean
+        )
+        restored: Restored = []
+        if login.client_id in broker.sessions:
+            restored = await broker.call(broker.take_restored(login.client_id))
         stored = port.router.sessions.get(client.session_name(connect.client_id))
         if stored is not None and not connect.clean:
             port.requests.queue_first(stored, restored)
-            await self._check_heir(stored)
+            if not await self._may_inherit(stored):
+                self._end(stored)
         return client
 
     async def _identify(self, connect: Connect) -> AdmittedClient:
@@ -229,28 +267,37 @@ class AmqttClient:
         if not self._transport.is_closing():
             self._transport.write(notice.encode())
 
-    async def _check_heir(self, stored: Session) -> None:
-        """Check that a login with other credentials may read all subscriptions and messages of a stored session.
-
-        If it may not, end that session and report its messages as lost, so that the client gets a new one.
-        """
-        router, earlier = self._port.router, self._port.requests.logins.get(stored.client_id)
-        if earlier is None or earlier.is_of_plugin or not self._broker.checks_topics:
-            return
-        if earlier.identity == self._login.identity:
-            return
+    async def _may_inherit(self, stored: Session) -> bool:
+        """Return whether a client with other rights than its last one may read all of a stored session."""
+        crossing, earlier = self._port.crossing, self._port.requests.logins.get(stored.client_id)
+        was_near = self._is_remote and stored.record.is_near
+        is_other = (
+            self._broker.checks_topics
+            and earlier is not None
+            and not earlier.is_of_plugin
+            and earlier.identity != self._login.identity
+        )
+        if not (was_near or is_other):
+            return True
+        filters = [matched_filter(each) for each in stored.subscriptions]
         topics = stored.window.topics() | {each[1][2:].decode() for each in stored.queue.messages}
-        questions = [(SUBSCRIBE, matched_filter(each)) for each in stored.subscriptions]
-        for question in (*questions, *((RECEIVE, each) for each in topics)):
+        if was_near and any(map(crossing.rules.hides_from_remote, (*filters, *topics))):
+            return False
+        questions = [(SUBSCRIBE, each) for each in filters] + [(RECEIVE, each) for each in topics]
+        for question in questions if is_other else ():
             if not await self._may(*question):
-                if stored.output is not None:
-                    stored.output.on_taken_over()
-                if not stored.is_removed:
-                    router.evict(stored, LossCause.NO_RIGHTS)
-                return
+                return False
+        return True
+
+    def _end(self, stored: Session) -> None:
+        """End a session and report its messages as lost, so that the client gets a new one."""
+        if stored.output is not None:
+            stored.output.on_taken_over()
+        if not stored.is_removed:
+            self._port.router.evict(stored, LossCause.NO_RIGHTS)
 
     async def _may(self, action: str, topic: str) -> bool:
-        is_allowed = await self._broker.call(self._broker.may(self._login, action, topic))
+        is_allowed = await self._broker.judge.may(self._login, action, topic)
         if self._decisions_end is None and self._session is not None:
             loop = asyncio.get_running_loop()
             self._decisions_end = loop.call_later(DECISION_S, self._forget_decisions)
@@ -274,7 +321,8 @@ class AmqttClient:
             router.expiry.client_connected(session, min(session.expiry_s, max(1, expiry_s)))
         if is_resumed:
             for each in list(session.subscriptions):
-                if each.startswith("$") and port.crossing.filter_problem(each):  # `out` has changed
+                # `out` may have changed.
+                if each.startswith("$") and port.crossing.filter_problem(session, each):
                     subscriptions.unsubscribe(router, session, each)
             for topic in list(router.ingress.leased_topics()):  # it may have missed a fallback
                 if router.backlogs.is_subscribed(session, topic):
@@ -312,25 +360,24 @@ class AmqttClient:
         self, session: Session, topic: str, payload: bytes, flags: int, packet_id: int
     ) -> bytes:
         """Return the payload to publish. Raises `AccessUndecidedError` if the publish must wait for the plugins."""
-        if self._shows_first:
-            if self._shown is None:
-                self._shown = self._unshown = _message(topic, payload, flags, packet_id)
+        if self._broker.checks_topics and session.access is not None:
+            if self._judged is None:
+                self._judged = _message(topic, payload, flags, packet_id)
+                session.access.forget(PUBLISH, topic)
+                session.writable_topics.clear()
                 raise AccessUndecidedError
-            payload = bytes(self._shown.data)
+            payload = bytes(self._judged.data)
         if self._events.is_behind:
             raise AccessUndecidedError
-        is_cached = session.access is not None and topic in session.writable_topics
-        if is_cached and session.access is not None and not session.access.may_publish(topic):
-            session.writable_topics.remove(topic)
         return payload
 
     async def prepare_publish(self, topic: str) -> None:
         """Wait until the plugins' event queue has room, and they have decided about access to the topic."""
         if self._events.is_behind:
             await self._events.catch_up()
-        message, self._unshown = self._unshown, None
-        if message is not None:
-            await self._events.show_first(self._login.client_id, message)
+        if self._judged is not None and self._events.has_receiver and not self._is_shown:
+            self._is_shown = True
+            await self._events.show_first(self._login, self._judged)
         access = None if self._session is None else self._session.access
         if access is None or await access.decide(PUBLISH, topic):
             await self._port.crossing.rules.decide(topic)
@@ -339,14 +386,12 @@ class AmqttClient:
         self, topic: str, payload: bytes, flags: int, packet_id: int, code: int
     ) -> None:
         """Note that a publish was handled or dropped, with this reason code."""
-        if self._events.hears_messages:
-            shown, self._shown = self._shown, None
-            self._events.on_message(
-                self._login.client_id,
-                shown or _message(topic, payload, flags, packet_id),
-                is_allowed=not code,
-                was_shown=shown is not None,
-            )
+        events, judged, was_shown = self._events, self._judged, self._is_shown
+        self._judged, self._is_shown = None, False
+        if events.hears_messages or (events.reads_values and flags & packets.FLAG_RETAIN):
+            message = judged or _message(topic, payload, flags, packet_id)
+            is_allowed = not code and topic[0] != "$"
+            events.on_message(self._login, message, is_allowed=is_allowed, was_shown=was_shown)
 
     def on_packet(self, kind: int, flags: int, body: bytes) -> None:
         """Note that a packet has arrived. Call it only if the client `hears_packets`."""

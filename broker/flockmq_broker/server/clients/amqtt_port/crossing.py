@@ -12,6 +12,9 @@ One router has the sessions of both ports. Those of amqtt's port are called *ins
 
 For each message from the fleet, `select` removes the inside subscribers that may not get it, or must wait for it.
 
+Below `local/`, the inside has two parts while a listener is public: the programs of the device, for which these topics
+cross, and the remote clients, whose messages there stay among themselves. An operation that does not cross is refused.
+
 With the default rules and no plugin that listens to messages, the router does not call `select` at all.
 
 Assumes: the publisher's rights were checked. On failure: `publish` raises what `Ingress.client_publish` raises, and
@@ -22,9 +25,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.errors import NotBelieved, Refused, Rejected
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.wire.expiry import without_lease
 from flockmq_broker.mqtt.client_packets import QOS_MASK
@@ -32,10 +36,11 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, TOPIC_BYTES_MAX
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter, is_well_formed
 from flockmq_broker.security.acl.permissions import is_control_topic, needs_signature
 from flockmq_broker.server.admission.admitted_client import APART_SUFFIX
-from flockmq_broker.server.admission.topic_access import AccessUndecidedError
+from flockmq_broker.server.admission.topic_access import AccessUndecidedError, until_answered
 from flockmq_broker.server.clients.amqtt_interface import InitialValue
 from flockmq_broker.server.clients.amqtt_port.backlog import read_forever
 from flockmq_broker.server.clients.amqtt_port.private_values import Value
+from flockmq_broker.server.clients.amqtt_port.value_table import ValueTable
 from flockmq_broker.server.clients.sessions.client_publisher import BRIDGE_STATES
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
@@ -46,10 +51,11 @@ from flockmq_broker.server.clients.shared_subscriptions.subscription import Shar
 from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
 from flockmq_broker.topics.device_records import has_records, is_record
+from flockmq_broker.topics.device_topics import is_operation
 from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Coroutine
 
     from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
     from flockmq_broker.server.clients.amqtt_port.plugin_events import PluginEvents
@@ -66,6 +72,8 @@ __all__ = ["Crossing"]
 
 Subscribers: TypeAlias = "Targets[Session | SharedSubscription | LogReader | MessageTap]"
 
+_NO_TOPIC: Final = "$amqtt/values"
+"""A filter that makes the node route retained values while nobody subscribes to anything."""
 _FIRST_SUBSCRIBER_S: Final = 60.0
 """How long a backlog from before the start waits for the first client to return. An estimate."""
 
@@ -74,6 +82,15 @@ def is_inside(subscriber: object) -> bool:
     """Return whether a subscriber is a session of amqtt's port. After a restart, only its name can tell."""
     return isinstance(subscriber, Session) and (
         subscriber.client.amqtt is not None or subscriber.client_id.endswith(APART_SUFFIX)
+    )
+
+
+def _is_remote(subscriber: object) -> bool:
+    """Return whether a subscriber is a session of amqtt's port whose client is not known as a program of the device."""
+    return (
+        isinstance(subscriber, Session)
+        and subscriber.client_id.endswith(APART_SUFFIX)
+        and not subscriber.record.is_near
     )
 
 
@@ -95,9 +112,12 @@ class Crossing(MessageTap):
         self._ingress = router.ingress
         self._backlog = backlog
         self.values = values
+        self.retainer = Session("a plugin of amqtt", router.limits, router.counters, None)
+        """The publisher of the values that plugins retain. As in stock amqtt, only new subscriptions get those."""
         self._events: PluginEvents | None = None
         """Set if a plugin listens to messages or retained values."""
-        self._show_value: Callable[[str, bytes, int], None] = lambda *_: None
+        self._table: ValueTable | None = None
+        """Set if a plugin may read amqtt's table of retained values."""
         self._events_reader: LogReader | None = None
         """Holds the fleet's messages in the delivery log while the plugins' event queue is too long."""
         self._returning: bool | None = None
@@ -107,7 +127,7 @@ class Crossing(MessageTap):
 
     def start(self, events: PluginEvents, name: str) -> None:
         """Begin to apply the rules, before any message is routed."""
-        router, self._show_value = self._router, events.on_private_value
+        router = self._router
         if events.hears_messages:
             self._events = events
             reader = router.log.open(ReaderKind.BRIDGE, f"{name} (plugins)", stored=False)
@@ -118,8 +138,12 @@ class Crossing(MessageTap):
             if each.retain or events.wants_all_messages:  # these need no subscriber
                 router.trie.add(each.filter, self, 2)
                 router.on_subscribed(each.filter)
+        if events.reads_values:
+            self._table = ValueTable(events, self._ingress, self.values)
+            router.trie.add(_NO_TOPIC, self, 0)
         router.reader_filters += router.trie.count - before
-        if self._events or self._backlog or not self.rules.is_open:
+        is_limited = self.rules.is_public or not self.rules.is_open
+        if self._events or self._table or self._backlog or is_limited:
             router.narrows = True
         self._spawn(self._drain(is_stored=bool(self._backlog)))
 
@@ -150,16 +174,36 @@ class Crossing(MessageTap):
         will: int = 0,
     ) -> int:
         """Publish a message from the inside, like `Ingress.client_publish`."""
-        rule = self.rules.rule(topic)
+        if self.is_request(topic):
+            return 0
+        rule, is_shut_out = self.rules.rule(topic), False
+        if self.rules.is_public and _is_remote(session):
+            rule, is_shut_out = (
+                self.rules.for_remote(topic, rule),
+                self.rules.shuts_out_remote(topic),
+            )
+        is_silent = session is self.retainer
         is_large = len(payload) > MESSAGE_BYTES_MAX or len(topic) > TOPIC_BYTES_MAX
         if rule.inward_qos is None or is_large:
+            if is_operation(topic):
+                raise self._reject(topic, payload, is_remote=is_shut_out, is_large=is_large)
             self._check_private(topic, payload, rule)
             if rule.inward_qos is not None:
                 self._keep_from_fleet(session, topic, qos, retained=retained)
-            self.deliver(topic, payload, qos, retained=retained, properties=properties)
+            if is_silent:
+                self.retain(topic, payload, qos, stores=True)
+            else:
+                self.deliver(
+                    topic,
+                    payload,
+                    qos,
+                    retained=retained,
+                    properties=properties,
+                    is_for_remote=is_shut_out,
+                )
             return 0
-        returns = rule.outward_qos is not None and qos <= rule.inward_qos
-        self._returning = returns
+        is_whole = rule.outward_qos is not None and qos <= rule.inward_qos
+        self._returning = returns = is_whole and not is_silent
         try:
             clock = self._ingress.client_publish(
                 topic,
@@ -174,15 +218,43 @@ class Crossing(MessageTap):
             self._returning = None
         if self._router.narrows:
             self.own[clock] = returns
-        if not returns:
+        if not is_whole and is_silent:
+            self.retain(topic, payload, qos, stores=True)
+        elif not is_whole:
             self.deliver(
                 topic, payload, qos, retained=retained, properties=properties, queues=False
             )
         elif retained:
-            self._forget_value(topic)
-            if self._events is not None:
-                self._events.on_retained(None, topic, payload, qos)
+            self.values.discard(topic)
+            if not is_silent:
+                self._show_value(topic, payload, qos)
         return clock
+
+    def is_request(self, topic: str) -> bool:
+        """Return whether a client's message is for the plugins alone, as those on `$shadow/` are."""
+        return (
+            topic[:1] == "$"
+            and self._events is not None
+            and self._events.has_receiver
+            and first_level(topic) != STATISTICS
+        )
+
+    def _reject(self, topic: str, payload: bytes, *, is_remote: bool, is_large: bool) -> Rejected:
+        """Report an operation that does not cross, and return the exception for its client."""
+        if is_large:
+            rejection = Rejected("the message is too large for an operation", "shorten it")
+        elif is_remote:
+            rejection = Rejected(
+                "a client from another machine may not send operations at amqtt's port",
+                "connect it to a listener on loopback, or name the topic in `in` of [amqtt]",
+            )
+        else:
+            rejection = Rejected(
+                "the topic does not cross from amqtt's port to the device",
+                "name it in `in` of [amqtt], and let the plugins allow username of that table to subscribe to it",
+            )
+        self._ingress.report_rejection(topic, payload, rejection)
+        return rejection
 
     def _check_private(self, topic: str, payload: bytes, rule: Rule) -> None:
         """Raise `NotBelieved` if subscribers would take a private message for one that the node has checked."""
@@ -215,21 +287,26 @@ class Crossing(MessageTap):
         retained: bool,
         properties: bytes = b"",
         queues: bool = True,
+        is_for_remote: bool = False,
     ) -> None:
-        """Deliver a message to the inside only. With `queues`, include shared subscriptions without outside members."""
+        """Deliver a message to the inside only, or with `is_for_remote`, to its remote clients.
+
+        With `queues`, include the shared subscriptions that have no other members.
+        """
         properties = properties and without_lease(properties)
         if retained:
-            self.retain(topic, payload, qos, properties, stores=True)
+            self.retain(topic, payload, qos, properties, stores=True, is_for_remote=is_for_remote)
             self._show_value(topic, payload if topic in self.values else b"", qos)
         self._leave_statistics(topic)
+        gets = _is_remote if is_for_remote else is_inside
         targets = tuple(
             each
             for each in self._router.trie.match(topic)[0]
-            if is_inside(target := each[0])
+            if gets(target := each[0])
             or (
                 queues
                 and isinstance(target, SharedSubscription)
-                and all(map(is_inside, target.sessions))
+                and all(map(gets, target.sessions))
             )
         )
         self._announce_waiting(targets, topic, payload, qos)
@@ -247,6 +324,7 @@ class Crossing(MessageTap):
         *,
         stores: bool = False,
         is_old: bool = False,
+        is_for_remote: bool = False,
     ) -> None:
         """Retain a value for the inside only, without delivering it.
 
@@ -255,16 +333,24 @@ class Crossing(MessageTap):
         self._leave_statistics(topic)
         entry = self._ingress.retained_entry(topic)
         clock = 0 if is_old else max(self._ingress.clock(), 0 if entry is None else entry.clock)
-        value = Value(payload, qos, clock, properties)
+        value = Value(payload, qos, clock, properties, is_for_remote)
         if not self.values.put(topic, value, stores=stores):
             problem = f"a value on {topic[:80]!r} that amqtt's port has no room to retain"
             self._router.publisher.count_invalid(None, problem)
 
-    def _forget_value(self, topic: str) -> None:
-        """Delete a private value, since the fleet has a newer one."""
-        if topic in self.values:
-            self.values.discard(topic)
-            self._show_value(topic, b"", 0)
+    def _show_value(self, topic: str, payload: bytes, qos: int) -> None:
+        """Tell the plugins that the value which the inside gets on a topic has changed."""
+        if self._table is not None:
+            self._table.on_value(topic, payload, qos)
+
+    def show_stored_values(self) -> None:
+        """Give the plugins the values from before the start. Call it once the node has restored them."""
+        if self._table is not None:
+            self._spawn(self._table.fill(self.decide))
+
+    async def decide(self, topic: str) -> Rule:
+        """Return the rule for a topic, however long the plugins fail."""
+        return await until_answered(partial(self.rules.decide, topic), self._router.limits)
 
     def _leave_statistics(self, topic: str) -> None:
         """Hide the server's `$SYS` statistics from the inside, once a plugin or client publishes its own there."""
@@ -276,8 +362,9 @@ class Crossing(MessageTap):
 
     def has_will(self, held: HeldWill) -> bool:
         """Return whether the rules apply to a will, which may have outlasted its session."""
-        is_apart = held.session.endswith(APART_SUFFIX) or first_level(held.will.topic) == LINKS
-        return is_apart and not held.neighbour
+        topic = held.will.topic
+        is_private = first_level(topic) == LINKS or self.is_request(topic)
+        return (is_private or held.session.endswith(APART_SUFFIX)) and not held.neighbour
 
     def keeps_will(self, held: HeldWill) -> bool:
         """Return whether a will must not be replicated, since neighbours would publish it in the fleet."""
@@ -306,9 +393,10 @@ class Crossing(MessageTap):
         source: MessageSource | None,
     ) -> Subscribers:
         """Filter a message's subscribers. If the inside must get it later, add the log reader that queues it."""
-        inside = tuple(each for each in targets if is_inside(each[0]))
+        inside = self._inside(targets, topic)
         outside = tuple(each for each in targets if not (is_inside(each[0]) or each[0] is self))
-        if len(outside) == len(targets):
+        is_listed = retained and self._table is not None and self._table.lists(topic)
+        if len(outside) == len(targets) and not is_listed:
             return targets
         returns = self._returning
         if returns is None and source is not None and source[0] == self._router.device:
@@ -326,6 +414,13 @@ class Crossing(MessageTap):
         if not admitted or rule is None:
             return outside
         return outside + self._cross(inside, topic, payload, qos, rule, retained=retained)
+
+    def _inside(self, targets: Subscribers, topic: str) -> Subscribers:
+        """Return the inside subscribers to which a message of the node may cross."""
+        hides = self.rules.hides_from_remote(topic)
+        return tuple(
+            each for each in targets if is_inside(each[0]) and not (hides and _is_remote(each[0]))
+        )
 
     def _known_rule(self, topic: str) -> Rule | None:
         try:
@@ -355,7 +450,8 @@ class Crossing(MessageTap):
             self.retain(topic, payload, qos)
             self._show_value(topic, payload if topic in self.values else b"", qos)
         elif retained:
-            self._forget_value(topic)
+            self.values.discard(topic)
+            self._show_value(topic, payload, qos)
         events, reader = self._events, self._events_reader
         if events is None or reader is None or topic[0] == "$":
             return inside
@@ -363,7 +459,7 @@ class Crossing(MessageTap):
         if qos and (events.is_behind or reader.waiting):
             return (*inside, (reader, 0, ()))
         if not events.is_behind:
-            events.on_fleet_message(topic, payload, qos, retained=retained and not rule.is_retained)
+            events.on_fleet_message(topic, payload, qos, retained=retained)
         return inside
 
     def _announce_waiting(self, targets: Subscribers, topic: str, payload: bytes, qos: int) -> None:
@@ -372,7 +468,7 @@ class Crossing(MessageTap):
             return
         for target, granted, _ in targets:
             if granted and isinstance(target, Session) and target.output is None:
-                self._events.on_retained(target, topic, payload, min(qos, granted))
+                self._events.on_queued(target, topic, payload, min(qos, granted))
 
     async def _drain(self, *, is_stored: bool) -> None:
         with suppress(TimeoutError):
@@ -383,7 +479,7 @@ class Crossing(MessageTap):
 
     def _deliver_logged(self, entry: LogEntry, rule: Rule) -> None:
         topic, payload, qos, retained = entry.topic, entry.payload, entry.qos, entry.retained
-        inside = tuple(each for each in self._router.trie.match(topic)[0] if is_inside(each[0]))
+        inside = self._inside(self._router.trie.match(topic)[0], topic)
         targets = self._cross(inside, topic, payload, qos, rule, retained=retained)
         self._router.route(
             topic, payload, qos, retained=retained, properties=entry.properties, to=targets
@@ -400,16 +496,21 @@ class Crossing(MessageTap):
         """Return whether the fleet's messages on a topic do not reach a session, or not yet."""
         if not is_inside(session):
             return False
+        if _is_remote(session) and self.rules.hides_from_remote(topic):
+            return True
         rule = self._known_rule(topic)
         return rule is None or rule.outward_qos is None
 
-    def filter_problem(self, topic_filter: str) -> str:
-        """Return why amqtt's clients cannot use a filter; empty if they can."""
+    def filter_problem(self, session: Session | None, topic_filter: str) -> str:
+        """Return why a session of amqtt's port, or with None, any of them, cannot use a filter; empty if it can."""
         matched = matched_filter(live_filter(topic_filter))
         if not is_well_formed(matched) or forbidden_character(matched):
             return "it is invalid"
+        rules, may_be_remote = self.rules, session is None or _is_remote(session)
         if matched != topic_filter and not (
-            is_valid_filter(matched) and (self.rules.is_open or self.rules.passes_all(matched))
+            is_valid_filter(matched)
+            and (rules.is_open or rules.passes_all(matched))
+            and not (may_be_remote and rules.hides_from_remote(matched))
         ):
             return "not all of its topics cross to amqtt's clients; see out and username in [amqtt]"
         return ""
@@ -423,13 +524,17 @@ class Crossing(MessageTap):
         self._has_subscriber.set()
         found: dict[str, InitialValue] = {}
         undecided: set[str] = set()
+        is_remote = _is_remote(session)
         for value in values:
+            if is_remote and self.rules.hides_from_remote(value.topic):
+                continue
             if (rule := self._known_rule(value.topic)) is None:
                 undecided.add(value.topic)
             elif rule.outward_qos is not None and not self._backlog.has_value(value.topic):
                 found[value.topic] = value._replace(qos=min(value.qos, rule.outward_qos))
         for topic, own in self.values.matching(topic_filter, self._ingress.clock()):
-            if topic not in undecided and not self._is_superseded(session, topic, own):
+            is_wanted = topic not in undecided and (is_remote or not own.is_for_remote)
+            if is_wanted and not self._is_superseded(session, topic, own):
                 found[topic] = InitialValue(topic, own.payload, own.qos, own.properties)
         if undecided:
             self._spawn(
@@ -446,7 +551,7 @@ class Crossing(MessageTap):
         self, session: Session, topic_filter: str, options: int, topics: list[str]
     ) -> None:
         for topic in topics:
-            await self.rules.decide(topic)
+            await self.decide(topic)
             if session.output is None or topic_filter not in session.subscriptions:
                 return
             self._router.replay(session, topic, options)

@@ -2,7 +2,8 @@
 
 Decides: an event is queued only if a plugin listens to it, and converted only in amqtt's thread. The node never waits
 for that thread. While the plugins are behind, amqtt's publishers are not read from, and the fleet's messages wait in
-the delivery log. amqtt's tables of sessions and subscriptions, which plugins read, change in the order of the events.
+the delivery log. amqtt's tables of sessions and subscriptions, which plugins read, change in the order of the events. A
+session that has ended stays in them until the handlers of its events have returned.
 
 Assumes: the `on_` methods are called in the node's event loop. On failure: if the queue is full nevertheless, events
 are dropped and counted, except the beginning and end of sessions.
@@ -11,6 +12,7 @@ are dropped and counted, except the beginning and end of sessions.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from concurrent.futures import Future
 from contextlib import suppress
@@ -24,10 +26,12 @@ from amqtt.mqtt import packet_class
 from amqtt.mqtt.connect import ConnectPacket, ConnectPayload, ConnectVariableHeader
 from amqtt.mqtt.packet import MQTTFixedHeader
 from amqtt.mqtt.publish import PublishPacket
+from amqtt.plugins.logging_amqtt import EventLoggerPlugin, PacketLoggerPlugin
 from amqtt.session import IncomingApplicationMessage
 
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.values.redaction import root_reason
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.client_packets import MQTT_PACKET_BYTES_MAX, QOS_MASK, FieldReader
@@ -40,12 +44,14 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["CLIENT_ID", "PluginEvents"]
+__all__ = ["CLIENT_ID", "PLUGINS_LOGGER", "PluginEvents"]
 
 logger = get_logger(__name__)
 
 CLIENT_ID: Final = "flockmq"
 """The client id under which plugins see the device and the fleet's messages."""
+PLUGINS_LOGGER: Final = "amqtt.broker.plugins"
+"""The parent of each plugin's `context.logger`."""
 _BEHIND_BYTES: Final = 8 * MIB
 """Above this size of the event queue, publishers must wait. It equals a session's queue, or 16,000 small events."""
 _BYTES_MAX: Final = 4 * _BEHIND_BYTES
@@ -58,6 +64,18 @@ _WAKE_S: Final = 0.003
 yet to deliver and acknowledge the message."""
 _POLL_S: Final = 0.005
 _MESSAGE_EVENTS: Final = (BrokerEvents.MESSAGE_RECEIVED, BrokerEvents.MESSAGE_BROADCAST)
+_HANDLERS_S: Final = 10.0
+"""How long a session that has ended waits for handlers, some of which may never return. Stock amqtt waits for up to 1
+s."""
+_MODULES_WITHOUT_VALUES: Final = frozenset(
+    f"amqtt.plugins.{each}" for each in ("authentication", "topic_checking", "logging_amqtt")
+)
+
+
+def _is_mute_logger(plugin: object) -> bool:
+    """Return whether a plugin is one of amqtt's loggers, whose lines the log level would drop."""
+    level = {EventLoggerPlugin: logging.INFO, PacketLoggerPlugin: logging.DEBUG}.get(type(plugin))
+    return level is not None and not logging.getLogger(PLUGINS_LOGGER).isEnabledFor(level)
 
 
 class PluginEvents:
@@ -66,7 +84,7 @@ class PluginEvents:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._fire = broker.plugins_manager.fire_event
-        plugins = broker.plugins_manager.plugins
+        plugins = [each for each in broker.plugins_manager.plugins if not _is_mute_logger(each)]
         self._heard = {
             event
             for event in (*BrokerEvents, *MQTTEvents)
@@ -82,6 +100,10 @@ class PluginEvents:
             hasattr(type(each), f"on_{BrokerEvents.MESSAGE_RECEIVED}") for each in plugins
         )
         """Whether a plugin's class has the method in which it might change a payload."""
+        self.reads_values = BrokerEvents.RETAINED_MESSAGE in self._heard or any(
+            type(each).__module__ not in _MODULES_WITHOUT_VALUES for each in plugins
+        )
+        """Whether a plugin may read amqtt's table of retained values, which must then be kept up to date."""
         self.dropped = 0
         self._loop = asyncio.get_running_loop()
         self._queue: deque[tuple[int, Callable[..., Awaitable[None]], tuple[Any, ...]]] = deque()
@@ -90,6 +112,10 @@ class PluginEvents:
         self._has_events = asyncio.Event()
         self._filters: dict[str, set[str]] = {}
         """By client id: its filters in amqtt's table."""
+        self._effects: list[tuple[str | None, RetainedApplicationMessage, bool]] = []
+        """The arguments of `_fire_retained` for the message that is being published. They follow its own events."""
+        self._ended: list[PluginSession] = []
+        self._sweeping: asyncio.Task[None] | None = None
 
     # The queue.
 
@@ -110,6 +136,7 @@ class PluginEvents:
         data_bytes: int | None = None,
     ) -> None:
         """Queue an event. If the queue is full, one that states `data_bytes` is dropped; others are always queued."""
+        self._post_effects()
         if data_bytes is not None and self._queued_bytes - self._fired_bytes > _BYTES_MAX:
             self.dropped += 1
             return
@@ -157,7 +184,7 @@ class PluginEvents:
 
     def on_removed(self, login: PluginSession) -> None:
         """Note that the session of a login has ended."""
-        self._post(self._remove, login)
+        self._post(self._end, login)
 
     def on_filter(self, login: PluginSession, topic_filter: str, qos: int | None) -> None:
         """Note that a client has subscribed, or with None, unsubscribed."""
@@ -170,7 +197,8 @@ class PluginEvents:
             is_same = earlier[0].is_of_plugin or earlier[0].identity == login.identity
             if parent and is_same:
                 login.attributes = earlier[0].attributes | login.attributes
-            await self._remove(earlier[0])
+            await asyncio.sleep(0)  # the handlers of the earlier login's events begin first
+            self._remove(earlier[0])
         login.parent, login.served = int(parent), session  # `parent` is Session Present
         login.set_connected(is_connected=True)
         self._broker.sessions[login.client_id] = login, None
@@ -179,10 +207,30 @@ class PluginEvents:
         await self._fire_now(BrokerEvents.CLIENT_CONNECTED, login, client_session=login)
 
     async def _disconnect(self, login: PluginSession) -> None:
+        await asyncio.sleep(0)  # the handlers of its messages begin first
         login.set_connected(is_connected=False)
         await self._fire_now(BrokerEvents.CLIENT_DISCONNECTED, login, client_session=login)
 
-    async def _remove(self, login: PluginSession) -> None:
+    async def _end(self, login: PluginSession) -> None:
+        self._ended.append(login)
+        self._sweeping = self._sweeping or start_task(self._sweep(), "amqtt's ended sessions")
+
+    async def _sweep(self) -> None:
+        """Remove the sessions that have ended, once the handlers that were running at that time have returned."""
+        while self._ended:
+            ended, self._ended = self._ended, []
+            if handlers := self._broker.plugins_manager._fired_events:  # noqa: SLF001 - `wait_fired_events` has no timeout
+                await asyncio.wait(list(handlers), timeout=_HANDLERS_S)
+            for login in ended:
+                self._remove(login)
+        self._sweeping = None
+
+    def close(self) -> None:
+        """Stop waiting for handlers. Call it in amqtt's thread."""
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+
+    def _remove(self, login: PluginSession) -> None:
         if self._is_listed(login):
             for topic_filter in list(self._filters.get(login.client_id, ())):
                 self.set_filter(login, topic_filter, None)
@@ -224,44 +272,68 @@ class PluginEvents:
 
     # Messages.
 
-    async def show_first(self, client_id: str, message: IncomingApplicationMessage) -> None:
+    async def show_first(self, login: PluginSession, message: IncomingApplicationMessage) -> None:
         """Fire the event of a received message at once, and wait until its handlers have begun."""
         shown: Future[None] = Future()
         shown.set_running_or_notify_cancel()  # so that only amqtt's thread ends it
-        self._post(self._fire_first, client_id, message, shown)
+        self._post(self._fire_first, login.client_id, message, shown)
         self._wake()
         await asyncio.wrap_future(shown)
 
     def on_message(
         self,
-        client_id: str,
+        login: PluginSession | None,
         message: IncomingApplicationMessage,
         *,
         is_allowed: bool,
         was_shown: bool = False,
     ) -> None:
-        """Note that a client has published. `was_shown` says that `show_first` was called."""
+        """Note that a client has published, or with None, the fleet. `was_shown` says that `show_first` was called."""
+        effects, self._effects = self._effects, []
+        client_id = CLIENT_ID if login is None else login.client_id
         events = _MESSAGE_EVENTS[was_shown : 1 + is_allowed]
         self._post(self._fire_message, client_id, message, events, data_bytes=len(message.data))
+        for _, effect, _ in effects:
+            if effect.topic == message.topic:
+                effect.source_session = login
+        self._effects = effects
+        self._post_effects()
 
     def on_fleet_message(self, topic: str, payload: bytes, qos: int, *, retained: bool) -> None:
         """Note that one of the fleet's messages crosses."""
         message = IncomingApplicationMessage(None, topic, qos, payload, retained)
-        self.on_message(CLIENT_ID, message, is_allowed=True)
-        if retained:
-            self.on_retained(None, topic, payload, qos)
+        self.on_message(None, message, is_allowed=True)
 
-    def on_retained(self, absent: Session | None, topic: str, payload: bytes, qos: int) -> None:
-        """Note that the fleet retains a value, or that a message is queued for an absent client."""
+    def on_queued(self, absent: Session, topic: str, payload: bytes, qos: int) -> None:
+        """Note that a message is queued for an absent client."""
         if BrokerEvents.RETAINED_MESSAGE in self._heard:
-            client_id = None if absent is None else absent.sent_id.removesuffix(APART_SUFFIX)
-            message = RetainedApplicationMessage(None, topic, payload, qos)
-            self._post(self._fire_retained, client_id, message, data_bytes=len(payload))
+            client_id = absent.sent_id.removesuffix(APART_SUFFIX)
+            self._add_effect(
+                client_id, RetainedApplicationMessage(None, topic, payload, qos), is_listed=False
+            )
 
-    def on_private_value(self, topic: str, payload: bytes, qos: int) -> None:
-        """Note that a value is retained for amqtt's clients alone. It appears in amqtt's table."""
-        arguments = self._broker, None, topic, payload, qos
-        self._post(Broker.retain_message, *arguments, data_bytes=len(payload))
+    def on_value(self, topic: str, payload: bytes, qos: int, *, is_listed: bool) -> None:
+        """Note that a value is retained or deleted. If it `is_listed`, amqtt's table changes, too."""
+        if is_listed or BrokerEvents.RETAINED_MESSAGE in self._heard:
+            self._add_effect(
+                None, RetainedApplicationMessage(None, topic, payload, qos), is_listed=is_listed
+            )
+
+    def on_stored_value(self, topic: str, payload: bytes, qos: int) -> None:
+        """Enter a value from before the start in amqtt's table, without an event."""
+        self._post(self._list_value, RetainedApplicationMessage(None, topic, payload, qos))
+
+    def _add_effect(
+        self, client_id: str | None, message: RetainedApplicationMessage, *, is_listed: bool
+    ) -> None:
+        if not self._effects:  # a will, for one, has no event of its own
+            asyncio.get_running_loop().call_soon(self._post_effects)
+        self._effects.append((client_id, message, is_listed))
+
+    def _post_effects(self) -> None:
+        effects, self._effects = self._effects, []
+        for each in effects:
+            self._post(self._fire_retained, *each, data_bytes=len(each[1].data))
 
     async def _fire_first(
         self, client_id: str, message: IncomingApplicationMessage, shown: Future[None]
@@ -283,9 +355,18 @@ class PluginEvents:
         for event in events:
             await self._fire(event, client_id=client_id, message=message)
 
-    async def _fire_retained(self, client_id: str | None, message: object) -> None:
-        event = BrokerEvents.RETAINED_MESSAGE
-        await self._fire(event, client_id=client_id, retained_message=message)
+    async def _fire_retained(
+        self, client_id: str | None, message: RetainedApplicationMessage, is_listed: int
+    ) -> None:
+        if is_listed:
+            fields = message.source_session, message.topic, message.data, message.qos
+            await Broker.retain_message(self._broker, *fields)
+        else:
+            event = BrokerEvents.RETAINED_MESSAGE
+            await self._fire(event, client_id=client_id, retained_message=message)
+
+    async def _list_value(self, message: RetainedApplicationMessage) -> None:
+        self._broker.retained_messages[message.topic] = message
 
     # Packets.
 

@@ -7,13 +7,14 @@ those after its stop are ignored.
 from __future__ import annotations
 
 import asyncio
-from functools import partial
+from contextlib import suppress
 from typing import TYPE_CHECKING, TypeAlias
 
-from flockmq_broker.base.errors import Refused, TooLong
+from flockmq_broker.base.errors import Refused, TooLong, Unfinished
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mqtt.client_packets import RETAIN_HANDLING_SHIFT, SEND_NO_RETAINED
 from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.clients.amqtt_port.plugin_session import server_id
 from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.sessions.session import Session
@@ -22,9 +23,10 @@ from flockmq_broker.topics.topic_names import is_publishable
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from flockmq_broker.server.admission.admitted_client import AdmittedClient
+    from flockmq_broker.server.admission.admitted_client import AmqttLogin
     from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
     from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
+    from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
     from flockmq_broker.server.clients.sessions.router import Router
 
 __all__ = ["PluginRequests", "Restored"]
@@ -35,6 +37,9 @@ Restored: TypeAlias = list[tuple[str, bytes, int]]
 
 class PluginRequests:
     """The requests of one port's plugins. Create it before the node starts."""
+
+    _login: AmqttLogin
+    _names: SessionNames
 
     def __init__(self, router: Router, crossing: Crossing) -> None:
         self.crossing = crossing
@@ -48,9 +53,10 @@ class PluginRequests:
         self._has_started = asyncio.Event()
         self._is_closed = False
 
-    def start(self, client: AdmittedClient) -> None:
-        """Begin to execute requests. Plugins publish with the identity of `client`, an anonymous client of the port."""
-        self._publisher.client = client
+    def start(self, login: AmqttLogin, names: SessionNames) -> None:
+        """Begin to execute requests. Plugins publish with `login`, as an anonymous program of the device."""
+        self._login, self._names = login, names
+        self._publisher.client = self.crossing.retainer.client = AdmittedClient(amqtt=login)
         self._has_started.set()
 
     def close(self) -> None:
@@ -84,22 +90,32 @@ class PluginRequests:
         if topic.startswith("$"):
             self.crossing.deliver(topic, payload, qos, retained=False)
             return
-        publish = partial(router.publisher.publish, self._publisher, topic, payload, qos)
+        await self._publish(self._publisher, topic, payload, qos, retained=False)
+
+    async def retain(self, topic: str, payload: bytes, qos: int) -> None:
+        """Retain a plugin's value. It crosses and is stored like a client's, unless its topic begins with `$`."""
+        if qos not in {0, 1, 2} or not is_publishable(topic):
+            return
+        if topic.startswith("$"):
+            self.crossing.retain(topic, payload, qos)
+        else:
+            await self._publish(self.crossing.retainer, topic, payload, qos, retained=True)
+
+    async def _publish(
+        self, publisher: Session, topic: str, payload: bytes, qos: int, *, retained: bool
+    ) -> None:
+        router = self._router
         while True:
-            await self.crossing.rules.decide(topic)
+            await self.crossing.decide(topic)
             try:
-                publish(retained=False)
+                with suppress(Unfinished):  # a plugin gets no acknowledgement
+                    router.publisher.publish(publisher, topic, payload, qos, retained=retained)
             except Refused as error:
-                if qos and not isinstance(error, TooLong):
+                if (qos or retained) and not isinstance(error, TooLong):
                     await asyncio.sleep(router.limits.refused_retry_s)
                     continue
                 router.counters.refused += 1
             return
-
-    async def retain(self, topic: str, payload: bytes, qos: int) -> None:
-        """Retain a plugin's value for amqtt's clients."""
-        if is_publishable(topic):
-            self.crossing.retain(topic, payload, qos)
 
     async def restore_value(self, topic: str, payload: bytes, qos: int) -> None:
         """Retain a value that a persistence plugin has restored. A value that the device has takes precedence."""
@@ -131,7 +147,8 @@ class PluginRequests:
         """Return the server's session of a login. That of an absent client is created if necessary."""
         if login.served is not None and not login.served.is_removed:
             return login.served
-        router, client, client_id = self._router, self._publisher.client, server_id(login.client_id)
+        router, client_id = self._router, server_id(login.client_id)
+        client = self._names.place(AdmittedClient(), self._login, client_id, resumes=True)
         name = client.session_name(client_id)
         if (session := router.sessions.get(name)) is None:
             session = router.create_session(name, clean=False)

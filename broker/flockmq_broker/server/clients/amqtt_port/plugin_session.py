@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from amqtt.session import Session as AmqttSession
 
+from flockmq_broker.mqtt.client_packets import ACCEPTED, Connect
 from flockmq_broker.mqtt.limits import CLIENT_ID_BYTES_MAX
 from flockmq_broker.mqtt.tolerant import text
 from flockmq_broker.server.links.link import claimed_device
@@ -16,10 +17,9 @@ from flockmq_broker.topics.topic_names import forbidden_character
 if TYPE_CHECKING:
     import ssl
 
-    from flockmq_broker.mqtt.client_packets import Connect
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["PluginSession", "server_id"]
+__all__ = ["PluginSession", "made_up_login", "server_id"]
 
 
 def server_id(client_id: str) -> str:
@@ -90,3 +90,10 @@ class PluginSession(AmqttSession):  # type: ignore[misc]  # amqtt ships no types
     def retained_messages_count(self) -> int:
         """The number of messages that wait for the client."""
         return 0 if self.served is None else self.served.waiting
+
+
+def made_up_login(client_id: str, name: str | None, password: str | None) -> PluginSession:
+    """Return a login that has no connection, as if it came from this machine."""
+    secret = None if password is None else password.encode()
+    connect = Connect(ACCEPTED, client_id, username=name, password=secret)
+    return PluginSession(connect, ("127.0.0.1", 0), None)

@@ -7,32 +7,36 @@
 | `plugin_events.py` fires the plugins' events      | `crossing.py` applies `in` and `out` (`rules.py`)        |
 | the plugins publish, retain and subscribe         | `plugin_requests.py` passes that to the router           |
 
-Decides: a client id normally names the same session at both ports, so a client may move between them. If plugins or
-rules give the clients of amqtt's port other rights, a shared session would bypass those. The port's sessions are then
-*apart*: their names end with APART_SUFFIX, and they do not migrate to other devices.
+`session_names.py` says when the two ports share their sessions.
 
-Assumes: before the node starts, the caller creates the port, and calls `make_broker`, `log_in` and `attach` in order.
+Assumes: before the node starts, the caller creates the port, and calls `make_broker`, `examine` and `attach` in order.
 """
 
 from __future__ import annotations
 
 import asyncio
+import secrets
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flockmq_broker.server.admission.admitted_client import AdmittedClient, AmqttLogin
+from flockmq_broker.server.admission.admitted_client import AmqttLogin
+from flockmq_broker.server.admission.topic_access import PluginFailedError
 from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
 from flockmq_broker.server.clients.amqtt_port.backlog import Backlog
 from flockmq_broker.server.clients.amqtt_port.client import AmqttClient, PortContext
 from flockmq_broker.server.clients.amqtt_port.crossing import Crossing
+from flockmq_broker.server.clients.amqtt_port.device_user import DeviceUser
 from flockmq_broker.server.clients.amqtt_port.listeners import Listeners
 from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests
+from flockmq_broker.server.clients.amqtt_port.plugin_session import made_up_login
 from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues
+from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
 from flockmq_broker.server.clients.broker import AMQTT_VALUES
 from flockmq_broker.server.links.port_notice import PortNotice
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from amqtt.contexts import BrokerConfig
 
@@ -51,12 +55,15 @@ class AmqttPort:
         server: The device's server, which starts and closes the port.
         rules: Which topics are forwarded between the port's clients and the fleet.
         name: The name under which its backlog is stored.
+        public: The listeners that machines of an open network can reach.
         messages_s: The rate limit for messages from the fleet to the port's clients, per second; None for no limit.
         is_guarded: Whether the server's users, plugins, proxies and limits apply to the port's clients.
         has_moved_server: Whether `[amqtt]` sets `port`, which may be the number at which commands expect the server.
     """
 
     _context: PortContext
+    user: DeviceUser
+    names: SessionNames
 
     def __init__(
         self,
@@ -64,6 +71,7 @@ class AmqttPort:
         rules: CrossingRules,
         name: str,
         *,
+        public: Collection[str],
         messages_s: float | None,
         is_guarded: bool,
         has_moved_server: bool,
@@ -77,6 +85,9 @@ class AmqttPort:
         self._listeners = Listeners(router, proxies, self._connect, is_guarded=is_guarded)
         self.ports = self._listeners.ports
         """The port of each listener that is bound."""
+        self.admits_strangers = False
+        """The result of `examine`."""
+        self._public = public
         self._server = server
         self._name = name
         self._is_guarded = is_guarded
@@ -86,13 +97,28 @@ class AmqttPort:
         self, config: BrokerConfig, node_loop: asyncio.AbstractEventLoop
     ) -> AmqttBroker:
         """Create amqtt's broker, and load its plugins. Call it in amqtt's thread."""
-        return AmqttBroker(config, self._listeners, self._requests, node_loop)
+        return AmqttBroker(config, self._listeners, self._requests, self._server.router, node_loop)
 
-    def attach(self, broker: AmqttBroker, *, admits_strangers: bool) -> None:
-        """Let the server serve amqtt's listeners, once amqtt has started."""
+    async def examine(self, broker: AmqttBroker) -> None:
+        """Find out whether the plugins accept a client without a login, or with an invented one."""
+        for secret in (None, secrets.token_hex(8)):
+            with suppress(PluginFailedError):  # a plugin that needs its database does check logins
+                login = made_up_login("flockmq-check", secret, secret)
+                if await broker.judge.admits(login, is_probe=True):
+                    self.admits_strangers = True
+                    return
+
+    async def attach(self, broker: AmqttBroker, name: str | None, passwords: Sequence[str]) -> None:
+        """Log in at the plugins as `username` of `[amqtt]`, and let the server serve amqtt's listeners."""
         server, router, crossing = self._server, self._server.router, self._crossing
+        self.user = DeviceUser(broker, crossing.rules, name, passwords)
+        await self.user.log_in()
         equals_own_port = crossing.rules.is_open and (self._is_guarded or not server.has_guards)
-        is_apart = broker.checks_topics or not (admits_strangers and equals_own_port)
+        self.names = SessionNames(
+            router.sessions,
+            has_same_rights=equals_own_port and self.admits_strangers and not broker.checks_topics,
+            is_shared=self._is_guarded and not self._public,
+        )
         slots = {
             name: asyncio.Semaphore(listener.max_connections)
             for name, listener in broker.listeners_config.items()
@@ -105,7 +131,10 @@ class AmqttPort:
             broker,
             crossing,
             self._requests,
-            AmqttLogin("", is_apart=is_apart, is_guarded=self._is_guarded),
+            self.user,
+            self.names,
+            AmqttLogin("", is_apart=True, is_guarded=self._is_guarded),
+            self._public,
             equals_own_port,
             slots,
             PortNotice(0),
@@ -114,28 +143,13 @@ class AmqttPort:
         router.use_crossing(crossing)
         crossing.start(broker.events, self._name)
 
-    async def log_in(self, broker: AmqttBroker, name: str | None, passwords: Sequence[str]) -> bool:
-        """Log in at the plugins as `username` of `[amqtt]`, and return False if they refuse its password.
-
-        Only the topics that this user may access are then forwarded to and from the fleet. Without a name, the rights
-        are those of an anonymous client, if the plugins admit one.
-        """
-        login, is_accepted = await broker.call(broker.identify(name, passwords))
-        is_refused = bool(passwords) and not is_accepted
-        is_limited = broker.checks_topics and (is_accepted or name is not None)
-
-        async def may(action: str, topic: str) -> bool:
-            return await broker.call(broker.may(login, action, topic))
-
-        self._crossing.rules.set_user(may if is_limited else None, is_refused=is_refused)
-        return not is_refused
-
     async def start(self) -> None:
         """Accept clients. The server calls this when it has started."""
         context, server = self._context, self._server
         sends_away = self._has_moved_server and not context.equals_own_port
         context.notice = PortNotice(server.link_port, server.port if sends_away else 0)
-        self._requests.start(AdmittedClient(amqtt=context.login))
+        self._requests.start(context.login, context.names)
+        self._crossing.show_stored_values()
         await self._listeners.start()
 
     async def close(self) -> None:

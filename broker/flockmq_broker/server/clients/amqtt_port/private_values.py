@@ -1,7 +1,7 @@
 """The retained values that only amqtt's clients get, because their topic or their size keeps them from the fleet.
 
-Those that a client has published are stored with the turn's commit, as values of the delivery log, which earlier
-releases ignore. Values above the fleet's size limit and those of plugins end with the process.
+Those that a client or a plugin has published are stored with the turn's commit, as values of the delivery log, which
+earlier releases ignore. Values above the fleet's size limit and those on topics with `$` end with the process.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ class Value(msgspec.Struct, array_like=True):
     clock: int
     """The hybrid clock when it was published. A later value of the fleet supersedes it."""
     properties: bytes = b""
+    is_for_remote: bool = False
+    """Whether only remote clients get it, since one of them has published it below `local/`."""
 
 
 class PrivateValues:
@@ -64,6 +66,10 @@ class PrivateValues:
 
     def __contains__(self, topic: str) -> bool:
         return topic in self._values
+
+    def clock_of(self, topic: str) -> int:
+        """Return when a topic's value was published; 0 if there is none."""
+        return self._values[topic].clock if topic in self._values else 0
 
     def put(self, topic: str, value: Value, *, stores: bool) -> bool:
         """Replace a topic's value. Return False if the new one does not fit; the outdated one is deleted anyway."""

@@ -2,13 +2,14 @@
 
 A topic must match a filter in `[amqtt]`: `in` for messages into the fleet, and `out` for messages from it. amqtt's
 topic plugins must also allow it. They are asked as if the device were a bridge with the client id `flockmq`, which
-subscribes to the filters of `in` and publishes what `out` matches. Release 0.6.0 had such a bridge, so ACLs that were
-written for it keep working.
+subscribes to each topic that enters and publishes what `out` matches. Release 0.6.0 had such a bridge, so ACLs that
+were written for it keep working.
 
 The topics below `local/` can release a robot. So they cross only by a filter that names them, or by the default filters
-if no listener is public.
+for the clients that are programs of the device. `rule` is for those, and `for_remote` narrows it for the others.
 
-Assumes: the node's event loop. On failure: `AccessUndecidedError` until the plugins have answered about a topic.
+Assumes: the node's event loop. On failure: `AccessUndecidedError` until the plugins have answered about a topic. A
+plugin that fails leaves it undecided, so its messages wait.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mqtt.topic_filters import covers, first_level, overlap
@@ -24,6 +26,7 @@ from flockmq_broker.server.admission.topic_access import (
     RECEIVE,
     SUBSCRIBE,
     AccessUndecidedError,
+    PluginFailedError,
 )
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.sys_topics import ROOT as STATISTICS
@@ -35,8 +38,11 @@ if TYPE_CHECKING:
 
 __all__ = ["DECISION_S", "CrossingFilter", "CrossingRules", "Rule"]
 
+logger = get_logger(__name__)
+
 DECISION_S: Final = 1.0
-"""How long a decision of the topic plugins is used before they are asked again, since rights may change."""
+"""How long a decision of the topic plugins is used before they are asked again, since rights may change. This holds for
+the device's user and for subscriptions; each message from or to a client is a question of its own."""
 _LOCAL: Final = "local/"
 _DECISIONS_MAX: Final = 65_536
 """Topics whose decisions are kept, more than can be retained. Beyond it, the older half is forgotten."""
@@ -87,14 +93,14 @@ class CrossingRules:
         is_public: bool,
         has_user: bool,
     ) -> None:
-        self.is_open = inward is None and outward is None and not (is_public or has_user)
-        """Whether all topics of the fleet cross in both directions."""
+        self.is_open = inward is None and outward is None and not has_user
+        """Whether all topics of the fleet cross in both directions for the programs of the device."""
+        self.is_public = is_public
         self.outward = _EVERYTHING if outward is None else outward
         self.denials = 0
         """How often the user's rights have narrowed a rule."""
         self.last_denied = ""
         self._inward = _EVERYTHING if inward is None else inward
-        self._is_public = is_public
         self._has_statistics = True
         self._is_refused = False
         self._user_may: Callable[[str, str], Awaitable[bool]] | None = None
@@ -111,6 +117,8 @@ class CrossingRules:
         self._user_may, self._is_refused = may, is_refused
         self.is_open = self.is_open and may is None
         self._rules.clear()
+        if may is None:
+            self._stale.clear()
 
     def hide_statistics(self) -> None:
         """Stop forwarding the server's `$SYS` topics, since a plugin publishes the same topics in other formats."""
@@ -137,11 +145,26 @@ class CrossingRules:
         return known[0]
 
     async def decide(self, topic: str) -> Rule:
-        """Return the rule for a topic, asking the plugins if necessary."""
+        """Return the rule for a topic, asking the plugins if necessary. Raises `PluginFailedError`."""
         try:
             return self.rule(topic)
         except AccessUndecidedError:
             return await self._ask(topic)
+
+    def shuts_out_remote(self, topic: str) -> bool:
+        """Return whether a topic crosses into the device only for its programs, and there may be other clients."""
+        return self.is_public and self._inward is _EVERYTHING and topic.startswith(_LOCAL)
+
+    def hides_from_remote(self, topic_filter: str) -> bool:
+        """Return whether the same holds in the other direction, for a topic or some topics of a filter."""
+        is_default = self.is_public and self.outward is _EVERYTHING
+        return is_default and (topic_filter == "#" or topic_filter.startswith((_LOCAL, "+/")))
+
+    def for_remote(self, topic: str, rule: Rule) -> Rule:
+        """Narrow the rule of a topic for a client that is no program of the device."""
+        if self.shuts_out_remote(topic):
+            rule = rule._replace(inward_qos=None)
+        return rule._replace(outward_qos=None) if self.hides_from_remote(topic) else rule
 
     def passes_all(self, topic_filter: str) -> bool:
         """Return whether amqtt's clients may get all of the fleet's messages that match a filter."""
@@ -159,7 +182,7 @@ class CrossingRules:
             self._refreshing.cancel()
 
     def _has_local(self, entry: CrossingFilter) -> bool:
-        return entry.filter.startswith(_LOCAL) or (entry is _EVERYTHING[0] and not self._is_public)
+        return entry.filter.startswith(_LOCAL) or entry is _EVERYTHING[0]
 
     def _matching(self, entries: Sequence[CrossingFilter], topic: str) -> list[CrossingFilter]:
         is_local = topic.startswith(_LOCAL)
@@ -186,15 +209,22 @@ class CrossingRules:
     async def _ask(self, topic: str) -> Rule:
         may, rule = self._user_may, self._by_filters(topic)
         assert may is not None, "only plugins leave a rule undecided"
-        entering = [
-            each.qos
-            for each in self._matching(self._inward, topic)
-            if await may(SUBSCRIBE, each.filter) and await may(RECEIVE, topic)
-        ]
+        entering = self._matching(self._inward, topic)
+        if entering and not await may(SUBSCRIBE, topic):
+            # An ACL may list a filter of `in` word for word, as it did for the bridge.
+            written = [each for each in entering if each.filter not in {"#", topic}]
+            entering = [each for each in written if await may(SUBSCRIBE, each.filter)]
+        if entering and not await may(RECEIVE, topic):
+            entering = []
         if rule.outward_qos is not None and not await may(PUBLISH, topic):
             rule = _CLOSED
-        rule = rule._replace(inward_qos=max(entering, default=None))
+        rule = rule._replace(inward_qos=max((each.qos for each in entering), default=None))
         if rule != self._by_filters(topic):
+            if not self.denials:
+                logger.warning(
+                    "amqtt's plugins keep %r from crossing between amqtt and the fleet; if it is to cross, let "
+                    "username of [amqtt] subscribe to it and publish it", topic[:80],
+                )  # fmt: skip
             self.denials, self.last_denied = self.denials + 1, topic
         if len(self._decisions) >= _DECISIONS_MAX:
             self._decisions = dict(list(self._decisions.items())[_DECISIONS_MAX // 2 :])
@@ -204,5 +234,9 @@ class CrossingRules:
 
     async def _refresh(self) -> None:
         while self._stale:
-            await self._ask(self._stale.pop())
+            topic = self._stale.pop()
+            try:
+                await self._ask(topic)
+            except PluginFailedError:
+                self._decisions.pop(topic, None)
         self._refreshing = None

@@ -1,8 +1,10 @@
 """The QoS 0 messages of one session that wait while its client's socket is congested."""
 
 from collections import deque
+from collections.abc import Iterator
 
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
+from flockmq_broker.mqtt.packets import split_publish
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import has_expired, reduce_frame_expiry
 from flockmq_broker.server.limits import Limits
@@ -35,10 +37,9 @@ class Qos0Queue:
             self._pop()
             self._counters.shed += 1
 
-    @property
-    def first(self) -> bytes:
-        """The oldest message."""
-        return self._messages[0][0]
+    def topics(self) -> Iterator[bytes]:
+        """Yield the encoded topic of each message, the oldest first."""
+        return (split_publish(frame)[1] for frame, _ in self._messages)
 
     def take(self, *, mqtt5: bool) -> list[bytes]:
         """Remove the oldest message, and return it unless it has expired."""

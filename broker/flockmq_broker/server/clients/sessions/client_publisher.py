@@ -166,8 +166,9 @@ class ClientPublisher:
             session is not None and session.is_bridge and topic.startswith(BRIDGE_STATES)
         )
         is_of_links = first_level(topic) == LINKS
-        # Among amqtt's clients these are ordinary topics, which never enter the fleet.
-        is_private = is_of_links and session is not None and session.client.amqtt is not None
+        # At amqtt's port these are ordinary topics, or requests to its plugins. Neither enters the fleet.
+        crossing = None if session is None or session.client.amqtt is None else self.crossing
+        is_private = crossing is not None and (is_of_links or crossing.is_request(topic))
         if not (reports_state or is_private) and (
             topic[:1] == "$" or is_of_links or topic == CLIENTS_TOPIC
         ):

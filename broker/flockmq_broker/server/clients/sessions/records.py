@@ -1,7 +1,7 @@
-"""Stores what the broker has learnt about the clients of persistent sessions, for eviction and revocation.
+"""Stores what the broker has learnt about the clients of persistent sessions, for eviction and their rights.
 
 The records are values of the delivery log, which earlier releases ignore. A session of a one-off client without a
-certificate has none, and the record of a client that keeps returning changes once a day.
+certificate or amqtt has none, and the record of a client that keeps returning changes once a day.
 """
 
 from __future__ import annotations
@@ -58,12 +58,15 @@ class SessionRecords:
             except ValueError:
                 logger.error("the record of session %s is damaged, and ignored", session.client_id)
 
-    def on_admitted(self, session: Session) -> None:
-        """Record the certificate with which a session's client has connected."""
-        if (holder := session.client.holder) is not None:
-            self._set(
-                session, replace(session.record, certificate_serial=holder.certificate.serial)
-            )
+    def on_admitted(self, session: Session, *, has_amqtt: bool) -> None:
+        """Record the certificate with which a session's client has connected, and where."""
+        record, holder, login = session.record, session.client.holder, session.client.amqtt
+        if holder is not None:
+            record = replace(record, certificate_serial=holder.certificate.serial)
+        if has_amqtt:
+            is_near = login is not None and login.is_apart and not login.is_remote
+            record = replace(record, is_at_own_port=login is None, is_near=is_near)
+        self._set(session, record)
 
     def on_resumed(self, session: Session) -> None:
         """Record that a client has returned to its session."""

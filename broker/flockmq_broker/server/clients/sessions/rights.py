@@ -10,7 +10,7 @@ change.
 A session loses the subscriptions that its client could not make any more, and with them the waiting messages that no
 remaining subscription matches. `backlogs.py` applies the latter rule to the messages in the delivery log.
 
-On failure: a client is refused or disconnected if a plugin fails, and its session stays as it is.
+On failure: a client is refused if a plugin fails, or disconnected if it keeps failing, and its session stays as it is.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
+from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION, UNSPECIFIED_ERROR
 from flockmq_broker.security.users.users_file import ANYBODY
 from flockmq_broker.server.admission.admitted_client import user_of_session
 from flockmq_broker.server.admission.topic_access import (
@@ -29,6 +29,7 @@ from flockmq_broker.server.admission.topic_access import (
     RECEIVE,
     SUBSCRIBE,
     PluginFailedError,
+    until_answered,
 )
 from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
@@ -154,14 +155,19 @@ class SessionRights:
             session.output.drop(problem, ADMINISTRATIVE_ACTION)
 
     async def _check_topics(self, session: Session, access: TopicAccess) -> None:
-        name, wills = session.client_id, self._router.wills
-        try:
+        name, wills, limits = session.client_id, self._router.wills, self._router.limits
+
+        async def check() -> None:
             for held in [each for each in wills.known() if each.session == name]:
                 if not await access.decide(PUBLISH, held.will.topic):
                     wills.discard(held)
             await narrow_session(self._router, name, access)
+
+        try:
+            await until_answered(check, limits, limits.plugin_outage_s)
         except PluginFailedError:
-            access.on_failure()
+            if session.access is access and session.output is not None:
+                session.output.drop("a plugin failed", UNSPECIFIED_ERROR)
         del self._checks[session]
 
 

@@ -196,7 +196,7 @@ class Router:
         targets, field = self.trie.match(topic, named)
         if to is not None:
             targets = to
-        elif self.narrows and targets and self.crossing is not None:
+        elif self.narrows and (targets or retained) and self.crossing is not None:
             targets = self.crossing.select(targets, topic, payload, qos, retained, source)
         if not targets:
             if topic == CLIENTS_TOPIC:

@@ -492,7 +492,9 @@ class Session:
             flags, topic_field, payload = self._replay[0]
             if self._congested or (flags & 0x06 and not self.window.has_room):
                 break
-            if access is not None and not access.may_receive(topic_field, _topics(self._replay)):
+            if access is not None and not access.may_receive(
+                topic_field, islice(_topics(self._replay), 1, None)
+            ):
                 if access.is_asking:
                     break
                 self._replay.popleft()
@@ -545,7 +547,8 @@ class Session:
     def _take_allowed_qos0(self, access: TopicAccess) -> None:
         """Move QoS 0 messages to the next write, up to the first that the plugins have not decided about."""
         while self._qos0_queue:
-            allowed = access.may_receive(split_publish(self._qos0_queue.first)[1])
+            topics = self._qos0_queue.topics()
+            allowed = access.may_receive(next(topics), topics, may_wait=False)
             if not allowed and access.is_asking:
                 return
             message = self._qos0_queue.take(mqtt5=self.mqtt5)

@@ -16,6 +16,10 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
     """The day on which an established client last came or left, as `records.today` counts it."""
     certificate_serial: int = 0
     """The serial of the client's certificate; 0 if it has none."""
+    is_at_own_port: bool = False
+    """Whether the client last came to flockmq's own port. Only devices with amqtt's port record that."""
+    is_near: bool = False
+    """Whether the session belongs to amqtt's port, and its client last came as a program of the device."""
 
 
 NO_RECORD: Final = SessionRecord()

@@ -58,7 +58,7 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
     For filters that begin in the past, see `past_subscriptions.py`.
     """
     crossing = None if session.client.amqtt is None else router.crossing
-    if crossing is not None and (problem := crossing.filter_problem(topic_filter)):
+    if crossing is not None and (problem := crossing.filter_problem(session, topic_filter)):
         router.counters.subscriptions_refused += 1
         _remark(router, session, f"{topic_filter[:80]!r} is refused: {problem}")
         return SUBACK_REFUSED

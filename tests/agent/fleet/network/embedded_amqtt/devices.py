@@ -66,9 +66,9 @@ def port_of(device, listener="default"):
     return device._amqtt.ports[listener]
 
 
-def at_amqtt(device):
+def at_amqtt(device, listener="default"):
     """Return what `client5` takes for a node."""
-    return SimpleNamespace(broker=SimpleNamespace(port=port_of(device)))
+    return SimpleNamespace(broker=SimpleNamespace(port=port_of(device, listener)))
 
 
 def problems_of(device):

@@ -87,8 +87,23 @@ async def test_value_that_crosses_supersedes_a_private_one_and_no_other_does(tmp
             ("down", b"fleet", 1, True),
             ("shut", b"own", 0, True),
         ]
-        assert Values.table.keys() == {"shut"}
+        assert {topic: each.data for topic, each in Values.table.items()} == {
+            "both": b"own", "down": b"fleet", "shut": b"own",
+        }  # fmt: skip
         assert ("shut", b"fleet", 1, True) in await values_at(device, port=device.port)
+
+
+async def test_plugins_table_has_the_users_values_also_after_a_restart(tmp_path):
+    table = {"in": only("both"), "out": only("both", "down", "flock/#")}
+    for is_restarted in False, True:
+        async with node_with(tmp_path, WITH_VALUES, table) as device, client_at(device) as client:
+            if not is_restarted:
+                client.send(*(publish(each, b"1", 1, retain=True) for each in ("both", "own")))
+                for topic in "down", "shut", "flock/v1/home/alert/a/hot":
+                    await device.node.publish(topic, b"1", qos=1, retained=True)
+            await asyncio.sleep(0.1)
+            assert Values.table.keys() == {"both", "own", "down"}
+            assert not device.node.has_subscribers("down")
 
 
 async def test_out_with_retain_keeps_the_last_message_without_a_subscriber(tmp_path):

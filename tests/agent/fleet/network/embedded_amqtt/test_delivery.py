@@ -104,7 +104,7 @@ async def test_session_expiry_interval_ends_a_session_and_its_loss_is_reported(t
             await worker.publish()
         await asyncio.sleep(3)
         (loss,) = device.node.clients.log.losses
-        assert (loss.name, loss.messages) == ("worker", 1)
+        assert (loss.name, loss.messages) == ("worker@port:amqtt", 1)
         async with client_at(device, **WORKER) as worker:
             assert not worker.is_resumed
 
@@ -118,7 +118,7 @@ async def test_packets_before_a_reset_are_handled(tmp_path, listener):
     async with device_with(tmp_path, text=text) as device, client_at(device, "t") as watcher:
         login = {"port": port_of(device, listener), "tls": tls, "will": WILL, "client_id": "x"}
         async with client_at(device, "news", reads=False, **login) as sender:
-            transport = device.node.clients.sessions["x"].output.transport
+            transport = device.node.clients.sessions["x@port:amqtt"].output.transport
             (transport._ssl_protocol._transport if tls else transport).pause_reading()
             sender.send(*(publish("t", b"%d" % n) for n in range(50)), packets.DISCONNECT_PACKET)
             no_linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)

@@ -32,6 +32,8 @@ def login(flags, *fields, first=0x10):
 
 LOGINS = {
     "reserved flags": (login(2, b"c", first=0x1F), 0),
+    "QoS bits in MQTT 3.1": (packet(0x12, field(b"MQIsdp"), b"\3\2\0\0", field(b"c")), 0),
+    "reserved flags of a bridge": (packet(0x12, field(b"MQTT"), b"\x84\2\0\0", field(b"c")), 0),
     "will flags without a will": (login(0x2A, b"c"), 0),
     "bytes after the last field": (login(2, b"c", b"t", b"m"), 0),
     "a password that is not announced": (login(0x82, b"c", b"u", b"p"), 0),

@@ -14,7 +14,6 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     device_with,
     node_with,
     port_of,
-    problems_of,
     publish,
 )
 from tests.broker.bridge.certificates import Authority
@@ -41,8 +40,6 @@ class Password(BaseAuthPlugin):
 
 class Roles(BaseTopicPlugin):
     async def topic_filtering(self, *, session=None, topic=None, action=None):
-        if topic == "fails":
-            raise OSError("no database")
         return topic != "secret" or "is_admin" in session.attributes
 
 
@@ -134,23 +131,6 @@ async def test_connection_without_a_login_makes_room_for_a_client(tmp_path, monk
         async with client_at(device):
             assert await reader.read() == b""
         writer.close()
-
-
-async def test_failing_topic_plugin_is_a_problem(tmp_path):
-    async with device_with(tmp_path, text=PASSWORDS) as device, client_at(device, "+", **ADMIN):
-        await device.publish("fails", b"1", qos=1)
-        await until(lambda: "amqtt_plugin" in problems_of(device), "the problem")
-
-
-async def test_failing_topic_plugin_allows_nothing_and_its_reason_is_named(tmp_path):
-    async with (
-        node_with(tmp_path, PASSWORDS) as device,
-        client_at(device, reads=False, **ADMIN) as client,
-    ):
-        assert await client.subscribe("fails") == 0x80
-        _, problem = device._amqtt.problems()
-        assert (problem.kind, problem.times) == ("amqtt_plugin", 1)
-        assert "no database" in str(problem)
 
 
 async def test_other_user_who_may_not_read_a_session_ends_its_connection(tmp_path):

@@ -20,7 +20,7 @@ def clock(monkeypatch):
 
 @pytest.fixture
 def limit(clock):
-    limit = logs.LogLimit()
+    limit = logs.PluginLog()
     limit.attach()
     yield limit
     limit.detach()

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.virtual_time
 
 CART = {"client_id": "cart", "clean": False}
 ONLY_OPEN = {"in": [{"filter": "open/#"}], "out": [{"filter": "open/#"}]}
+GUARDED = {"guarded": True}
 ACL = "amqtt.plugins.topic_checking.TopicAccessControlListPlugin"
 
 
@@ -83,7 +84,9 @@ async def test_messages_that_a_plugin_has_stored_are_adopted_once(tmp_path):
     assert cart.payloads("orders") == [b"old"]
 
 
-@pytest.mark.parametrize(("table", "is_shared"), [({}, True), (ONLY_OPEN, False)])
+@pytest.mark.parametrize(
+    ("table", "is_shared"), [(GUARDED, True), ({}, False), (GUARDED | ONLY_OPEN, False)]
+)
 async def test_session_moves_between_the_ports_unless_they_differ(tmp_path, table, is_shared):
     async with device_with(tmp_path, amqtt=table) as device:
         async with client_at(device, "t", port=device.port, **CART):
@@ -168,7 +171,7 @@ async def test_replay_that_a_restart_has_interrupted_stays_within_out(tmp_path):
 
 
 async def test_two_clients_with_one_id_at_the_two_ports_are_reported(tmp_path):
-    async with device_with(tmp_path) as device, AsyncExitStack() as clients:
+    async with device_with(tmp_path, amqtt=GUARDED) as device, AsyncExitStack() as clients:
         for port in [device.port, port_of(device)] * 5:
             await clients.enter_async_context(client_at(device, port=port, client_id="twin"))
             await asyncio.sleep(1)
@@ -314,6 +317,20 @@ async def test_acl_for_anonymous_clients_limits_the_device_but_not_in_silence(
         await asyncio.sleep(5)
         assert len(anna.got) == len(fleet.got) == 1 + crosses
         assert problems_of(device) == (set() if table else {"amqtt_rights"})
+
+
+@pytest.mark.filterwarnings("ignore:The 'acl' option is deprecated")
+async def test_topics_that_the_devices_user_may_subscribe_to_enter_the_fleet(tmp_path, caplog):
+    text = configured({ANONYMOUS: {}, ACL: {"acl": {"fleet": ["sensors/#"]}}})
+    async with (
+        device_with(tmp_path, text=text, amqtt={"username": "fleet"}) as device,
+        client_at(device, "+/gas", port=device.port) as fleet,
+        client_at(device) as board,
+    ):
+        board.send(publish("sensors/gas", b"1", 1), publish("private/gas", b"1", 1))
+        await asyncio.sleep(1)
+    assert [each[0] for each in fleet.got] == ["sensors/gas"]
+    assert "keep 'private/gas' from crossing" in caplog.text
 
 
 async def test_connection_leaves_nothing_for_the_garbage_collector(tmp_path):

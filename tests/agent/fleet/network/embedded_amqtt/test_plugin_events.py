@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from collections import Counter
 from typing import ClassVar
 
 import pytest
@@ -82,6 +83,19 @@ class Taboo(BaseTopicPlugin):
 
     async def topic_filtering(self, *, session=None, topic=None, action=None):
         return topic not in self.topics
+
+
+class Quota(BaseTopicPlugin):
+    """Lets each client publish five messages, and receive three."""
+
+    def __init__(self, context):
+        super().__init__(context)
+        self._used = Counter()
+
+    async def topic_filtering(self, *, session=None, topic=None, action=None):
+        self._used[session.client_id, action] += 1
+        quota = {"publish": 5, "receive": 3}.get(action) if session.client_id != "flockmq" else None
+        return quota is None or self._used[session.client_id, action] <= quota
 
 
 class Redactor(BasePlugin):
@@ -241,7 +255,7 @@ async def test_retained_values_and_messages_for_absent_clients_are_announced(tmp
     ]
 
 
-async def test_plugins_values_and_dollar_topics_stay_among_amqtts_clients(tmp_path):
+async def test_restored_values_and_dollar_topics_stay_among_amqtts_clients(tmp_path):
     async with device_with(tmp_path, text=recording("StoredValues")) as device:
         context = Recorder.latest.context
         await device.publish("t/old", b"fleet", qos=1, retain=True)
@@ -261,7 +275,7 @@ async def test_plugins_values_and_dollar_topics_stay_among_amqtts_clients(tmp_pa
         ("t/old", b"fleet", 1, True),
         ("t/only", b"plugin", 1, True),
     ]
-    assert outside.got == [("t/old", b"fleet", 1, True)]
+    assert sorted(outside.got) == [("t/kept", b"1", 1, True), ("t/old", b"fleet", 1, True)]
     assert (shadow.payloads("$shadow/c/accepted"), no_shadow.got) == ([b"2"], [])
 
 
@@ -290,6 +304,69 @@ async def test_right_that_a_plugin_withdraws_ends_without_a_new_login(tmp_path, 
             await asyncio.sleep(3)
     assert sorted(inside.payloads("t")) == [b"in", b"out"]
     assert sorted(outside.payloads("t")) == [b"in", b"out", b"out"]
+
+
+@pytest.mark.parametrize("qos", [0, 1, 2])
+async def test_topic_plugin_is_asked_about_each_message(tmp_path, qos):
+    numbers = [b"%d" % n for n in range(100)]
+    async with (
+        node_with(tmp_path, recording("Quota")) as device,
+        client_at(device, "t", port=device.port) as outside,
+        client_at(device, "t", client_id="reader") as inside,
+        client_at(device, client_id="writer") as writer,
+    ):
+        writer.send(*(publish("t", each, qos, packet_id=n) for n, each in enumerate(numbers, 1)))
+        await asyncio.sleep(3)
+    assert (outside.payloads("t"), inside.payloads("t")) == (numbers[:5], numbers[:3])
+
+
+@pytest.mark.parametrize(
+    ("topic", "is_success"), [("$shadow/c/get", True), ("$taboo", False), ("$SYS/x", False)]
+)
+async def test_request_to_a_plugin_is_a_success_and_reaches_no_client(
+    tmp_path, monkeypatch, topic, is_success
+):
+    monkeypatch.setattr(Taboo, "topics", {"$taboo"})
+    async with (
+        node_with(tmp_path, recording("Taboo")) as device,
+        client_at(device, "$shadow/#") as other,
+        client5(at_amqtt(device)) as client,
+    ):
+        client.send(publish5(topic, b"1", 1, packet_id=1))
+        assert (await client.expect(packets.PUBACK) == b"\0\1") is is_success
+        await asyncio.sleep(0.1)
+    assert (Recorder.latest.messages, other.got) == ([("received", "c", topic, b"1")], [])
+
+
+async def test_will_is_no_way_into_the_fleet_for_a_dollar_topic(tmp_path):
+    async with (
+        node_with(tmp_path, recording(), {"guarded": True}) as device,
+        client_at(device, "$shadow/#", port=device.port) as outside,
+    ):
+        async with client_at(device, will=("$shadow/x", b"1", 1, True)):
+            pass
+        await asyncio.sleep(3)
+    assert outside.got == []
+
+
+@pytest.mark.parametrize(
+    ("level", "shown"),
+    [("warning", ""), ("info", "EVENT FIRED"), ("debug", "<-in-- ConnectPacket")],
+)
+async def test_log_level_shows_the_lines_of_plugins_without_passwords(
+    tmp_path, caplog, level, shown
+):
+    loggers = {
+        f"amqtt.plugins.logging_amqtt.{each}LoggerPlugin": {} for each in ("Event", "Packet")
+    }
+    async with (
+        node_with(tmp_path, configured({ANONYMOUS: {}} | loggers), {"log_level": level}) as device,
+        client_at(device, username="anna", password=b"hunter2"),
+    ):
+        await asyncio.sleep(0.1)
+        assert device._amqtt._broker.events.hears_packets is bool(shown)
+    assert shown in caplog.text if shown else not caplog.text
+    assert "hunter2" not in caplog.text
 
 
 async def test_external_listener_serves_the_streams_of_a_plugin(tmp_path):

@@ -95,7 +95,22 @@ async def test_value_keeps_its_qos_supersedes_the_fleets_and_can_be_deleted(tmp_
         assert sorted(late.got) == [("a", b"1", 0, True), ("b", b"2", 2, True)]
     async with asking(tmp_path) as device, client_at(device, "#") as late:
         await asyncio.sleep(0.1)
-        assert late.got == [("a", b"fleet", 1, True)]
+        assert sorted(late.got) == [("a", b"1", 0, True), ("b", b"2", 2, True)]
+
+
+@pytest.mark.parametrize(
+    ("table", "crosses"), [({}, True), ({"in": []}, False), ({"out": []}, True)]
+)
+async def test_value_crosses_like_a_clients_but_goes_to_no_present_subscriber(
+    tmp_path, table, crosses
+):
+    async with asking(tmp_path, **table) as device, client_at(device, "t") as present:
+        await Asker.context.retain_message("t", b"1", 1)
+        await asyncio.sleep(0.1)
+        assert (present.got, device.node.retained_value("t") == b"1") == ([], crosses)
+    async with asking(tmp_path, **table) as device, client_at(device, "t") as late:
+        await asyncio.sleep(0.1)
+        assert late.got == [("t", b"1", 1, True)]
 
 
 async def test_subscription_of_a_connected_client_gets_the_values_once(tmp_path):

@@ -30,9 +30,7 @@ class User:
         return (action, topic) not in self.denied
 
 
-@pytest.mark.parametrize(
-    "limit", [{"inward": []}, {"outward": []}, {"is_public": True}, {"has_user": True}], ids=str
-)
+@pytest.mark.parametrize("limit", [{"inward": []}, {"outward": []}, {"has_user": True}], ids=str)
 def test_port_is_open_only_without_any_limit(limit):
     for rules, is_open in (rules_of(), True), (rules_of(**limit), False):
         assert rules.is_open == is_open
@@ -77,7 +75,7 @@ def test_servers_statistics_give_way_to_those_of_a_plugin():
     ("outward", "is_public", "passing"),
     [
         (None, False, {"#", "a/#", "a/b", "local/x"}),
-        (None, True, {"a/#", "a/b"}),
+        (None, True, {"#", "a/#", "a/b", "local/x"}),
         ([("#", 1)], False, {"a/#", "a/b"}),
         ([("a/+", 1), ("local/#", 1)], True, {"a/b", "local/x"}),
         ([], False, set()),
@@ -114,6 +112,18 @@ async def test_users_rights_narrow_each_direction_and_are_counted_if_they_do(den
     assert await rules.decide("a/b") == rule
     await asyncio.sleep(0.1)
     assert (rules.denials, rules.last_denied) == ((0, "") if rule == Rule(2, 1) else (1, "a/b"))
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("inward", "enters"), [(None, False), ([("#", 1)], False), ([("a/#", 1)], True)]
+)
+async def test_right_to_a_filter_counts_only_if_in_names_that(inward, enters):
+    rules = rules_of(inward)
+    user = User(rules, ("subscribe", "a/b"))
+    assert ((await rules.decide("a/b")).inward_qos is not None) is enters
+    assert ("subscribe", "#") not in user.questions
+    rules.close()
 
 
 @pytest.mark.virtual_time
@@ -162,5 +172,5 @@ async def test_older_half_of_too_many_decisions_is_forgotten(monkeypatch):
     user.questions.clear()
     for topic in "gfedc":
         await rules.decide(topic)
-    assert {topic for _, topic in user.questions} == {"#", "c"}
+    assert {topic for _, topic in user.questions} == {"c"}
     rules.close()
