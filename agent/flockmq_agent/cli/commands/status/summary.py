@@ -301,6 +301,7 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         role = "this device acts" if rule.acts else "this device stands by"
         console.print(
             f"rule {escaped(name)}: on for {rule.on} of {count_of(rule.values, 'value')}; {role}"
+            + (f"; [yellow]{escaped(rule.problem)}[/yellow]" if rule.problem else "")
         )
     if report.hourly is not None:
         _render_hourly(report.hourly, console)
