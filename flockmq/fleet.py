@@ -12,6 +12,7 @@ from flockmq.loop_thread import LoopThread
 from flockmq.member import join
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
+from flockmq_agent.contract.operation_payloads import record_payload, report_payload
 from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.work_stream import WorkStream
@@ -132,11 +133,13 @@ class Fleet:
         self,
         obstacle: str,
         kind: str,
-        x_m: float,
-        y_m: float,
+        x_m: float | None = None,
+        y_m: float | None = None,
         *,
         ttl_s: float = OBSTACLE_TTL_S,
         frame: str = "",
+        shared: bool = False,
+        **fields: object,
     ) -> None:
         """Report an obstacle, or move and renew it; see `Device.report_obstacle`.
 
@@ -146,7 +149,9 @@ class Fleet:
             ValueError: An argument is invalid, or a limit is reached. Nothing has changed.
             CallError: The device does not answer, or cannot store the operation. It may have been applied.
         """
-        report = {"kind": kind, "x": x_m, "y": y_m, "ttl_s": ttl_s, "frame": frame}
+        report = report_payload(
+            kind, x_m, y_m, ttl_s=ttl_s, frame=frame, shared=shared, fields=fields
+        )
         self._operate("obstacle", obstacle, "report", report)
 
     def remove_obstacle(self, obstacle: str) -> None:
@@ -158,6 +163,10 @@ class Fleet:
         # A device that restarts may get a call twice.
         self._operate("count", name, "add", {"amount": amount, "id": secrets.token_hex(12)})
 
+    def set_count(self, name: str, total: int) -> None:
+        """Give a counter this total; see `Device.set_count`."""
+        self._operate("count", name, "set", total)
+
     def add_to_set(self, name: str, element: str) -> None:
         """Add an element to a set; see `Device.add_to_set`."""
         self._operate("set", name, "add", element)
@@ -165,6 +174,24 @@ class Fleet:
     def remove_from_set(self, name: str, element: str) -> None:
         """Remove an element from a set; see `Device.remove_from_set`."""
         self._operate("set", name, "remove", element)
+
+    def put_record(
+        self, table: str, key: str, record: object = None, *, ttl_s: float | None = None
+    ) -> None:
+        """Put a record into a table; see `Device.put_record`."""
+        self._operate("table", f"{table}/{key}", "put", record_payload(record, ttl_s))
+
+    def remove_record(self, table: str, key: str) -> None:
+        """Remove a record from a table."""
+        self._operate("table", f"{table}/{key}", "remove")
+
+    def clear_table(self, table: str) -> None:
+        """Remove all records of a table that the device has seen."""
+        self._operate("table", table, "clear")
+
+    def records(self, table: str) -> dict[str, Any]:
+        """Return the records of a table by key."""
+        return self._thread.run(self._member.records(table))
 
     def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
         """Say that an agent is alive; see `Device.heartbeat`."""

@@ -24,8 +24,10 @@ from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.contract.typed_names import READING_NAME_KEY
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
@@ -94,6 +96,7 @@ class FleetClient:
         self.calls = Calls(inner, site)
         self._changes = WorldChanges(self.world, inner.subscribe)
         self._here = LocalDevice(inner, site)
+        self._records = RecordFeed(inner, self.world)
         inner.subscribe(self._apply_batch)
         inner.disable_replicas()
         inner.limit_history()
@@ -131,6 +134,10 @@ class FleetClient:
         """Return a snapshot of the current world."""
         self.world.expire_until(time.monotonic_ns())
         return self.world.snapshot()
+
+    async def records(self, table: str) -> dict[str, Any]:
+        """See `Device.records`."""
+        return self._records.of_table(table)
 
     async def messages(self, topic_filter: str) -> MessageStream:
         """See `Node.messages`."""
@@ -188,6 +195,8 @@ class FleetClient:
 
     def _apply_batch(self, batch: list[Delivered]) -> None:
         self._halls.hear(batch)
+        for message in batch:
+            self._records.follow(message.topic)
         self.world.apply_batch(batch, time.monotonic_ns())
 
 
@@ -306,10 +315,11 @@ def _values(report: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     for device, known in report["devices"].items():
         if "resources" in known:
             yield resources_topic(site=site, device=device), known["resources"]
-        for name, fields in known.get("readings", {}).items():
+        readings = known.get("readings", {}) | {
+            name: {**shown["values"], "age_ms": shown["age_ms"]}
+            for name, shown in known.get("measurements", {}).items()
+        }
+        for name, typed in known.get("reading_names", {}).items():
+            readings[name][READING_NAME_KEY] = typed
+        for name, fields in readings.items():
             yield sensor_topic(site=site, device=device, name=name), fields
-        for name, shown in known.get("measurements", {}).items():
-            yield (
-                sensor_topic(site=site, device=device, name=name),
-                {**shown["values"], "age_ms": shown["age_ms"]},
-            )

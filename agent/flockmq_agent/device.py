@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
+from flockmq_agent.contract.operation_payloads import record_payload, report_payload
 from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.interfaces.images import images_of
@@ -333,28 +334,34 @@ class Device(Startable):
         self,
         obstacle: str,
         kind: str,
-        x_m: float,
-        y_m: float,
+        x_m: float | None = None,
+        y_m: float | None = None,
         *,
         ttl_s: float = OBSTACLE_TTL_S,
         frame: str = "",
+        shared: bool = False,
+        **fields: object,
     ) -> None:
         """Report an obstacle to the fleet, or move and renew it. Like all operations, this returns once it is stored.
 
         Args:
-            obstacle: Its id at this device. Ids and names have 1 to 32 characters of `a-z`, `0-9` and `-`.
+            obstacle: Its id. Ids, names and keys have up to 64 characters, without `/`, `+` and `#`.
             kind: What it is, such as `rock`.
-            x_m: Its position on the map.
+            x_m: Its position on the map. Without x and y, pass `lat` and `lon`.
             y_m: Its position on the map.
             ttl_s: The time after which it is forgotten unless it is reported again; an hour at most.
             frame: The map's frame. The default is that of `[floor]`.
+            shared: Whether the id means the same obstacle on all devices, so that their reports are one object.
+            fields: Further fields, such as `radius_m`, for subscribers and models.
 
         Raises:
             ValueError: An argument is invalid, or a limit is reached. Nothing has changed.
             Refused: A neighbour has been far behind for ten seconds. Nothing has changed.
             StoreFailed: The disk could not be written.
         """
-        report = {"kind": kind, "x": x_m, "y": y_m, "ttl_s": ttl_s, "frame": frame}
+        report = report_payload(
+            kind, x_m, y_m, ttl_s=ttl_s, frame=frame, shared=shared, fields=fields
+        )
         await self._operate("obstacle", obstacle, "report", report)
 
     async def remove_obstacle(self, obstacle: str) -> None:
@@ -365,6 +372,10 @@ class Device(Startable):
         """Add to a fleet-wide counter; a negative amount subtracts. The total is in `Snapshot.counts`."""
         await self._operate("count", name, "add", {"amount": amount})
 
+    async def set_count(self, name: str, total: int) -> None:
+        """Give a counter this total. The fleet's newest call wins, and additions that none had seen count on top."""
+        await self._operate("count", name, "set", total)
+
     async def add_to_set(self, name: str, element: str) -> None:
         """Add a text of up to 64 characters to a fleet-wide set. The elements are in `Snapshot.tasks`."""
         await self._operate("set", name, "add", element)
@@ -372,6 +383,31 @@ class Device(Startable):
     async def remove_from_set(self, name: str, element: str) -> None:
         """Remove an element from a set. An addition that this device has not seen yet keeps it there."""
         await self._operate("set", name, "remove", element)
+
+    async def put_record(
+        self, table: str, key: str, record: object = None, *, ttl_s: float | None = None
+    ) -> None:
+        """Put a record into a fleet-wide table. The newest write of a key wins.
+
+        Args:
+            table: The table's name.
+            key: The record's key.
+            record: Any JSON value of up to 4 KiB, usually a dictionary. The default is an empty one.
+            ttl_s: The time after which the record is removed. It becomes a field of the record.
+        """
+        await self._operate("table", f"{table}/{key}", "put", record_payload(record, ttl_s))
+
+    async def remove_record(self, table: str, key: str) -> None:
+        """Remove a record from a table."""
+        await self._operate("table", f"{table}/{key}", "remove")
+
+    async def clear_table(self, table: str) -> None:
+        """Remove all records of a table that this device has seen."""
+        await self._operate("table", table, "clear")
+
+    def records(self, table: str) -> dict[str, Any]:
+        """Return the records of a table by key."""
+        return self._parts.require(OperationsPart).records.of_table(table)
 
     async def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
         """Say that an agent is alive. All devices show it as lost after `timeout_s` without a heartbeat or goodbye."""

@@ -23,6 +23,8 @@ DOTS_MAX: Final = 64
 """Maximum concurrent additions of one task, each from a different device."""
 READING_LEVELS_MAX: Final = 32
 """Maximum nesting depth of a sensor's reading. The JSON writer of the world report fails beyond 250."""
+READING_ID_BYTES_MAX: Final = 256
+"""Maximum length of the `id` that a result repeats, as JSON: a path or a URL. An estimate."""
 SERVED_MAX: Final = 16
 """Maximum models and stages that one device runs for other devices. Each needs a worker process of 13 MB."""
 POWER_W_MAX: Final = 100_000
@@ -52,19 +54,25 @@ BOOT_BITS: Final = 20
 versions stay exact in JSON."""
 
 # Operations of agents
+OPERATION_BYTES_MAX: Final = 4_096
+"""Maximum payload of an operation, and so of a record: a polygon with a hundred corners. An estimate."""
+RECORD_TTL_S_MAX: Final = 365 * 86_400
+"""Maximum lifetime of a record, so that a timestamp sent by mistake is refused."""
 ELEMENT_CHARACTERS_MAX: Final = 64
 """Maximum length of an element of a set. Earlier releases refuse longer ones."""
 AMOUNT_MAX: Final = 1_000_000_000
 """Maximum amount of one addition to a counter, so that a timestamp sent by mistake is refused."""
 COUNTERS_WRITTEN_MAX: Final = 200
-"""Maximum counters to which the agents of one device add. Every world has room for their largest shares."""
+"""Maximum counters to which the agents of one device add, without those at 0. Every world has room for their largest
+shares."""
+COUNTER_SHARES_MAX: Final = 1_000
+"""Maximum shares of one device, with those of counters at 0 that it cannot delete. They take half of its quota."""
 OPERATION_IDS_MAX: Final = 1_024
 """Ids of additions that a device remembers. A client repeats at most its window, which is 20 messages in paho."""
 OBSTACLE_TTL_S: Final = 60.0
 """Default lifetime of an obstacle that an agent reports."""
 REPORTED_OBSTACLES_MAX: Final = 512
-"""Maximum obstacles of one device's agents, counting removed ones until their lifetime ends. Every world has room for
-560 of each device."""
+"""Maximum obstacles of one device's agents. Every world has room for 560 of each device, if they are small."""
 AGENTS_MAX: Final = 32
 """Maximum agents that send heartbeats to one device. Each takes up to 40 bytes in every `resources` message."""
 AGENT_TIMEOUT_S: Final = 5.0

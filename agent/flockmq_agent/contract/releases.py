@@ -20,6 +20,8 @@ class Feature(Enum):
     """It accepts a skip in place of bundles that the mesh's log has dropped."""
     READING_CHECKSUMS = (0, 8)
     """Its resources messages have checksums of its stored readings."""
+    SHARED_STATE = (0, 10)
+    """It knows tables, typed names, shared obstacles and the resets of counters, and evicts removed obstacles first."""
 
 
 def supports(release: str, feature: Feature) -> bool:

@@ -112,10 +112,10 @@ class Readers:
 def paths_in(config: Config) -> Iterator[tuple[str, ValuePath, object]]:
     """Yield each rule and command that has a path: its name in messages, the path, and the value it waits for."""
     for rule in config.rule:
-        yield f"rule {rule.name}", parse_path(rule.when), rule.equals
+        yield f"rule {rule.name}", parse_path(rule.when, config.device).argument, rule.equals
     for command in config.command:
         if isinstance(command.input, str):
-            yield f"command {command.topic}", parse_path(command.input), None
+            yield f"command {command.topic}", parse_path(command.input, config.device), None
 
 
 def describe_lack(

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.messages import SensorReading, decode
 from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.typed_names import READING_NAME_KEY, name_behind
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import ProgramReadingEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -62,6 +63,12 @@ class ProgramReadings:
                 return
             decoded = decode("sensor", message.payload)
             reading = dict(decoded.values) if isinstance(decoded, SensorReading) else decoded
+            if (
+                isinstance(reading, dict)
+                and (typed := name_behind(name, reading.get(READING_NAME_KEY))) != name
+            ):
+                del reading[READING_NAME_KEY]
+                name = typed
             captured_ns = message.made_ns or time.monotonic_ns()
             self._emit(ProgramReadingEvent(Observation(captured_ns, reading, name=name)))
 

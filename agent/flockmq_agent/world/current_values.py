@@ -13,8 +13,10 @@ import orjson
 
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import encode
+from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.world.earlier_views import report_entry
 from flockmq_agent.world.floor.summary import floor_summary
+from flockmq_agent.world.retained_values import decode_value
 from flockmq_broker.api.topics import obstacle_topic, topic_matcher
 
 if TYPE_CHECKING:
@@ -50,7 +52,7 @@ def _may_match(topic_filter: str, prefix: str) -> bool:
 
 
 def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
-    """Return the world as plain values: devices, agents, obstacles, models, counts, sets and settings."""
+    """Return the world as plain values: devices, agents, obstacles, models, counts, sets, tables and settings."""
     devices: dict[str, dict[str, Any]] = {
         name: {"alive": state == "up", "state": state}
         for name, state in sorted(world.states(now_ns).items())
@@ -70,7 +72,10 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
     for (name, about), reading in world.all_readings.items():
         device = devices.setdefault(name, {"alive": False})
         section, entry = report_entry(reading.message, _age_ms(reading, now_ns))
-        device.setdefault(section, {})[about] = entry
+        # The keys are ids, since programs of earlier releases build topics from them.
+        device.setdefault(section, {})[id_for(about)] = entry
+        if unless_id(about):
+            device.setdefault("reading_names", {})[id_for(about)] = about
     for (name, model), running in world.model_status.items():
         device = devices.setdefault(name, {"alive": False})
         device.setdefault("models", {})[model] = msgspec.to_builtins(running)
@@ -79,8 +84,8 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
         "site": world.site,
         "devices": devices,
         "obstacles": [
-            {"device": device, "id": obstacle, **msgspec.to_builtins(seen.event)}
-            for (device, obstacle), seen in sorted(world.obstacles.items())
+            {"device": seen.device, "id": seen.name, **msgspec.to_builtins(seen.event)}
+            for seen in world.distinct_obstacles()
         ],
         "floors": {
             frame: floor_summary(floor, world.device, now_ns)
@@ -93,6 +98,10 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             for (device, name), counted in sorted(world.hourly.items())
         ],
         "tasks": {name: sorted(tasks) for name, tasks in world.tasks.items()},
+        "tables": {
+            name: {"size": each.size, "first": {key: decode_value(one) for key, one in each.first}}
+            for name, each in sorted(world.tables.items())
+        },
         "agents": {"/".join(key): state for key, state in sorted(world.agents(now_ns).items())},
         "settings": dict(sorted(world.settings.items())),
         "retained": dict(sorted(world.retained.items())),

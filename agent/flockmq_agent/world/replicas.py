@@ -4,11 +4,15 @@ A replica is named `device:incarnation`, so a device that lost its disk never re
 """
 
 from collections.abc import Iterable
+from typing import Any
 
 from flockmq_agent.contract.limits import REPLICAS_MAX
-from flockmq_agent.contract.messages import Count, TaskSet
+from flockmq_agent.contract.messages import Count, SupersededCount, TaskSet
+from flockmq_agent.contract.payloads.counted import CountReset
+from flockmq_agent.contract.typed_names import unless_id
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, add_up
 
 __all__ = [
@@ -18,6 +22,7 @@ __all__ = [
     "share_of",
     "task_set_of",
     "to_count",
+    "to_superseded_count",
     "to_task_set",
 ]
 
@@ -41,16 +46,39 @@ def share_of(message: Count, clock: int) -> Share:
     folded = ups - listed_ups, downs - listed_downs
     if min(folded) < 0 or not (message.starts or message.folded_until):
         return Share(clock, (ups, downs))
-    return Share(message.folded_until, folded, message.starts)
+    reset = None
+    if (given := message.reset) is not None:
+        seen = tuple(map(Mark._make, given.seen))
+        reset = Reset(given.clock, given.revision, given.total, seen)
+    return Share(message.folded_until, folded, message.starts, message.folded_from, reset)
 
 
-def to_count(share: Share, start: int, incarnation: int) -> Count:
+def to_count(share: Share, start: int, incarnation: int, name: str = "") -> Count:
     """Return the message for a device's own share, in the start with this id and incarnation."""
     others = (sums for each, sums in share.starts.items() if each != start)
     earlier = add_up((share.folded, *others))
     replicas = {str(incarnation - 1): earlier} if any(earlier) else {}
     replicas[str(incarnation)] = share.starts.get(start, (0, 0))
-    return Count(replicas=replicas, starts=dict(share.starts), folded_until=share.folded_until)
+    return Count(replicas=replicas, typed_name=unless_id(name), **_history_of(share))
+
+
+def to_superseded_count(share: Share) -> SupersededCount:
+    """Return the message for another device's share. Equal shares give equal messages."""
+    return SupersededCount(replicas={"0": share.sums}, **_history_of(share))
+
+
+def _history_of(share: Share) -> dict[str, Any]:
+    reset = None
+    if (held := share.reset) is not None:
+        reset = CountReset(
+            held.clock, held.total, tuple(each[:] for each in held.seen), held.revision
+        )
+    return {
+        "starts": dict(sorted(share.starts.items())),
+        "folded_until": share.folded_until,
+        "folded_from": share.folded_from,
+        "reset": reset,
+    }
 
 
 def task_set_of(message: TaskSet) -> OrSet:
@@ -60,10 +88,10 @@ def task_set_of(message: TaskSet) -> OrSet:
     )
 
 
-def to_task_set(replica: OrSet) -> TaskSet:
+def to_task_set(replica: OrSet, name: str = "") -> TaskSet:
     """Return the message for a replica that includes all earlier ones of its device."""
     elements = {element: tuple(sorted(dots)) for element, dots in replica.elements.items()}
-    return TaskSet(elements, dict(replica.context), extends=True)
+    return TaskSet(elements, dict(replica.context), extends=True, typed_name=unless_id(name))
 
 
 def prune_context(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:

@@ -13,7 +13,7 @@ from flockmq_agent.world.view import View
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["RetainedValues"]
+__all__ = ["RetainedValues", "decode_value"]
 
 
 class RetainedValues:
@@ -32,15 +32,15 @@ class RetainedValues:
         """Replace the value of a watched topic. An empty payload deletes it, and so does an unreadable one."""
         if payload != self.topics[topic]:
             self.topics[topic] = payload
-            self._values.set(topic, _decode(payload))
+            self._values.set(topic, decode_value(payload))
 
     def frozen(self) -> Mapping[str, Any]:
         """Return an immutable copy of the values."""
         return self._values.frozen()
 
 
-def _decode(payload: bytes) -> Any:
-    """Return a payload's JSON value, or else its text."""
+def decode_value(payload: bytes) -> Any:
+    """Return a payload's JSON value, or else its text; None if it is empty or unreadable."""
     if not 0 < len(payload) <= PAYLOAD_BYTES_MAX:
         return None
     try:

@@ -5,6 +5,7 @@ changed since the last snapshot.
 """
 
 from collections.abc import Mapping
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -22,10 +23,13 @@ from flockmq_agent.contract.messages import (
     Status,
 )
 from flockmq_agent.contract.payloads.floor import FloorLayout
+from flockmq_agent.contract.typed_names import name_behind
 from flockmq_agent.world.floor.objects import FloorObject
+from flockmq_agent.world.floor.shared_obstacles import newest_report
 from flockmq_agent.world.floor.state import is_on_floor
 from flockmq_agent.world.floor.view import Floor
 from flockmq_agent.world.liveness import PeerLiveness
+from flockmq_agent.world.tables import TableQuery, TableSummary
 from flockmq_agent.world.view import Heard, Seen
 
 __all__ = ["Heard", "Seen", "Snapshot"]
@@ -87,6 +91,11 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     retained: Mapping[str, Any] = {}
     """By topic: the retained values that this device's `retained/` paths name, as decoded JSON or as text."""
 
+    tables: Mapping[str, TableSummary] = {}
+    """By name: the `size` of each table that has records, and its `first` ones. `Device.records` returns them all."""
+    table_values: Mapping[TableQuery, Any] = {}
+    """The values that this device's `table/` paths name."""
+
     layouts: Mapping[tuple[str, str], FloorLayout] = {}
     """By (device, frame): the zones and the fixed place that the device has configured."""
     floors: Mapping[str, Floor] = {}
@@ -112,6 +121,13 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             raise ValueError(f"name one of the frames {', '.join(self.floors)}")
         frame = frame or next(iter(self.floors), "")
         return self.floors.get(frame) or Floor(frame)
+
+    def distinct_obstacles(self) -> list[Seen]:
+        """Return the obstacles by device and id. Of the reports of a shared obstacle, only the newest is among them."""
+        found: dict[tuple[str, str], list[Seen]] = {}
+        for (device, obstacle), seen in self.obstacles.items():
+            found.setdefault(("" if seen.event.has_fleet_id else device, obstacle), []).append(seen)
+        return sorted(map(newest_report, found.values()), key=attrgetter("device", "obstacle"))
 
     def unplaced(self) -> list[Seen]:
         """Return the obstacles that are on no floor, and so among no `objects`: they have no shared coordinates."""
@@ -151,9 +167,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         for device, heard in self.resources.items():
             if agents := heard.message.agents:
                 is_up = self._is_up(device, now_ns)
-                found |= {
-                    (device, name): each if is_up else "lost" for name, each in agents.items()
-                }
+                for agent, state in agents.items():
+                    name = name_behind(agent, heard.message.agent_names.get(agent))
+                    found[device, name] = state if is_up else "lost"
         return found
 
     def _is_up(self, device: str, now_ns: int) -> bool:

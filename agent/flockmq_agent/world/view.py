@@ -12,6 +12,7 @@ import msgspec
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.messages import Obstacle
+from flockmq_agent.contract.typed_names import READING_NAME_KEY, name_behind
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
@@ -71,6 +72,11 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
     clock: int
     """The observer's hybrid logical clock when the event was published."""
 
+    @property
+    def name(self) -> str:
+        """The id as its agent has typed it."""
+        return name_behind(self.obstacle, self.event.typed_name)
+
 
 class View(Generic[KeyT, ValueT]):
     """A mutable mapping with a shared, immutable copy."""
@@ -109,6 +115,8 @@ class ReadingView:
 
     Each device has at most `READINGS_PER_DEVICE_MAX` reading names. A further name evicts an unused name of the same
     device (`flockmq_broker/base/eviction.py`).
+
+    `newest` has each reading under the name that was typed. All methods take the id in its topic.
     """
 
     def __init__(self) -> None:
@@ -119,6 +127,16 @@ class ReadingView:
         self._verified_ns: dict[str, int] = {}
         self._deleted_ns: dict[Key, int] = {}
         """When each reading was last deleted."""
+        self._typed: dict[Key, Key] = {}
+        """The keys in `newest` of the readings whose ids are derived."""
+
+    def get(self, key: Key) -> Heard[Mapping[str, Any]] | None:
+        """Return a reading; None if there is none."""
+        return self.newest.get(self._typed.get(key, key))
+
+    def shown_key(self, key: Key) -> Key:
+        """Return the key of a reading in `newest`."""
+        return self._typed.get(key, key)
 
     def put(
         self,
@@ -136,7 +154,10 @@ class ReadingView:
         evicted = names.use(name, now_ns)
         if evicted is not None:
             self.remove((device, evicted))
-        self.newest.set(key, reading)
+        if self._typed or (reading is not None and READING_NAME_KEY in reading.message):
+            self._show_typed(key, reading)
+        else:
+            self.newest.set(key, reading)
         if reading is None:
             self._deleted_ns[key] = now_ns
         if register is not None and register.stamp[2] == device:
@@ -144,6 +165,22 @@ class ReadingView:
         else:
             self._registers[device].pop(name, None)
         return evicted
+
+    def _show_typed(self, key: Key, reading: Heard[Mapping[str, Any]] | None) -> None:
+        """Show a reading under the name in its payload, and without that field, if its id is derived from it."""
+        before, shown = self._typed.pop(key, key), key
+        name = "" if reading is None else name_behind(key[1], reading.message.get(READING_NAME_KEY))
+        if reading is not None and name != key[1]:
+            shown = self._typed[key] = key[0], name
+            fields = {
+                each: value for each, value in reading.message.items() if each != READING_NAME_KEY
+            }
+            reading = heard_since(
+                MappingProxyType(fields), reading.heard_ns, reading.clock, reading.made_ns
+            )
+        if before != shown:
+            self.newest.set(before, None)
+        self.newest.set(shown, reading)
 
     def remove(self, key: Key) -> None:
         """Remove a reading, if it exists."""
@@ -155,12 +192,12 @@ class ReadingView:
             if not names:
                 del self._names[device], self._registers[device]
                 self._verified_ns.pop(device, None)
-        self.newest.set(key, None)
+        self.newest.set(self._typed.pop(key, key), None)
         self._deleted_ns.pop(key, None)
 
     def made_ns(self, key: Key) -> int:
         """Return the monotonic time from which the age of a stored reading or deletion counts."""
-        heard = self.newest.get(key)
+        heard = self.get(key)
         return self._deleted_ns[key] if heard is None else heard.made_ns
 
     def names(self, device: str) -> list[str]:
@@ -173,7 +210,7 @@ class ReadingView:
 
     def is_deleted(self, device: str, name: str) -> bool:
         """Return whether a reading was explicitly deleted. An evicted reading does not count as deleted."""
-        return name in self._names.get(device, ()) and self.newest.get((device, name)) is None
+        return name in self._names.get(device, ()) and self.get((device, name)) is None
 
     def verify(self, device: str, at_ns: int) -> None:
         """Record that no quiet reading of a device was missing at this time."""

@@ -153,8 +153,15 @@ class DuplicateName(NamedTuple):
     """Whether this device started later, and must close its links."""
 
 
+class RecordsEnded(NamedTuple):
+    """Records of tables have expired or were evicted, which no message announces."""
+
+    topics: list[str]
+
+
 Event = (
     DeliveryEvent
+    | RecordsEnded
     | ValueReplaced
     | Gap
     | Loss

@@ -166,6 +166,11 @@ RETAINED_TOPICS_MAX: Final = 20_000
 """Retained topics of user programs. Each takes about 700 bytes of objects (measured), so 14 MB in all."""
 RETAINED_BYTES_MAX: Final = 28 * 1024 * 1024
 """Payload and topic bytes of the retained values of user programs: a hundred images of 250 KB."""
+RETAINED_RECORDS_MAX: Final = 16_000
+"""Records of all tables. Releases up to 0.9.0 count them in RETAINED_TOPICS_MAX, and so keep 4,000 topics for
+programs."""
+RETAINED_RECORDS_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Payload and topic bytes of all records, at 500 bytes each."""
 RETAINED_OWN_TOPICS_MAX: Final = 16_000
 """Retained topics of flockmq itself: 1,000 devices with twelve links, a count, a model and two tasks each."""
 RETAINED_OWN_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -202,8 +207,9 @@ TOMBSTONES_MIN: Final = 10_000
 """Tombstones that are kept regardless of the number of values: a thousand a day."""
 PROOFS_BYTES_MAX: Final = (
     RETAINED_BYTES_MAX
+    + RETAINED_RECORDS_BYTES_MAX
     + RETAINED_OWN_BYTES_MAX
-    + 400 * (RETAINED_TOPICS_MAX + RETAINED_OWN_TOPICS_MAX)
+    + 400 * (RETAINED_TOPICS_MAX + RETAINED_RECORDS_MAX + RETAINED_OWN_TOPICS_MAX)
 )
 """Bytes of the bundles stored as proofs of retained values, with 400 bytes of overhead each. A value whose proof does
 not fit is not forwarded until its origin publishes it again."""

@@ -35,8 +35,8 @@ class NodeProgress(NamedTuple):
 class RetainedStatistics(NamedTuple):
     """How full the retained map is, and which values did not fit."""
 
-    shares: tuple[ShareUsage, ShareUsage, ShareUsage]
-    """Usage of the three quotas: for programs, for flockmq itself, and for control messages."""
+    shares: tuple[ShareUsage, ...]
+    """Usage of the quotas: for programs, for flockmq itself, for control messages, and for tables."""
     not_retained: int
     """Number of this device's values that did not fit."""
     last_not_retained: str

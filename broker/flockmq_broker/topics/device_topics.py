@@ -15,12 +15,13 @@ __all__ = [
     "SCAN_TOPIC",
     "is_answer_topic",
     "is_operation",
+    "is_typed_reading",
     "observer_of",
     "robot_to_release",
 ]
 
 OPERATION_PREFIXES: Final = tuple(
-    f"local/flockmq/{kind}" for kind in ("obstacle", "count", "set", "agent")
+    f"local/flockmq/{kind}" for kind in ("obstacle", "count", "set", "table", "agent")
 )
 """How the topics of agents' operations begin. They lack the slash, so that a misspelt `counter/` is reported too."""
 OPERATION_SERVICE: Final = "flockmq-operation"
@@ -35,6 +36,7 @@ SCAN_TOPIC: Final = "local/flockmq/scan/"
 """Prefix of the topics on which programs publish their scans, each under its own name."""
 OBSERVER_CHARACTERS_MAX: Final = 15
 """Maximum length of an observer's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
+_READING: Final = re.compile(r"flock/v1/[a-z0-9-]{1,32}/sensor/([^/]+)/([^/]+)")
 _ANSWERS: Final = re.compile(
     r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
     r"|readers|refused|obstacles|agents|(floor|setting|label)/.*|(count|set)/[^/]*)"
@@ -57,6 +59,15 @@ def robot_to_release(topic: str) -> str:
 def is_answer_topic(topic: str) -> bool:
     """Return whether programs take the messages on a topic for their device's own word."""
     return _ANSWERS.fullmatch(topic) is not None
+
+
+def is_typed_reading(topic: str, device: str) -> bool:
+    """Return whether a topic is that of a device's reading, but for its name, which is no id.
+
+    The device copies such a reading to a topic of the contract, so the rights for that topic apply.
+    """
+    found = _READING.fullmatch(topic)
+    return found is not None and found[1] == device and not is_id(found[2])
 
 
 def is_operation(topic: str) -> bool:

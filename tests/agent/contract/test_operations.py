@@ -8,15 +8,18 @@ from flockmq_agent.contract.operations import (
     AddToSet,
     AgentGoodbye,
     AgentHeartbeat,
-    CorrectCount,
+    ClearTable,
+    PutRecord,
     RemoveFromSet,
     RemoveObstacle,
+    RemoveRecord,
     ReportObstacle,
+    SetCount,
     message_for,
     read_operation,
 )
 
-ROCK = ReportObstacle("a", "rock", 3.0, 1.0, "", 60_000)
+ROCK = ReportObstacle("a", "rock", (3.0, 1.0), "", 60_000)
 
 
 @pytest.mark.parametrize(
@@ -34,14 +37,36 @@ ROCK = ReportObstacle("a", "rock", 3.0, 1.0, "", 60_000)
         ("count/a/add", b"+2", AddToCount("a", 2)),
         ("count/a/add", b"-3.0", AddToCount("a", -3)),
         ("count/a/add", b'{"amount": 1, "id": 17}', AddToCount("a", 1, "17")),
-        ("count/a/set", b"0012", CorrectCount("a", 12)),
+        ("count/a/set", b"0012", SetCount("a", 12)),
         ("set/a/add", b"fetch pallet 7\n", AddToSet("a", "fetch pallet 7")),
         ("set/a/add", b"007", AddToSet("a", "007")),
         ("set/a/add", '"[3, 4] ü"'.encode(), AddToSet("a", "[3, 4] ü")),
         ("set/a/remove", b'"dig"', RemoveFromSet("a", "dig")),
         ("agent/a/heartbeat", b"", AgentHeartbeat("a", 5)),
         ("agent/a/heartbeat", b"30", AgentHeartbeat("a", 30)),
+        ("agent/a/heartbeat", b"alive", AgentHeartbeat("a", 5)),
+        ("agent/a/heartbeat", b'{"battery": 80}', AgentHeartbeat("a", 5)),
+        ("agent/a/heartbeat", b'{"battery": 80, "timeout_s": 30}', AgentHeartbeat("a", 30)),
         ("agent/a/goodbye", b"", AgentGoodbye("a")),
+        ("agent/Rover_1/goodbye", b"", AgentGoodbye("Rover_1")),
+        ("count/Tu\u0308r 2/add", b"1", AddToCount("Tür 2", 1)),
+        ("set/a/add", "Tu\u0308r".encode(), AddToSet("a", "Tür")),
+        (
+            "obstacle/a/report",
+            b'{"kind": "rock", "x": 3, "y": 1, "z_m": 0.4, "seen": {"by": "sonar"}, "shared": true}',
+            ROCK._replace(is_shared=True, fields={"z_m": 0.4, "seen": {"by": "sonar"}}),
+        ),
+        (
+            "obstacle/a/report",
+            b'{"kind": "rock", "lat": 3, "lon": 1}',
+            ROCK._replace(is_geodetic=True, fields={"lat": 3, "lon": 1}),
+        ),
+        ("table/t/3,4/put", b' {"a": 1.50}\n', PutRecord("t", "3,4", b'{"a": 1.50}')),
+        ("table/t/k/put", b'{"ttl_s": 9}', PutRecord("t", "k", b'{"ttl_s": 9}', 9)),
+        ("table/t/k/put", b"007", PutRecord("t", "k", b'"007"')),
+        ("table/t/k/put", b"", PutRecord("t", "k", b"{}")),
+        ("table/t/clear/remove", b"", RemoveRecord("t", "clear")),
+        ("table/t/clear", b"", ClearTable("t")),
     ],
 )
 def test_operation_is_read(topic, payload, expected):
@@ -64,17 +89,33 @@ def test_operation_is_read(topic, payload, expected):
         ("obstacle/a/remove", b"false", "no payload", "an empty message"),
         ("obstacle/a", b"", "no operation", "obstacle/NAME/report or local/flockmq/obstacle/NAME/remove"),
         ("counter/a/add", b"1", "no operation", "count/NAME/add"),
-        ("count/Big Rocks/add", b"1", "no name", "a-z, 0-9 and -"),
+        (f"count/{'x' * 65}/add", b"1", "no name", "1 to 64 characters"),
+        ("count/rocks /add", b"1", "no name", "spaces at its ends"),
+        ("count//add", b"1", "no name", "count/NAME/add"),
+        ("table/cells/put", b"{}", "no name and key", "table/NAME/KEY/put"),
+        ("table/cells/3/4/put", b"{}", "no name and key", "table/NAME/KEY/put"),
+        ("table/cells/a/put", b'{"depth": 4', "no JSON", '{"depth_m": 4}'),
+        ("table/cells/a/put", b'{"TTL": 4}', "looks like ttl_s", '"ttl_s"'),
+        ("table/cells/a/put", b'{"ttl_s": "4"}', "$.ttl_s", '"ttl_s"'),
+        ("table/cells/a/put", b"null", "the verb remove", "JSON"),
+        ("table/cells/a/put", b"x" * 4_097, "4096 bytes", "JSON"),
+        ("table/cells/clear", b"a", "no payload", "an empty message"),
+        *[
+            ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "%s": 5}' % key, "looks like", "ttl_s")
+            for key in (b"ttl_ms", b"TTL", b"lifetime_s", b"share")
+        ],
+        ("obstacle/a/report", b'{"kind": "r", "lat": 91, "lon": 1}', "$.lat", '"x": 3'),
+        ("obstacle/a/report", b'{"kind": "r", "lat": 53.5}', "lon", '"x": 3'),
         ("count/a/b/add", b"1", "no name", "count/NAME/add"),
         *[
             ("count/a/add", payload, "whole number", "such as 1 or -3")
-            for payload in (b"", b"one", b"1.5", b"1.250", b"true", b"nan", b"1e400", b"1798301002271")
+            for payload in (b"", b"one", b"true", b"nan", b"1e400", b"1798301002271")
         ],
         ("count/a/add", b'{"add": 1}', "add", '"amount": 1'),
         ("count/a/add", b'{"amount": true}', "bool", '"amount": 1'),
         *[
             ("count/a/set", payload, "refused", "a number such as 12")
-            for payload in (b"five", b"-1", b"ON", b"1.250", b"9" * 5_000)
+            for payload in (b"five", b"-1", b"ON", b"9" * 5_000)
         ],
         ("set/a/add", b" ", "1 to 64", "one element as text"),
         ("set/a/add", b"x" * 65, "1 to 64", "one element as text"),
@@ -82,7 +123,8 @@ def test_operation_is_read(topic, payload, expected):
         ("set/a/add", b"dig\nfetch", "one line", "one element as text"),
         ("set/a/add", "dig".encode("utf-16"), "not UTF-8", "one element as text"),
         ("set/a/delete", b"dig", "no operation", "set/NAME/remove"),
-        ("agent/a/heartbeat", b'{"at_ms": 1}', "time-out", "an empty message"),
+        ("agent/a/heartbeat", b'{"timeout": 30}', "looks like timeout_s", "an empty message"),
+        ("agent/a/heartbeat", b"30s", "time-out", "seconds such as 30"),
         ("agent/a/heartbeat", b"1798301002", "time-out", "seconds such as 30"),
     ],
 )  # fmt: skip
@@ -92,6 +134,13 @@ def test_wrong_operation_is_refused_with_the_right_form(topic, payload, reason, 
     assert reason in refused.value.reason
     assert form in refused.value.remedy
     assert len(refused.value.reason) <= 300 >= len(refused.value.remedy)
+
+
+@pytest.mark.parametrize("verb", ["add", "set"])
+@pytest.mark.parametrize("payload", [b"1.5", b"1.250", b"0,5"])
+def test_fraction_is_refused_with_both_remedies(verb, payload):
+    with pytest.raises(ValueError, match=r"whole numbers.*; count in a smaller unit.*sum\(sensor/"):
+        read_operation(f"local/flockmq/count/kwh/{verb}", payload)
 
 
 def test_method_may_pass_numpy_numbers_and_any_text_but_no_nan():

@@ -70,10 +70,10 @@ def test_evicted_share_is_whole_when_it_returns(monkeypatch):
     assert not world.counts._shares, "no trace of it takes memory"
 
 
-def test_number_of_counters_leaves_out_deleted_ones_and_those_of_others():
+def test_counters_of_a_device_leave_out_deleted_ones_and_those_of_others():
     deleted = deletion(count("j-2", {}, name="old"), at=1)
     world = world_of(counted(1, (1, 0)), deleted, *(count("j-3", {}, name=each) for each in "ab"))
-    assert [world.counts.number_of(each) for each in ("j-2", "j-3", "j-4")] == [1, 2, 0]
+    assert [len(world.counts.written_by(each)) for each in ("j-2", "j-3", "j-4")] == [1, 2, 0]
 
 
 @pytest.mark.parametrize(

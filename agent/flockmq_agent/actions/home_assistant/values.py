@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from flockmq_agent.contract.text.names import shortened
 from flockmq_agent.contract.text.written_values import is_id_field
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.values.paths import LEAVES_MAX, RESULTS_MAX, Steps, walk
 from flockmq_agent.world.values.units import unit_of
 from flockmq_broker.api.topics import topic_names
@@ -69,7 +70,7 @@ class MeasuredValue(NamedTuple):
         if plain != self.field:
             digest = blake2b(self.field.encode(errors="replace"), digest_size=4).hexdigest()
             plain += f"_{digest}"
-        return f"{self.of}_{self.name}_{plain}"
+        return f"{self.of}_{id_for(self.name)}_{plain}"
 
 
 class KindTracker:
@@ -137,7 +138,7 @@ def entity_of(value: MeasuredValue, site: str, device: str) -> dict[str, Any]:
     entity: dict[str, Any] = {
         "platform": platform_of(value),
         "name": shortened(f"{value.name} {value.field}".replace("_", " "), NAME_CHARACTERS_MAX),
-        "state_topic": topic_of(site=site, device=device, name=value.name),
+        "state_topic": topic_of(site=site, device=device, name=id_for(value.name)),
         "value_template": f"{{{{ {lookup} }}}}",
     }
     # A missing value leaves the state unchanged; any other unexpected value makes it unknown.

@@ -20,7 +20,11 @@ until new ones arrive (`state_file.py`).
 A reading that returns after a restart is no new event. If its alert has been deleted, the value is *dismissed*: the
 rule ignores it until the next one. The deletion of a reading ends its alert, which is then deleted too.
 
-A rule about the object that is nearest to a device has no standby: each device acts on its own value.
+A rule about the object that is nearest to a device, or with `{device}` in its path, has no standby: each device acts on
+its own value.
+
+A counter, set or table that nobody has written is empty. But a new board cannot tell that from one that it has not
+received yet, so such a value is unknown until `has_caught_up`.
 
 The caller evaluates at `next_deadline_ns`, when `would_act` or `would_act_on_floor` says that a change matters, and
 often enough to tell a stall from a quiet time (`PAUSE_NS`).
@@ -45,6 +49,7 @@ from flockmq_agent.contract.payloads.alert import (
     alert_number,
 )
 from flockmq_agent.contract.text.written_values import is_placeholder
+from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_broker.api.node import wall_ms_of
@@ -57,6 +62,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import State
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.snapshot import Heard, Snapshot
+    from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.mqtt import AlertMark
 
 __all__ = ["AlertKey", "RuleAction", "RuleEngine"]
@@ -96,10 +102,21 @@ class RuleAction(NamedTuple):
 class _WatchedValue:
     """The state of one value that a rule watches."""
 
-    __slots__ = ("clock", "deaf_ns", "heard_ns", "holds", "is_dismissed", "since_ns", "value")
+    __slots__ = (
+        "clock",
+        "deaf_ns",
+        "heard_ns",
+        "holds",
+        "is_dismissed",
+        "name",
+        "since_ns",
+        "value",
+    )
 
     def __init__(self, now_ns: int) -> None:
         self.value: Any = None
+        self.name = ""
+        """The name of the reading or count as it was typed, if that is no id."""
         self.clock = 0
         """The hybrid clock of the value's message, which identifies it; 0 if it has none."""
         self.is_dismissed = False
@@ -149,10 +166,12 @@ class RuleEngine:
         self._rules = {rule.name: rule for rule in rules}
         self._by_kind: dict[str, list[Rule]] = {}
         for rule in rules:
-            if rule.floor_field is None and not rule.path.is_fleet_value:
+            if rule.floor_field is None and not rule.is_looked_up:
                 self._by_kind.setdefault(rule.path.kind, []).append(rule)
         self.next_deadline_ns: int | None = None
         """When, as of the last evaluation, the passing of time alone can next change what this device does."""
+        self.has_caught_up = True
+        """Whether this device has had the fleet's state at some time, or is in no fleet."""
         self._started_ns = now_ns
         self._listening_ns = self._evaluated_ns = now_ns
         """Since when this device has been receiving without a stall, and when `evaluate` last ran."""
@@ -258,7 +277,7 @@ class RuleEngine:
         """Return whether a new item of `mapping_of_kind` may lead to an action. Other items can wait."""
         each = entry(kind, key, held)
         return any(
-            self._matters(rule, (rule.name, each.device, each.name), rule.value_in(each))
+            self._matters(rule, (rule.name, each.device, id_for(each.name)), rule.value_in(each))
             for rule in self._rules_for(kind, each.device, each.name)
         )
 
@@ -491,9 +510,10 @@ class RuleEngine:
                     for rule in self._rules_for(kind, each.device, each.name):
                         value = rule.value_in(each)
                         if value is not None:
-                            about = (rule.name, each.device, each.name)
+                            about = (rule.name, each.device, id_for(each.name))
                             clock = getattr(held, "clock", 0)
                             self._record_value(rule, about, value, heard_ns, clock)
+                            self._watched[about].name = unless_id(each.name)
             removed = before.keys() - now.keys()
             if removed and kind == "sensor":
                 self._handle_removed_readings(removed, {device for device, _ in now})
@@ -501,7 +521,7 @@ class RuleEngine:
             for key in removed:
                 device, name, *_ = entry(kind, key, before[key])
                 for rule in self._rules_for(kind, device, name):
-                    self._forget((rule.name, device, name))
+                    self._forget((rule.name, device, id_for(name)))
 
     def _end_deleted_readings(self, now_ns: int) -> None:
         """End the alerts of deleted readings, with their commands and webhooks, and then give the values up."""
@@ -509,7 +529,12 @@ class RuleEngine:
         if readings is None:
             return
         for key in [key for key in self._watched | self._alerts if key[1:] not in readings]:
-            if self._rules[key[0]].path.kind != "sensor" or not self._is_reading_deleted(*key[1:]):
+            rule = self._rules[key[0]]
+            if (
+                rule.path.kind != "sensor"
+                or rule.is_looked_up
+                or not self._is_reading_deleted(*key[1:])
+            ):
                 continue
             if not (self._is_on(key) or key in self._partial or key in self._webhook_pending):
                 self._give_up(key)
@@ -525,19 +550,20 @@ class RuleEngine:
         """Yield each rule about a floor, with the key of its alert and its value or None."""
         for rule in self._rules.values():
             if (field := rule.floor_field) is not None:
-                about = (self._device, "nearest") if rule.is_relative else (FLEET, field.zone)
+                about = self._device if rule.is_relative else FLEET, field.zone or "nearest"
                 moment = FloorMoment(floors, rule.path.name, self._device, now_ns)
                 yield rule, (rule.name, *about), moment.value(field)
 
     def _fleet_values(self, world: Snapshot, now_ns: int) -> Iterator[tuple[Rule, AlertKey, Any]]:
-        """Yield the same for each rule whose value no message carries: a fleet value, or a count that is still 0."""
+        """Yield the same for each rule whose value no message carries: one to look up, or a count that is still 0."""
         for rule in self._rules.values():
             path = rule.path
-            is_zero = path.kind == "count" and path.name != "+" and path.name not in world.counts
-            if path.is_fleet_value or is_zero:
-                found = next(path.find(world, now_ns), None)
-                name = path.name if is_id(path.name) else as_id(path.name) or path.kind
-                yield rule, (rule.name, FLEET, name), None if found is None else found.value
+            is_unwritten = path.is_unwritten(world)
+            if rule.is_looked_up or is_unwritten:
+                found = next(path.find(world, now_ns, rule.fresh_ms), None)
+                is_known = self.has_caught_up or not is_unwritten
+                key = rule.name, self._device if rule.is_relative else FLEET, _alert_name(path)
+                yield rule, key, found.value if found and is_known else None
 
     def _update_derived_values(
         self, values: Iterable[tuple[Rule, AlertKey, Any]], now_ns: int
@@ -562,7 +588,7 @@ class RuleEngine:
             self._forget(key)
         for device, name in removed:
             for rule in self._rules_for("sensor", device, name):
-                key = (rule.name, device, name)
+                key = (rule.name, device, id_for(name))
                 watched = self._watched.get(key)
                 if watched is None or device not in remaining_devices:
                     self._forget(key)
@@ -735,7 +761,7 @@ class RuleEngine:
             rule=key[0], device=key[1], name=key[2], state=partial.state, id=partial.id,
             value=None if watched is None else shown_value(watched.value),
             field=rule.path.field[:VALUE_CHARACTERS_MAX], limit=rule.limit[:VALUE_CHARACTERS_MAX],
-            by=self._device, at_ms=wall_ms_of(clock),
+            by=self._device, at_ms=wall_ms_of(clock), typed_name="" if watched is None else watched.name,
             webhook="waiting" if rule.webhook else "",
             earlier=earlier[-CALLS_MAX:] if rule.webhook else (),
         )  # fmt: skip
@@ -762,3 +788,12 @@ class RuleEngine:
             and self._watched[other].holds is not False
             for other in self._watched.keys() - self._evicted.keys()
         )
+
+
+def _alert_name(path: ValuePath) -> str:
+    """Return the last level of the topic for the alert about a path's one value."""
+    if path.function:
+        return path.function
+    if path.kind == "count" or is_id(path.name):
+        return id_for(path.name)
+    return as_id(path.name) or path.kind

@@ -19,12 +19,14 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.actions.rules.engine import RuleAction, RuleEngine
+from flockmq_agent.actions.rules.first_sync import FirstSync
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, ValuesChangedEvent
 from flockmq_agent.core.reports.fields import RuleStatus
+from flockmq_agent.world.values.fleet_values import FLEET_FORMS
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
@@ -34,7 +36,7 @@ from flockmq_broker.api.runtime import TokenBucket, get_logger
 from flockmq_broker.api.topics import classify, topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from flockmq_agent.actions.rules.webhook import Webhook
     from flockmq_agent.contract.messages import Resources
@@ -71,7 +73,7 @@ class RulesPart(Part):
         self._here = here = context.here
         self._world = context.world
         self._configs = {rule.name: rule for rule in context.config.rule}
-        self._rules = {name: Rule(rule) for name, rule in self._configs.items()}
+        self._rules = {name: Rule(rule, here.device) for name, rule in self._configs.items()}
         self._settings: Mapping[str, Any] = {}
         self._setting_errors: dict[str, str] = {}
         """By rule: why its setting was rejected."""
@@ -88,19 +90,17 @@ class RulesPart(Part):
         self._woken = asyncio.Event()
         self._budget = TokenBucket(CHECKS_PER_S, CHECKS_PER_S)
         self._is_flooded = False
-        paths = [rule.path for rule in self._rules.values()]
-        self._kinds = {path.kind for path in paths if not path.is_fleet_value} - {"floor"}
+        self._first_sync = FirstSync(context)
+        rules = self._rules.values()
+        self._kinds = {rule.path.kind for rule in rules if not rule.is_looked_up} - {"floor"}
         """The topic classes whose messages carry the values of rules."""
         self._prefixes = tuple(f"flock/v1/{here.site}/{kind}/" for kind in self._kinds)
-        self._matchers = [
-            topic_names.topic_matcher(rule.path.topic_filter(here.site))
-            for rule in self._rules.values()
-            if rule.need is None and not rule.path.is_fleet_value
-        ]
-        self._has_fleet_values = any(path.is_fleet_value for path in paths)
-        for path in paths:
-            if path.kind == "retained":
-                self._world.retained.watch(path.name)
+        self._matchers = _matchers_of([rule for rule in rules if rule.need is None], here.site)
+        self._looked_up = _matchers_of([rule for rule in rules if rule.is_looked_up], here.site)
+        """Match the topics whose messages may change a value that the engine looks up."""
+        self._has_fleet_values = any(rule.is_looked_up for rule in rules)
+        for rule in rules:
+            rule.path.watch(self._world)
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
         self._news = FloorNews(self._world, None) if self._watches_floor else None
         self._webhooks: dict[str, Webhook] = {}
@@ -199,6 +199,8 @@ class RulesPart(Part):
         self._note_marks(batch)
         topics = [each.topic for each in batch.messages if each.topic.startswith(self._prefixes)]
         self._spend(len(topics))
+        if any(matches(each.topic) for matches in self._looked_up for each in batch.messages):
+            self._woken.set()
         if not self._woken.is_set() and (any(map(self._matters, topics)) or self._floor_matters()):
             self._woken.set()
 
@@ -241,7 +243,12 @@ class RulesPart(Part):
             moment = FloorMoment(self._world.floors(), rule.path.name, self._here.device, now_ns)
             if moment.value(rule.floor_field) is None:
                 problem = problem or moment.explain(rule.floor_field)
-        elif not values or (rule.path.is_fleet_value and not self._has_value(rule)):
+        elif not self._engine.has_caught_up and rule.path.is_unwritten(self._world.snapshot()):
+            problem = (
+                problem
+                or f"{rule.path} is unknown until this new board has caught up with a neighbour"
+            )
+        elif not values or (rule.is_looked_up and not self._has_value(rule)):
             problem = problem or self._explain_missing(rule)
         elif rule.path.kind == "inference":
             problem = problem or self._explain_lost_output(rule)
@@ -256,7 +263,7 @@ class RulesPart(Part):
         )
 
     def _has_value(self, rule: Rule) -> bool:
-        return any(rule.path.find(self._world.snapshot(), time.monotonic_ns()))
+        return any(rule.path.find(self._world.snapshot(), time.monotonic_ns(), rule.fresh_ms))
 
     def _explain_missing(self, rule: Rule) -> str:
         """Explain why a rule has no value: the field may be misspelt, or no message has arrived."""
@@ -285,6 +292,7 @@ class RulesPart(Part):
         now_ns = time.monotonic_ns()
         if self._watches_floor:
             self._world.expire_until(now_ns)
+        self._engine.has_caught_up = self._first_sync.is_done()
         clock, world = self._here.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)
@@ -305,7 +313,7 @@ class RulesPart(Part):
                 continue
             self._setting_errors.pop(name, None)
             try:
-                changed = config if value is None else tuned(config, value)
+                changed = config if value is None else tuned(config, value, self._here.device)
             except ValueError as error:
                 self._setting_errors[name] = f"setting {PREFIX}{name} is not used: {error}"
                 changed = config  # match a device that starts with this setting
@@ -365,3 +373,9 @@ class RulesPart(Part):
 
         authority = None if config.ca_file is None else Path(config.ca_file)
         return Webhook(config.webhook, foreign_context(authority, None, None), waiting, answered)
+
+
+def _matchers_of(rules: Iterable[Rule], site: str) -> list[Callable[[str], object]]:
+    """Return a matcher for the topics of each rule whose values come in messages."""
+    paths = (rule.path for rule in rules if rule.path.kind not in FLEET_FORMS)
+    return [topic_names.topic_matcher(path.topic_filter(site)) for path in paths]

@@ -19,8 +19,9 @@ from flockmq_agent.contract.text.written_values import (
 )
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
+from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.floor_values import FAR_M
-from flockmq_agent.world.values.paths import parse_path, value_at
+from flockmq_agent.world.values.paths import DEVICE, parse_path
 from flockmq_broker.api.mqtt import AlertMark
 
 if TYPE_CHECKING:
@@ -64,17 +65,22 @@ class Rule:
 
     Args:
         config: The rule's validated configuration.
+        device: The id for which `{device}` stands in its path.
     """
 
-    def __init__(self, config: RuleConfig) -> None:
+    def __init__(self, config: RuleConfig, device: str = "") -> None:
         self.name = config.name
-        self.path = parse_path(config.when)
-        self.floor_field = self.path.floor_field
-        self.is_relative = self.floor_field is not None and not self.floor_field.zone
+        self.path = path = parse_path(config.when, device)
+        self.floor_field = field = path.floor_field
+        self.is_relative = DEVICE in config.when or (field is not None and not field.zone)
         """Whether the value is relative to the device, so that each device with the rule acts for itself."""
+        is_foreign = self.is_relative and field is None and path.device != device
+        self.is_looked_up = path.is_fleet_value or is_foreign
+        """Whether the engine looks the one value up in each evaluation, instead of following messages."""
+        self.fresh_ms = config.state_age_max_ms
         self.webhook = config.webhook
         self.use(config)
-        self.needs_new_value = self.path.is_regular and config.silent_s is None
+        self.needs_new_value = path.is_regular and config.silent_s is None and not self.is_looked_up
         """Whether ending or repeating an alert requires a value newer than that alert. This applies to periodic values,
         which may get lost."""
 
@@ -196,8 +202,8 @@ class Rule:
     def commands(self, alert: Alert) -> list[RuleCommand]:
         """Return the commands that the rule publishes with an alert."""
         values: dict[str, Value] = {
-            "rule": self.name, "device": alert.device, "name": alert.name, "state": alert.state,
-            "value": alert.value, "id": alert.id,
+            "rule": self.name, "device": alert.device, "name": alert.typed_name or alert.name,
+            "state": alert.state, "value": alert.value, "id": alert.id,
         }  # fmt: skip
         commands: list[RuleCommand] = []
         for command in self._config.publish:

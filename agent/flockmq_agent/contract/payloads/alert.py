@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.payloads.base import AtMs, Id, Payload
+from flockmq_agent.contract.typed_names import TypedName
 
 __all__ = ["VALUE_CHARACTERS_MAX", "Alert", "PendingWebhookCall", "State", "Value", "alert_number"]
 
@@ -58,6 +59,8 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     """The rule's limit in words, such as `above 40`."""
     done: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
     """A description of what the rule published."""
+    typed_name: TypedName = ""
+    """The name of the reading or count as it was typed, if `name` is an id that is derived from it."""
 
 
 def alert_number(alert_id: str) -> int:

@@ -2,14 +2,27 @@
 
 from typing import Annotated
 
-from msgspec import Meta, field
+from msgspec import Meta, Struct, field
 
-from flockmq_agent.contract.limits import REPLICAS_MAX
-from flockmq_agent.contract.payloads.base import AtMs, Payload, Tally
+from flockmq_agent.contract.limits import COUNT_MAX, REPLICAS_MAX
+from flockmq_agent.contract.payloads.base import AtMs, Id, Payload, Tally
+from flockmq_agent.contract.typed_names import TypedName
 
-__all__ = ["Count", "Hourly", "SupersededCount"]
+__all__ = ["Count", "CountReset", "Hourly", "SupersededCount"]
 
 StartId = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+
+class CountReset(Struct, frozen=True, omit_defaults=True):
+    """The last `set` that a device has applied to a counter (`world/crdt/resets.py`)."""
+
+    clock: StartId
+    total: Annotated[int, Meta(ge=-COUNT_MAX, le=COUNT_MAX)]
+    seen: Annotated[
+        tuple[tuple[Id, StartId, StartId, Tally, Tally], ...], Meta(max_length=REPLICAS_MAX)
+    ]
+    """What it replaces of each share: the device, its first and last start, and the two sums of these starts."""
+    revision: Tally = 0
 
 
 class Count(Payload, frozen=True, omit_defaults=True):
@@ -26,6 +39,10 @@ class Count(Payload, frozen=True, omit_defaults=True):
     """How much of `replicas` each of the device's last starts has counted (`world/crdt/shares.py`)."""
     folded_until: StartId = 0
     """The id of the last start that `starts` no longer lists."""
+    folded_from: StartId = 0
+    """The id of the first start that `starts` no longer lists; 0 if it is unknown."""
+    reset: CountReset | None = None
+    typed_name: TypedName = ""
 
 
 class SupersededCount(Count, frozen=True):

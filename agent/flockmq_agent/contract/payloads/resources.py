@@ -28,6 +28,7 @@ from flockmq_agent.contract.payloads.base import (
 )
 from flockmq_agent.contract.payloads.command import COMMANDS_MAX, CommandStatus
 from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
+from flockmq_agent.contract.typed_names import TypedName
 
 __all__ = ["Offer", "Resources"]
 
@@ -108,6 +109,10 @@ class Resources(Payload, frozen=True, omit_defaults=True):
         dict[Id, Annotated[str, Meta(max_length=16)]], Meta(max_length=AGENTS_MAX)
     ] = msgspec.field(default_factory=dict)
     """The state of each agent that sends heartbeats to the device: `up` or `lost`."""
+    agent_names: Annotated[dict[Id, TypedName], Meta(max_length=AGENTS_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    """The names of the agents whose ids in `agents` are derived."""
     reads: Annotated[dict[Id, Annotated[int, Meta(ge=0)]], Meta(max_length=MODELS_READ_MAX)] = (
         msgspec.field(default_factory=dict)
     )

@@ -346,8 +346,13 @@ def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
                 f"{share.bytes_max / MIB:.0f} MiB in the whole fleet"
             )
             crowd = f"; {retained.crowd}" if retained.crowd and name == "programs" else ""
+            do = (
+                "remove records, give them a ttl_s, or clear a table"
+                if name == "tables"
+                else _DELETE
+            )
             yield ProblemFinding(
-                "table", f"retained values of {name} are nearly full", used + crowd, _DELETE, NOTE,
+                "table", f"retained values of {name} are nearly full", used + crowd, do, NOTE,
                 about=f"retained {name}",
             )  # fmt: skip
     if retained.not_retained:

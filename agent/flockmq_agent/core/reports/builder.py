@@ -29,7 +29,7 @@ __all__ = ["SHARES", "device_report", "identity_report", "node_report"]
 REVOKED_SHOWN: Final = 16
 """Maximum number of revoked devices that the report names. An estimate of how many a person reads."""
 
-SHARES: Final = ("programs", "flockmq", "control")
+SHARES: Final = ("programs", "flockmq", "control", "tables")
 """Names of the quotas for retained values, in the order of `flockmq_broker.mesh.retained.quotas`."""
 _CLIENT_COUNTERS: Final = (
     "shed",

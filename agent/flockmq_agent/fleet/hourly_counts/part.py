@@ -30,7 +30,8 @@ from flockmq_agent.fleet.hourly_counts.increments import (
     total_increase,
 )
 from flockmq_agent.fleet.hourly_counts.ledger import FILE, HourlyLedger
-from flockmq_agent.world.values.paths import missing_field_text, parse_path, value_at
+from flockmq_agent.world.values.fields import value_at
+from flockmq_agent.world.values.paths import missing_field_text, parse_path
 from flockmq_broker.api.node import CLOCK_SET_MS
 from flockmq_broker.api.topics import topic_names
 
@@ -65,7 +66,7 @@ class HourlyCountsPart(Part):
         self._world = context.world
         hourly = context.config.hourly
         self._hourly = {each.name: each for each in hourly}
-        self._paths = {each.name: parse_path(each.count) for each in hourly}
+        self._paths = {each.name: parse_path(each.count, context.here.device) for each in hourly}
         self._ledger = HourlyLedger(Path(context.config.state) / FILE, self._with_noise)
         self._silent: list[str] = []
         """Names of the counts whose sensors are all silent."""

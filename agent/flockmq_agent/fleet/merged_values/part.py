@@ -23,12 +23,13 @@ from flockmq_agent.contract.local_topics import (
     OBSTACLES_TOPIC,
     SET_TOPIC,
 )
+from flockmq_agent.contract.typed_names import id_for, read_name
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import ValuesChangedEvent
+from flockmq_agent.core.parts.events import RecordsChangedEvent, ValuesChangedEvent
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import seconds_to_tick
-from flockmq_broker.api.topics import is_id, topic_matcher
+from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -69,6 +70,7 @@ class MergedValuesPart(Part):
             "count": self._on_count,
             "resources": self._on_resources,
             "obstacle": self._on_obstacle,
+            RecordsChangedEvent: self._on_records,
         }
 
     async def start(self) -> None:
@@ -87,7 +89,7 @@ class MergedValuesPart(Part):
         if topic_filter not in self._published and topic_filter != COUNT_TOPIC + OBSTACLES_COUNT:
             if topic_filter == AGENTS_TOPIC:
                 yield topic_filter, b"{}", 0
-            elif f"{parent}/" in _EMPTY and is_id(name):
+            elif f"{parent}/" in _EMPTY and name and read_name(name) == name:
                 yield topic_filter, _EMPTY[f"{parent}/"], 0
         if topic_filter.startswith("local/") and topic_matcher(topic_filter)(OBSTACLES_TOPIC):
             payload = _obstacle_list(self._world.snapshot())
@@ -98,6 +100,10 @@ class MergedValuesPart(Part):
 
     def _on_count(self, message: Delivered, _: object) -> None:
         if not message.topic.endswith(f"/{OBSTACLES_COUNT}"):
+            self._compare_soon()
+
+    def _on_records(self, _: RecordsChangedEvent) -> None:
+        if self._world.tables.is_watched:
             self._compare_soon()
 
     def _on_resources(self, message: Delivered, _: object) -> None:
@@ -126,11 +132,12 @@ class MergedValuesPart(Part):
         agents = world.agents(now_ns)
         values = (
             world.counts, world.tasks, agents, world.alive(now_ns), world.settings, world.retained,
+            world.table_values,
         )  # fmt: skip
         if values != self._values:
             self._values, self._agents = values, {}
             for (device, name), state in agents.items():
-                self._agents.setdefault(device, {})[name] = state
+                self._agents.setdefault(device, {})[id_for(name)] = state
             self._emit(ValuesChangedEvent())
             self._publish(world, agents)
 
@@ -176,9 +183,10 @@ def _obstacle_list(world: Snapshot) -> bytes:
     return orjson.dumps(
         [
             {
-                "device": device, "id": obstacle, "kind": seen.event.kind,
+                **seen.event.further_fields, "device": seen.device, "id": seen.name, "kind": seen.event.kind,
                 "x_m": seen.event.x_m, "y_m": seen.event.y_m, "frame": seen.event.frame,
+                **({"shared": True} if seen.event.has_fleet_id else {}),
             }
-            for (device, obstacle), seen in sorted(world.obstacles.items())
+            for seen in world.distinct_obstacles()
         ]
     )  # fmt: skip

@@ -1,1 +1,1 @@
-"""Applies the operations of agents to this device's replicas: obstacles, counters, sets and heartbeats."""
+"""Applies the operations of agents to this device's replicas: obstacles, counters, sets, tables and heartbeats."""

@@ -14,6 +14,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import AGENTS_MAX
+from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.problems.finding import ProblemFinding
 
 if TYPE_CHECKING:
@@ -27,11 +28,13 @@ _STORED: Final = "agent "
 """The prefix of the names of stored values."""
 
 
-class _Agent(msgspec.Struct, frozen=True):
+class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is stored of an agent."""
 
     timeout_s: float
     state: Literal["up", "lost"]
+    name: str = ""
+    """Its name, if that is no id."""
 
 
 class LocalAgents:
@@ -45,6 +48,7 @@ class LocalAgents:
     def __init__(self, stored: StoredValues, on_change: Callable[[], None]) -> None:
         self._stored, self._on_change = stored, on_change
         self._agents: dict[str, _Agent] = {}
+        """By id, which is all that releases up to 0.9.0 can read."""
         self._heard_s: dict[str, float] = {}
         """When each agent was last heard, or else first checked since the start."""
         for name, value in stored.restored(_STORED).items():
@@ -52,51 +56,60 @@ class LocalAgents:
                 self._agents[name] = msgspec.json.decode(value, type=_Agent)
 
     def states(self) -> dict[str, str]:
-        """Return the state of each agent."""
-        return {name: agent.state for name, agent in self._agents.items()}
+        """Return the state of each agent by its id."""
+        return {key: agent.state for key, agent in self._agents.items()}
+
+    def names(self) -> dict[str, str]:
+        """Return the names behind derived ids."""
+        return {key: agent.name for key, agent in self._agents.items() if agent.name}
 
     def heartbeat(self, name: str, timeout_s: float) -> None:
-        """Note that an agent is alive.
+        """Note that an agent is alive. On a full device, it takes the place of the agent that was lost first.
 
         Raises:
-            OperationRefused: The device has too many agents.
+            OperationRefused: The device has too many agents that are up.
         """
-        if name not in self._agents and len(self._agents) >= AGENTS_MAX:
-            raise OperationRefused(
-                f"this device has {AGENTS_MAX} agents, so {name} is not watched",
-                "keep an agent's name across its starts, and say goodbye for those that have ended",
-            )
-        self._heard_s[name] = time.monotonic()
-        self._set(name, _Agent(timeout_s, "up"))
+        key = id_for(name)
+        if key not in self._agents and len(self._agents) >= AGENTS_MAX:
+            lost = [each for each, agent in self._agents.items() if agent.state == "lost"]
+            if not lost:
+                raise OperationRefused(
+                    f"this device has {AGENTS_MAX} agents, so {name} is not watched",
+                    "keep an agent's name across its starts, and say goodbye for those that have ended",
+                )
+            self.goodbye(min(lost, key=lambda each: self._heard_s.get(each, 0.0)))
+        self._heard_s[key] = time.monotonic()
+        self._set(key, _Agent(timeout_s, "up", unless_id(name)))
 
     def goodbye(self, name: str) -> None:
         """Forget an agent."""
-        self._heard_s.pop(name, None)
-        if self._agents.pop(name, None):
-            self._stored.set(_STORED + name, None)
+        self._heard_s.pop(key := id_for(name), None)
+        if self._agents.pop(key, None):
+            self._stored.set(_STORED + key, None)
             self._on_change()
 
     def check(self) -> None:
         """Mark the agents as lost that have been silent for too long."""
         now_s = time.monotonic()
-        for name, agent in self._agents.items():
-            if now_s - self._heard_s.setdefault(name, now_s) > agent.timeout_s:
-                self._set(name, _Agent(agent.timeout_s, "lost"))
+        for key, agent in self._agents.items():
+            if now_s - self._heard_s.setdefault(key, now_s) > agent.timeout_s:
+                self._set(key, _Agent(agent.timeout_s, "lost", agent.name))
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each lost agent."""
-        for name, agent in self._agents.items():
+        for key, agent in self._agents.items():
             if agent.state == "lost":
+                name = agent.name or key
                 yield ProblemFinding(
                     "agent", f"the agent {name} is lost",
                     f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
                     f"start it; if it will not return, publish an empty message on local/flockmq/agent/{name}/goodbye",
-                    about=name,
+                    about=key,
                 )  # fmt: skip
 
-    def _set(self, name: str, agent: _Agent) -> None:
-        before, self._agents[name] = self._agents.get(name), agent
+    def _set(self, key: str, agent: _Agent) -> None:
+        before, self._agents[key] = self._agents.get(key), agent
         if agent != before:
-            self._stored.set(_STORED + name, msgspec.json.encode(agent))
+            self._stored.set(_STORED + key, msgspec.json.encode(agent))
         if before is None or agent.state != before.state:
             self._on_change()

@@ -5,6 +5,9 @@ long as any earlier event. Events have `reported_by`, so that a restarted device
 
 A world keeps an obstacle until the latest expiry among its events. So if an agent shortens a lifetime, the device
 publishes a removal when the shorter one ends.
+
+A removed obstacle gives up its place in the limit, since a full world evicts removals first. Releases up to 0.9.0 evict
+the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
 """
 
 from __future__ import annotations
@@ -17,13 +20,19 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.geodetic import Origin
 from flockmq_agent.contract.limits import BOOT_BITS, REPORTED_OBSTACLES_MAX
 from flockmq_agent.contract.messages import Obstacle, encode
+from flockmq_agent.contract.position_keys import PlacementError
+from flockmq_agent.contract.releases import Feature
+from flockmq_agent.contract.typed_names import id_for, unless_id
+from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.topics import TTL_MS_MAX, topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.operations import ReportObstacle
+    from flockmq_agent.core.config.tables.floor import FloorConfig
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
@@ -31,6 +40,7 @@ if TYPE_CHECKING:
 __all__ = ["ReportedObstacles"]
 
 _MS: Final = 1_000_000
+_QUOTA: Final = CLASS_QUOTAS["obstacle"]
 
 
 class _Reported(NamedTuple):
@@ -41,38 +51,47 @@ class _Reported(NamedTuple):
     """When its own lifetime ends."""
     kept_until_ns: int
     """When the lifetimes of all events of the obstacle have ended."""
+    cost: int
+    """The memory that the event takes in every world."""
 
 
 class ReportedObstacles:
-    """The obstacles that agents have reported to one device, whose `[floor]` has this `frame`."""
+    """The obstacles that agents have reported to one device, which has this `[floor]`."""
 
-    def __init__(self, here: LocalDevice, world: World, frame: str) -> None:
-        self._here, self._world, self._frame = here, world, frame
+    def __init__(self, here: LocalDevice, world: World, floor: FloorConfig) -> None:
+        self._here, self._world, self._frame = here, world, floor.frame
+        self._origin = Origin(floor.origin, floor.extent_m)
         self._reported: dict[str, _Reported] = {}
+        """By the id in the topic."""
+        self._forgotten_version = 0
+        """The highest version of a removal that has given up its place. Other devices may still have it."""
 
     def report(self, report: ReportObstacle, by: str) -> bool:
-        """Publish an obstacle for a program on the device `by`, and return whether it is new.
+        """Publish an obstacle for a program on the device `by`, and return whether it is new to the fleet.
 
         Raises:
-            OperationRefused: The id is somebody else's, or a limit is reached.
+            OperationRefused: The id is somebody else's, the obstacle has no place on a floor, or a limit is reached.
             Refused: The mesh is full; try again later.
         """
-        known = self._known(report.name, by)
-        if known is None and len(self._reported) >= REPORTED_OBSTACLES_MAX:
-            raise OperationRefused(
-                f"this device has {REPORTED_OBSTACLES_MAX} obstacles, counting removed ones until their lifetime ends",
-                "use the same id for the same obstacle, or a shorter ttl_s",
-            )
-        event = Obstacle(
-            kind=report.kind, state="present", approach="", distance_m=0.0, version=0, at_ms=0, ttl_ms=report.ttl_ms,
-            x_m=report.x_m, y_m=report.y_m, frame=report.frame or self._frame, reported_by=by,
-        )  # fmt: skip
-        self._publish(report.name, event, known)
-        return known is None or known.event.state == "gone"
-
-    def remove(self, obstacle: str, by: str) -> None:
-        """Remove an obstacle if it is present. Raises what `report` does."""
+        obstacle, (x_m, y_m, frame) = id_for(report.name), self._place(report)
         known = self._known(obstacle, by)
+        newest, _ = (
+            self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
+        )
+        z_m, score = report.fields.get("z_m", report.fields.get("z")), report.fields.get("score")
+        event = Obstacle(
+            kind=report.kind, state="present", approach="", distance_m=0.0, version=0,
+            at_ms=0 if newest is None else newest.event.at_ms + (newest.device != self._here.device),
+            ttl_ms=report.ttl_ms, x_m=x_m, y_m=y_m, z_m=_if_within(z_m, -1e8, 1e8), frame=frame,
+            score=_if_within(score, 0, 1), reported_by=by, typed_name=unless_id(report.name),
+            has_fleet_id=report.is_shared, further_fields=dict(report.fields),
+        )  # fmt: skip
+        self._publish(obstacle, event, known)
+        return newest is None and (known is None or known.event.state == "gone")
+
+    def remove(self, name: str, by: str) -> None:
+        """Remove this device's report of an obstacle, if it has one. Raises what `report` does."""
+        known = self._known(obstacle := id_for(name), by)
         if known is not None and known.event.state == "present":
             self._publish_removal(obstacle, known)
         elif known is None:
@@ -81,9 +100,27 @@ class ReportedObstacles:
             ]
             if owners:
                 raise OperationRefused(
-                    f"the obstacle {obstacle} was reported by {owners[0]}, not by this device",
+                    f"the obstacle {name} was reported by {owners[0]}, not by this device",
                     "remove it there, or let its lifetime end",
                 )
+
+    def _place(self, report: ReportObstacle) -> tuple[float, float, str]:
+        """Return x, y and the frame of a report. Raises OperationRefused if it has lat and lon that give none."""
+        own, frame = self._frame, report.frame
+        if frame in {"", own, f"/{own}"}:  # ROS 1 writes a slash before the name
+            frame = own
+        elif report.is_geodetic:
+            raise OperationRefused(
+                f'lat and lon give a position in "{own}", not in {frame!r}', "leave frame out"
+            )
+        try:
+            x_m, y_m = (
+                self._origin.place(*report.position) if report.is_geodetic else report.position
+            )
+        except PlacementError as error:
+            reason, _, remedy = str(error).partition("; ")
+            raise OperationRefused(reason, remedy) from None
+        return x_m, y_m, frame
 
     def resume(self, message: Delivered) -> None:
         """Take over an obstacle from before this device's start, after the world has applied its event."""
@@ -95,7 +132,7 @@ class ReportedObstacles:
         known = self._reported.get(obstacle)
         if known is None or known.event.version < event.version:
             ends_ns = (message.made_ns or time.monotonic_ns()) + event.ttl_ms * _MS
-            known = _Reported(event, ends_ns, kept_until_ns)
+            known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = known._replace(
             kept_until_ns=max(known.kept_until_ns, kept_until_ns)
         )
@@ -130,18 +167,52 @@ class ReportedObstacles:
     def _publish_removal(self, obstacle: str, known: _Reported) -> None:
         left_ms = math.ceil((known.kept_until_ns - time.monotonic_ns()) / _MS)
         ttl_ms = min(max(left_ms, 1), TTL_MS_MAX)
-        self._publish(obstacle, replace(known.event, state="gone", ttl_ms=ttl_ms), known)
+        self._publish(
+            obstacle, replace(known.event, state="gone", ttl_ms=ttl_ms, further_fields={}), known
+        )
 
     def _publish(self, obstacle: str, event: Obstacle, known: _Reported | None) -> None:
+        """Publish an event with the next version. Its `at_ms` is the earliest time that it may have."""
         here, topic = self._here, self._topic(obstacle)
         earlier = [each[0].version for each in (known, self._world.obstacle_event(topic)) if each]
-        version = max([here.node.incarnation << BOOT_BITS, *earlier]) + 1
-        event = replace(event, version=version, at_ms=here.now_ms())
-        here.publish_effect(topic, encode(event))
+        version = max([here.node.incarnation << BOOT_BITS, self._forgotten_version, *earlier]) + 1
+        at_ms = max(here.now_ms(), event.at_ms if event.has_fleet_id else 0)
+        payload = encode(event := replace(event, version=version, at_ms=at_ms))
+        cost = _QUOTA.cost(payload)
+        if event.state == "present" and (known is None or cost > known.cost):
+            self._make_room(obstacle, cost)
+        here.publish_effect(topic, payload)
         ends_ns = time.monotonic_ns() + event.ttl_ms * _MS
         kept_until_ns = max(ends_ns, known.kept_until_ns if known else 0)
-        self._reported[obstacle] = _Reported(event, ends_ns, kept_until_ns)
+        self._reported[obstacle] = _Reported(event, ends_ns, kept_until_ns, cost)
+
+    def _make_room(self, obstacle: str, cost: int) -> None:
+        """Forget removed obstacles until an event fits the limits. Raises OperationRefused."""
+        others = {key: each for key, each in self._reported.items() if key != obstacle}
+        cost += sum(each.cost for each in others.values())
+        while len(others) >= REPORTED_OBSTACLES_MAX or cost > _QUOTA.safe_bytes:
+            removed = next((key for key, each in others.items() if each.event.state == "gone"), "")
+            if not removed:
+                raise OperationRefused(
+                    f"this device has {len(others)} obstacles, which fill its quota",
+                    "use the same id for the same obstacle, a shorter ttl_s, or fewer further fields",
+                )
+            if older := self._world.devices_without(Feature.SHARED_STATE):
+                raise OperationRefused(
+                    f"this device has {len(others)} obstacles, and removed ones count until their lifetime ends",
+                    f"upgrade {older[0]}, use the same id for the same obstacle, or a shorter ttl_s",
+                )
+            cost -= others.pop(removed).cost
+            version = self._reported.pop(removed).event.version
+            self._forgotten_version = max(self._forgotten_version, version)
 
     def _topic(self, obstacle: str) -> str:
         here = self._here
         return topic_names.obstacle_topic(site=here.site, device=here.device, obstacle=obstacle)
+
+
+def _if_within(value: object, least: float, most: float) -> float | None:
+    """Return a further field as the event's own, if it is a number in that field's range."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return None
+    return value if least <= value <= most else None

@@ -26,24 +26,35 @@ from flockmq_agent.contract.operations import (
     AddToSet,
     AgentGoodbye,
     AgentHeartbeat,
-    CorrectCount,
+    ClearTable,
     OperationMessage,
+    PutRecord,
     RemoveFromSet,
     RemoveObstacle,
+    RemoveRecord,
     ReportObstacle,
+    SetCount,
     read_operation,
 )
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, ResourcesChangedEvent
+from flockmq_agent.core.parts.events import (
+    CountEvent,
+    LinkChangedEvent,
+    RecordsChangedEvent,
+    ResourcesChangedEvent,
+)
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.operations.agents import LocalAgents
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
 from flockmq_agent.fleet.operations.obstacles import ReportedObstacles
+from flockmq_agent.fleet.operations.older_devices import older_device_problems
+from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.operations.sets import SharedSets
+from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.fleet.telemetry.part import TelemetryPart
-from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.errors import Refused, StoreFailed
 from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import OPERATION_SERVICE, REFUSED_TOPIC
@@ -83,13 +94,14 @@ class OperationsPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         here, world, node = context.here, context.world, context.node
-        self._node, self._emit = node, context.parts.emit
+        self._node, self._world, self._emit = node, world, context.parts.emit
         self._is_secured = context.tls is not None
         self._counters = context.parts.require(TelemetryPart).counters
         self._applied_ids = AppliedIds(node.stored_values)
         self._sets = SharedSets(here, world)
-        frame = (context.config.floor or FloorConfig()).frame
-        self._obstacles = ReportedObstacles(here, world, frame)
+        self.records = RecordFeed(node, world, self._on_record_ended)
+        self._tables = SharedTables(node, world.tables, self.records)
+        self._obstacles = ReportedObstacles(here, world, context.config.floor or FloorConfig())
         self._agents = LocalAgents(node.stored_values, self._announce_soon)
         self._must_announce = False
         """Whether other devices may lack the states of the agents."""
@@ -116,35 +128,50 @@ class OperationsPart(Part):
             await self._node.committed()
         while True:
             try:
-                self._apply(operation, by or self._node.device)
+                unfinished = self._apply(operation, by or self._node.device)
                 break
             except Refused:
                 if time.monotonic() > deadline_s:
                     raise
             await asyncio.sleep(RETRY_S)
+        if unfinished is not None:
+            await asyncio.wait([unfinished])
+            if unfinished.cancelled():
+                raise StoreFailed("the device has stopped before the operation has ended")
         await self._node.committed()
+
+    def subscribes(self) -> tuple[str]:
+        return (self.records.prefix,)
 
     def listens(self) -> Listeners:
         return {
             "task": lambda message, _: self._sets.on_replica(message),
             "obstacle": self._on_obstacle,
             "local": self._on_local,
+            "other": self._on_other,
             LinkChangedEvent: self._on_link,
         }
 
     def runs(self) -> PartTasks:
-        return {"operations": self._keep_checking}
+        return {"operations": self._keep_checking, "clearing tables": self._tables.keep_clearing}
 
     def resources(self, resources: Resources) -> Resources:
         self._must_announce = False
-        return msgspec.structs.replace(resources, agents=self._agents.states())
+        agents = self._agents
+        return msgspec.structs.replace(
+            resources, agents=agents.states(), agent_names=agents.names()
+        )
 
     def problems(self) -> Iterator[ProblemFinding]:
         yield from self._agents.problems()
         yield from self._refusals.values()
+        yield from older_device_problems(self._world)
 
-    def _apply(self, operation: Operation, by: str) -> None:
-        """Apply an operation wholly, or raise OperationRefused or Refused and change nothing."""
+    def _apply(self, operation: Operation, by: str) -> asyncio.Future[None] | None:
+        """Apply an operation wholly, or raise OperationRefused or Refused and change nothing.
+
+        Return a future if it goes on in later turns.
+        """
         if not self._node.has_restored:
             raise Refused("the device is loading its state; publish when it has started")
         match operation:
@@ -155,8 +182,14 @@ class OperationsPart(Part):
                 self._obstacles.remove(name, by)
             case AddToCount():
                 self._add_to_count(operation)
-            case CorrectCount(name, total):
-                self._counters.correct(name, total)
+            case SetCount(name, total):
+                self._counters.set_total(name, total)
+            case PutRecord():
+                self._tables.put(operation)
+            case RemoveRecord(table, key):
+                self._tables.remove(table, key)
+            case ClearTable(table):
+                return self._tables.clear(table)
             case AddToSet(name, element):
                 self._sets.add(name, element)
             case RemoveFromSet(name, element):
@@ -165,6 +198,7 @@ class OperationsPart(Part):
                 self._agents.heartbeat(name, timeout_s)
             case AgentGoodbye(name):
                 self._agents.goodbye(name)
+        return None
 
     def _add_to_count(self, addition: AddToCount) -> None:
         name, amount, key = addition
@@ -175,8 +209,8 @@ class OperationsPart(Part):
             self._applied_ids.add(name, key)
         self._emit(CountEvent([(name, amount)], is_published=True))
 
-    def _on_message(self, topic: str, payload: bytes) -> None:
-        self._apply(read_operation(topic, payload), self._node.device)
+    def _on_message(self, topic: str, payload: bytes) -> asyncio.Future[None] | None:
+        return self._apply(read_operation(topic, payload), self._node.device)
 
     async def _on_call(self, request: Request) -> object:
         """Serve a program that uses `flockmq.connect`. Without identities, the name of its node proves nothing."""
@@ -208,6 +242,16 @@ class OperationsPart(Part):
             about=topic, times=self._refused,
         )  # fmt: skip
 
+    def _on_other(self, message: Delivered, _: object) -> None:
+        if message.topic.startswith(self.records.prefix):
+            self.records.follow(message.topic)
+            self._emit(RecordsChangedEvent())
+
+    def _on_record_ended(self, topic: str) -> None:
+        """Tell subscribers of an expired record as of a removed one. MQTT itself tells them nothing."""
+        self._node.tell_clients(topic, b"")
+        self._emit(RecordsChangedEvent())
+
     def _on_obstacle(self, message: Delivered, _: object) -> None:
         if message.rebuild and message.origin == self._node.device:
             self._obstacles.resume(message)
@@ -232,3 +276,4 @@ class OperationsPart(Part):
             self._announce()
             self._obstacles.expire()
             self._sets.repair()
+            self._sets.shrink_empty()

@@ -6,17 +6,23 @@ message therefore includes the one before it, and says so by `extends`. What oth
 
 A device with an empty or restored disk may unknowingly publish a replica that lacks part of its previous one. Each
 device that had the previous replica notices that (`World.displaced_sets`), and adds the missing part to its own.
+
+An empty set gives up its place in a device's quota. A removed element may still stand in the replica of the device that
+added it, so each device drops such elements once the set is empty. When no replica has any, each may be deleted.
 """
 
 from __future__ import annotations
 
 import asyncio
 import secrets
+from contextlib import suppress
+from functools import reduce
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
+from flockmq_agent.contract.typed_names import id_for, normal_text
 from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.replicas import prune_context, replica_name, to_task_set
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
@@ -38,6 +44,8 @@ logger = get_logger(__name__)
 RANDOM_BITS: Final = 14
 """Random bits in the number of this start's replica. A restored disk may repeat an incarnation, and two starts with one
 replica would give two additions the same dot. The bits above them keep replicas roughly in the order of their age."""
+DELETED_MAX: Final = 1_024
+"""Deleted replicas after which a device takes a new number anyway. Each number enlarges its other replicas."""
 _QUOTA: Final = CLASS_QUOTAS["task"]
 
 
@@ -51,12 +59,15 @@ class SharedSets:
         here.node.recall.merged_prefixes += (f"flock/v1/{here.site}/task/",)
         # The listener of the counters comes first, and gives the world what was read back.
         here.node.recall.listeners.append(lambda: asyncio.get_running_loop().call_soon(self.repair))
-        number = here.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS
-        self._replica = replica_name(here.device, number + secrets.randbits(RANDOM_BITS))
+        self._number = here.node.incarnation >> (RANDOM_BITS - 1) << RANDOM_BITS
+        self._number += secrets.randbits(RANDOM_BITS)
+        """The number of the replica under which this device adds."""
+        self._deleted: set[str] = set()
+        """The sets whose replicas it has deleted since it took that number."""
         self._unapplied: dict[str, tuple[int, OrSet]] = {}
-        """By set: the clock and content of the newest own message, until the world has it."""
+        """By the id of a set: the clock and content of the newest own message, until the world has it."""
         self._costs: dict[str, int] = {}
-        """By set: the memory that this device's replica takes in every world."""
+        """By set: the memory that this device's replica takes in every world. The one that changed last is last."""
 
     def add(self, name: str, element: str) -> None:
         """Add an element. It gets a new dot even if it is present, which is what beats a concurrent removal.
@@ -69,16 +80,30 @@ class SharedSets:
         if element not in joined.elements and len(joined.elements) >= TASKS_MAX:
             raise OperationRefused(
                 f"the set {name} has {len(joined.elements)} elements, and {TASKS_MAX} are possible",
-                "remove some first, or use several sets",
+                f"remove some first, or put thousands into a table, on local/flockmq/table/{name}/KEY/put",
             )
-        whole = joined.add(self._replica, element)
+        if id_for(name) in self._deleted or len(self._deleted) > DELETED_MAX:
+            # An absent device may still have the deleted context, which would cover a new addition with the same dot.
+            self._number += 1
+            self._deleted.clear()
+        whole = joined.add(replica_name(self._here.device, self._number), element)
         self._publish(name, whole, [*whole.elements[element], *joined.elements.get(element, ())])
 
     def remove(self, name: str, element: str) -> None:
         """Remove an element if it is present. Raises what `add` does."""
         joined = self._joined(name)
-        if element in joined.elements:
-            self._publish(name, joined.remove(element), joined.elements[element])
+        # Release 0.9.0 has stored each element as it was typed.
+        spellings = [each for each in joined.elements if normal_text(each) == element]
+        if spellings:
+            dots = [dot for each in spellings for dot in joined.elements[each]]
+            self._publish(name, reduce(OrSet.remove, spellings, joined), dots)
+
+    def shrink_empty(self) -> None:
+        """Drop the removed elements from this device's replicas of empty sets, so that others can delete theirs."""
+        for key in list(self._costs):
+            if self._own_replica(key).elements and not (joined := self._joined(key)).elements:
+                with suppress(Refused, OperationRefused):  # the next call tries again
+                    self._publish(key, joined, ())
 
     def on_replica(self, message: Delivered) -> None:
         """Handle a message on `task/` after the world has."""
@@ -86,10 +111,9 @@ class SharedSets:
             name = message.topic.removeprefix(self._prefix)
             if name in self._unapplied and message.clock >= self._unapplied[name][0]:
                 del self._unapplied[name]
+            self._costs.pop(name, None)
             if payload := self._here.node.retained_value(message.topic):
                 self._costs[name] = _QUOTA.cost(payload)
-            else:
-                self._costs.pop(name, None)
         self.repair()
 
     def repair(self) -> None:
@@ -109,31 +133,46 @@ class SharedSets:
             del self._world.displaced_sets[name]
 
     def _joined(self, name: str) -> OrSet:
-        joined = self._world.task_set(name)
-        return joined.join(self._unapplied[name][1]) if name in self._unapplied else joined
+        joined, unapplied = self._world.task_set(name), self._unapplied.get(id_for(name))
+        return joined if unapplied is None else joined.join(unapplied[1])
 
     def _publish(self, name: str, whole: OrSet, dots: Iterable[Dot]) -> None:
         """Publish this device's replica: `whole`, restricted to its previous context extended by `dots`."""
-        here = self._here
-        before = self._unapplied[name][1] if name in self._unapplied else self._own_replica(name)
-        replica = whole.restricted([*before.context.items(), *dots])
+        key, name = id_for(name), self._world.task_name(name)
+        replica = whole.restricted([*self._own_replica(key).context.items(), *dots])
         try:
-            payload = encode(to_task_set(replica))
+            payload = encode(to_task_set(replica, name))
         except PayloadInvalid as error:
             raise OperationRefused(
                 f"this device's replica of the set {name} would be too large ({error})",
-                "remove the oldest elements first, at the devices that have added them, or use several sets",
+                "remove the oldest elements first, at the devices that have added them, or use a table",
             ) from None
         cost = _QUOTA.cost(payload)
-        if sum(self._costs.values()) - self._costs.get(name, 0) + cost > _QUOTA.safe_bytes:
-            raise OperationRefused(
-                f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
-                f"remove elements, or delete an unused set by an empty message on {self._prefix}NAME, "
-                "and likewise at each other device that has changed it",
-            )
-        topic = topic_names.task_topic(site=here.site, device=here.device, task=name)
-        self._unapplied[name] = here.publish_effect(topic, payload), replica
-        self._costs[name] = cost
+        self._make_room(key, cost)
+        self._unapplied[key] = self._here.publish_effect(self._topic(key), payload), replica
+        self._costs[key] = cost
 
-    def _own_replica(self, name: str) -> OrSet:
-        return self._world.task_replica(name, self._here.device) or OrSet()
+    def _make_room(self, key: str, cost: int) -> None:
+        """Delete the oldest replicas of empty sets until another replica fits the quota. Raises OperationRefused."""
+        while sum(self._costs.values()) - self._costs.get(key, 0) + cost > _QUOTA.safe_bytes:
+            empty = next((each for each in self._costs if each != key and self._is_void(each)), "")
+            if not empty:
+                raise OperationRefused(
+                    f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
+                    "remove elements, so that a set becomes empty, or keep them in a table",
+                )
+            self._unapplied[empty] = self._here.publish_effect(self._topic(empty), b""), OrSet()
+            del self._costs[empty]
+            self._deleted.add(empty)
+
+    def _is_void(self, key: str) -> bool:
+        replicas = self._own_replica(key), *self._world.task_replicas(key)
+        return not any(each.elements for each in replicas)
+
+    def _own_replica(self, key: str) -> OrSet:
+        if key in self._unapplied:
+            return self._unapplied[key][1]
+        return self._world.task_replica(key, self._here.device) or OrSet()
+
+    def _topic(self, key: str) -> str:
+        return topic_names.task_topic(site=self._here.site, device=self._here.device, task=key)

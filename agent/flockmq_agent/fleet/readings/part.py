@@ -32,6 +32,7 @@ from flockmq_agent.fleet.readings.replica import (
     quiet_before,
 )
 from flockmq_agent.fleet.readings.state_file import ReadingsFile
+from flockmq_agent.fleet.readings.typed_names import TypedReadings
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.errors import CallError, Refused
 from flockmq_broker.api.node import seconds_to_tick
@@ -81,6 +82,7 @@ class ReadingsPart(Part):
         self._here, self._world, config = context.here, context.world, context.config
         self._emit = context.parts.emit
         self._replica = ReadingsReplica(context.world, time.monotonic_ns())
+        self._typed = TypedReadings(context.here)
         self._file = ReadingsFile(Path(config.state), context.here, self._replica)
         self._trusts_copies = config.tls is None or config.tls.tags != "signed"
         self._exchange = ReadingsExchange(
@@ -94,7 +96,10 @@ class ReadingsPart(Part):
         """Has each mismatch at most once."""
 
     def listens(self) -> Listeners:
-        return {"resources": self._on_resources}
+        return {"resources": self._on_resources, "other": self._typed.on_other}
+
+    def subscribes(self) -> tuple[str]:
+        return (self._typed.prefix,)
 
     async def start(self) -> None:
         self._file.restore()

@@ -1,8 +1,11 @@
 """Publishes this device's share of the fleet-wide counters: those of its agents, of obstacles, and of line crossings.
 
 `count/{device}/{name}` holds this device's share, and the total is the sum over all devices. What sensors count is
-published once a second. An agent's addition is published at once, since the agent waits for it to be stored. Counting
-errors accumulate, so a user may correct a total; this device then adds the difference.
+published once a second. An agent's addition is published at once, since the agent waits for it to be stored.
+
+An agent may also set a total. The share then carries a reset (`world/crdt/resets.py`). Releases up to 0.9.0 ignore that
+and only add shares, so this device also adds the difference, which the reset replaces like everything else that it has
+seen. Concurrent resets overshoot at those releases, and the device with the newest one adds the difference again.
 
 A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
 supersede a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
@@ -18,18 +21,23 @@ import secrets
 import time
 from contextlib import suppress
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import OperationRefused
-from flockmq_agent.contract.limits import COUNT_MAX, COUNTERS_WRITTEN_MAX
-from flockmq_agent.contract.local_topics import COUNT_TOPIC
-from flockmq_agent.contract.messages import Count, PayloadInvalid, SupersededCount, decode, encode
+from flockmq_agent.contract.limits import COUNT_MAX, COUNTER_SHARES_MAX, COUNTERS_WRITTEN_MAX
+from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encode
+from flockmq_agent.contract.typed_names import id_for
+from flockmq_agent.world.counts import newest_setter, total_of
+from flockmq_agent.world.crdt.resets import Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
-from flockmq_agent.world.replicas import share_of, to_count
+from flockmq_agent.world.replicas import share_of, to_count, to_superseded_count
+from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.topics import Delivered, topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
@@ -46,6 +54,15 @@ STARTS_LISTED_ALONE: Final = 64
 """Starts that a share lists without a link. Folding them sooner would cover the starts of a replaced disk."""
 START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
+
+
+class _Written(NamedTuple):
+    """What this start has published of a counter. The world has it only at the end of the turn."""
+
+    start: int = 0
+    sums: Sums = (0, 0)
+    reset: Reset | None = None
+    name: str = ""
 
 
 class FleetCounters:
@@ -66,8 +83,10 @@ class FleetCounters:
         )
         self._pending: dict[str, Sums] = {}
         """By counter: what sensors have counted since the last message."""
-        self._own: dict[str, tuple[int, Sums]] = {}
-        """By counter: the id under which this start counts, and what it has published under it."""
+        self._own: dict[str, _Written] = {}
+        """By the id of a counter."""
+        self._deleted: set[str] = set()
+        """The counters whose shares this device has deleted in this turn."""
 
     def add(self, counts: Iterable[tuple[str, int]]) -> None:
         """Add (name, amount) pairs to the counters. Negative amounts count down."""
@@ -85,24 +104,37 @@ class FleetCounters:
             raise OperationRefused(
                 f"flockmq itself counts {name}, as each appears", "choose another name"
             )
-        self._add_now(name, amount)
+        self._add_now(name, _as_sums(amount))
 
-    def correct(self, name: str, total: int) -> None:
-        """Add whatever gives a counter this total. Raises what `add_now` does."""
-        known = self._world.snapshot().counts.keys() | self._pending.keys() | self._own.keys()
-        if name not in known:
-            if total:
-                raise OperationRefused(
-                    f"nothing is counted as {name}; known are: {', '.join(sorted(known)) or 'none'}",
-                    f"correct the name, or begin the count on {COUNT_TOPIC}{name}/add",
-                )
-            return
-        applied = self._world.counts.share((self._here.device, name))
-        start, sums = self._own.get(name, (0, (0, 0)))
-        published = applied.join(Share(starts={start: sums}))
-        current = self._world.counter(name).value + _net(published.sums) - _net(applied.sums)
-        self._add_now(name, total - current)
+    def set_total(self, name: str, total: int) -> None:
+        """Give a counter this total in place of all that this device has seen of it. Raises what `add_now` does."""
+        shares = self._shares(id_for(name))
+        seen = tuple(share.mark(device) for device, share in sorted(shares.items()))
+        # A reset must beat those that it has seen, even if this device's clock is behind.
+        clocks = [share.reset.clock + 1 for share in shares.values() if share.reset]
+        reset = Reset(max([self._here.node.clock(), *clocks]), 0, total, seen)
+        # Sums that differ are how a world notices that a lost disk had more. So even a reset to the same total adds.
+        difference = total - _net_of(shares.values())
+        self._add_now(name, _as_sums(difference) if difference else (1, 1), reset)
         self._pending.pop(name, None)  # the new total includes it
+
+    def restate_resets(self) -> None:
+        """Give the earlier releases the right total of each counter that this device has set last."""
+        device = self._here.device
+        for counter in list(self._world.counts.with_resets):
+            shares = self._shares(counter)
+            if newest_setter(shares) != device:
+                continue
+            own, total = shares[device], total_of(shares)
+            if own.reset is not None and (difference := total - _net_of(shares.values())):
+                # The reset is about to replace all of this device's share, so its total takes over the later additions.
+                whole = replace(own, reset=own.reset.with_marks([own.mark(device)]))
+                later = total - total_of(shares | {device: whole})
+                reset = own.reset._replace(
+                    revision=own.reset.revision + 1, total=own.reset.total + later
+                )
+                with suppress(OperationRefused, Refused):  # the next call tries again
+                    self._add_now(self._world.counts.name_of(counter), _as_sums(difference), reset)
 
     def on_share(self, message: Delivered) -> None:
         """Handle a message on `count/` that the world has applied."""
@@ -110,13 +142,15 @@ class FleetCounters:
         if device != self._here.device:
             # The message has replaced the older share on this disk, so a kill before the next second would lose it.
             self._retain_if_superseded(device, name)
+        if message.topic == self._topic(name) and not message.payload:
+            self._deleted.discard(name)
         if name not in self._own or message.topic != self._topic(name):
             return
         share = self._world.counts.share((self._here.device, name))
         is_new = message.incarnation == self._here.node.incarnation and not message.rebuild
         if is_new and share.folded_until == message.clock:
             del self._own[name]  # a program has replaced or deleted the share
-        elif self._own[name][0] not in share.starts:
+        elif self._own[name].start not in share.starts:
             self._add_pending(name, 0)  # a share of a lost disk has displaced this start
 
     def _merge_recalled(self) -> None:
@@ -142,61 +176,93 @@ class FleetCounters:
                 for share_id in known.superseded:
                     here.delete(self._superseded_topic(device, name, share_id))
 
-    def _add_now(self, name: str, amount: int) -> None:
-        counts, key = self._world.counts, (self._here.device, name)
-        is_new = name not in self._own and not any(counts.share(key).sums)
-        if is_new and max(len(self._own), counts.number_of(key[0])) >= COUNTERS_WRITTEN_MAX:
-            raise OperationRefused(
-                f"this device has {COUNTERS_WRITTEN_MAX} counters, so {name} is not counted",
-                f"delete an unused one by an empty message on {self._prefix}NAME",
-            )
-        message, own = self._next_share(name, _as_sums(amount))
+    def _add_now(self, name: str, added: Sums, reset: Reset | None = None) -> None:
+        counter = id_for(name)
+        if counter in self._deleted:
+            raise Refused("the counter's share is being deleted")
+        if self._here.device not in self._world.counts.shares(counter) and counter not in self._own:
+            self._make_room(name)
+        message, own = self._next_share(counter, added, reset, name)
         try:
             payload = encode(message)
         except PayloadInvalid:
             raise OperationRefused(
                 f"this device's additions to {name} would exceed {COUNT_MAX}", "use a new counter"
             ) from None
-        self._here.publish_effect(self._topic(name), payload)
-        self._own[name] = own
+        self._here.publish_effect(self._topic(counter), payload)
+        self._own[counter] = own
 
-    def _publish_share(self, name: str, added: Sums) -> bool:
+    def _make_room(self, name: str) -> None:
+        """Make room for the share of another counter. Counters at 0 give up their place. Raises OperationRefused."""
+        device = self._here.device
+        written = {*self._world.counts.written_by(device), *self._own} - self._deleted
+        if len(written) < COUNTERS_WRITTEN_MAX:
+            return
+        shares = {counter: self._shares(counter) for counter in written}
+        at_zero = [counter for counter in written if not total_of(shares[counter])]
+        void = [counter for counter in at_zero if _is_void(device, shares[counter])]
+        if len(written) - len(at_zero) >= COUNTERS_WRITTEN_MAX or (
+            len(written) >= COUNTER_SHARES_MAX and not void
+        ):
+            raise OperationRefused(
+                f"this device has {len(written)} counters, so {name} is not counted",
+                f"set an unused one to 0, or delete it by an empty message on {self._prefix}NAME at each device",
+            )
+        # Two at a time, so that the number returns to the limit once other devices have deleted their shares.
+        for counter in sorted(void, key=lambda each: shares[each][device].mark(device).last)[:2]:
+            self._here.publish_effect(self._topic(counter), b"")
+            self._own.pop(counter, None)
+            self._deleted.add(counter)
+
+    def _shares(self, counter: str) -> dict[str, Share]:
+        """Return a counter's shares by device, with what this device has published in this turn."""
+        shares = dict(self._world.counts.shares(counter))
+        if (own := self._own.get(counter)) is not None:
+            written = Share(starts={own.start: own.sums}, reset=own.reset)
+            device = self._here.device
+            shares[device] = self._world.counts.share((device, counter)).join(written)
+        return shares
+
+    def _publish_share(self, counter: str, added: Sums) -> bool:
         """Publish this device's joined share plus `added`. Return whether the node has accepted the message."""
-        message, own = self._next_share(name, added)
-        if not self._here.publish(self._topic(name), message):
+        if counter in self._deleted:
             return False
-        self._own[name] = own
+        message, own = self._next_share(counter, added)
+        if not self._here.publish(self._topic(counter), message):
+            return False
+        self._own[counter] = own
         return True
 
-    def _next_share(self, name: str, added: Sums) -> tuple[Count, tuple[int, Sums]]:
-        """Return the message with further sums, and the entry for `_own` once it is published."""
-        node = self._here.node
-        share = self._world.counts.share((node.device, name))
-        if share == Share() and (stored := node.retained_value(topic := self._topic(name))):
+    def _next_share(
+        self, counter: str, added: Sums, reset: Reset | None = None, name: str = ""
+    ) -> tuple[Count, _Written]:
+        """Return the message with further sums and a new reset, and the entry for `_own` once it is published."""
+        node, counts = self._here.node, self._world.counts
+        share = counts.share((node.device, counter))
+        if share == Share() and (stored := node.retained_value(topic := self._topic(counter))):
             with suppress(PayloadInvalid):  # the world has evicted a share that is still retained
                 share = share_of(cast("Count", decode("count", stored)), node.retained_clock(topic))
-        start, sums = self._own.get(name, (0, (0, 0)))
-        if (
-            start <= share.folded_until
-        ):  # the first count, or the clock was behind that of a lost disk
+        own = self._own.get(counter, _Written())
+        start, sums = own.start, add_up((own.sums, added))
+        if start <= share.folded_until:  # the first count, or the clock was behind a lost disk's
             start = max(node.clock(), share.folded_until, *share.starts)
             start += 1 + secrets.randbits(START_RANDOM_BITS)
-        sums = add_up((sums, added))
-        share = share.join(Share(starts={start: sums}))
+        share = share.join(Share(starts={start: sums}, reset=own.reset))
+        if reset is not None:
+            share = share.join(Share(reset=reset.with_marks([share.mark(node.device)])))
         listed = STARTS_LISTED if node.has_neighbours() else STARTS_LISTED_ALONE
         share = share.fold(max(listed, sum(each >= start for each in share.starts)))
-        return to_count(share, start, node.incarnation), (start, sums)
+        name = name or own.name or counts.name_of(counter)
+        return to_count(share, start, node.incarnation, name), _Written(
+            start, sums, share.reset, name
+        )
 
     def _retain_if_superseded(self, device: str, name: str) -> None:
         """Publish another device's joined share if the retained values lack a part of it."""
         known = self._world.counts.unsettled.get((device, name))
         if known is None or known.is_retained:
             return
-        share = known.joined
-        starts = dict(sorted(share.starts.items()))
-        message = SupersededCount(
-            replicas={"0": share.sums}, starts=starts, folded_until=share.folded_until
-        )
+        message = to_superseded_count(known.joined)
         share_id = blake2b(repr(message).encode(), digest_size=8).hexdigest()
         topic = self._superseded_topic(device, name, share_id)
         if not self._here.node.retained_value(topic):
@@ -220,5 +286,13 @@ def _as_sums(amount: int) -> Sums:
     return max(amount, 0), max(-amount, 0)
 
 
-def _net(sums: Sums) -> int:
-    return sums[0] - sums[1]
+def _net_of(shares: Iterable[Share]) -> int:
+    """Return the total as releases up to 0.9.0 have it."""
+    ups, downs = add_up(each.sums for each in shares)
+    return ups - downs
+
+
+def _is_void(device: str, shares: Mapping[str, Share]) -> bool:
+    """Return whether a device may delete its share of a counter at 0. A reset must outlive the other shares."""
+    others = {each: share for each, share in shares.items() if each != device}
+    return not (others and (shares[device].reset or total_of(others)))

@@ -161,6 +161,8 @@ class TelemetryPart(Part):
         is_syncing = self._node.joining and self._links_up
         if not is_syncing or any(map(self._node.has_values_of, self._links_up)):
             self.counters.publish()
+            if self._world.counts.with_resets and self._world.devices_without(Feature.SHARED_STATE):
+                self.counters.restate_resets()
         if self._must_announce_rules:
             self._publish_resources()
 

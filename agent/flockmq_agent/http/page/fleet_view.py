@@ -14,7 +14,7 @@ from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.commands import command_records
 from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S, SHARED_MAX
 from flockmq_agent.http.page.results import result_record
-from flockmq_agent.http.page.shared_state import count_record, set_record
+from flockmq_agent.http.page.shared_state import count_record, set_record, table_record
 from flockmq_agent.world.agreement import AgreementCheck
 
 if TYPE_CHECKING:
@@ -125,12 +125,16 @@ class FleetView:
             "readings": ViewSection(_reading),
             "counts": ViewSection(count_record, SHARED_MAX),
             "sets": ViewSection(set_record, SHARED_MAX),
+            "tables": ViewSection(table_record, SHARED_MAX),
         }
 
     @property
     def left_out(self) -> dict[str, int]:
         """By section: the number of values that are not sent to the page."""
-        limited = {name: self._sections[name].left_out for name in ("obstacles", "counts", "sets")}
+        limited = {
+            name: self._sections[name].left_out
+            for name in ("obstacles", "counts", "sets", "tables")
+        }
         return limited | {"objects": self._floors.left_out}
 
     def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Steps[Changes]:
@@ -164,6 +168,7 @@ class FleetView:
             "readings": world.all_readings,
             "counts": world.counts,
             "sets": world.tasks,
+            "tables": world.tables,
         }
         for name, source in sources.items():
             yield

@@ -29,7 +29,7 @@ OBSTACLES_MAX: Final = 1_000
 OBJECTS_MAX: Final = 20_000
 """Maximum number of objects on maps: twice a hall with 10,000 landmarks. Their full frame has 2.5 MB."""
 SHARED_MAX: Final = 100
-"""Maximum number of counters, and of sets, that are sent to the page: about one screen of each."""
+"""Maximum number of counters, of sets and of tables that are sent to the page: about one screen of each."""
 ELEMENTS_SHOWN: Final = 20
 """Number of a set's elements that the page lists: a few lines. It also shows the size."""
 PLAN_BYTES_MAX: Final = 8 * MIB

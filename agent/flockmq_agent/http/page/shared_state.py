@@ -1,14 +1,17 @@
-"""Converts the fleet's counters and sets to records for the page."""
+"""Converts the fleet's counters, sets and tables to records for the page."""
 
 from __future__ import annotations
 
 import heapq
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.http.page.limits import ELEMENTS_SHOWN
 from flockmq_agent.http.page.readings import shown_value
 
-__all__ = ["count_record", "set_record"]
+if TYPE_CHECKING:
+    from flockmq_agent.world.tables import TableSummary
+
+__all__ = ["count_record", "set_record", "table_record"]
 
 
 def count_record(name: str, total: int) -> tuple[str, Any]:
@@ -20,3 +23,8 @@ def set_record(name: str, elements: frozenset[str]) -> tuple[str, Any]:
     """Return the page's key, and a set's size with its first elements in alphabetical order."""
     first = heapq.nsmallest(ELEMENTS_SHOWN, elements)
     return name, [len(elements), [shown_value(element) for element in first]]
+
+
+def table_record(name: str, table: TableSummary) -> tuple[str, Any]:
+    """Return the page's key, and a table's size with its first keys in alphabetical order."""
+    return name, [table.size, [shown_value(key) for key, _ in table.first]]

@@ -18,16 +18,18 @@ from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.local.local_topics import is_new_reading
+from flockmq_agent.inference.local.reading_ids import id_in, id_of
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.local.picture_input import PictureSource
@@ -80,6 +82,8 @@ class FilledInput(NamedTuple):
     """The picture behind the input, for a teacher or an expert."""
     object: DetectedObject | None = None
     """The object whose picture is the input."""
+    reading_id: Any = None
+    """The field `id` of the reading that has caused the run."""
 
 
 class AdapterContext(NamedTuple):
@@ -131,6 +135,8 @@ class InputAdapter(ABC):
         self._matchers = [topic_names.topic_matcher(each) for each in filters]
         self._error = ""
         self._logged: set[str] = set()
+        self._cause: tuple[str, Any] = "", None
+        """Topic and `id` of the newest reading that has one, until the model has got that reading."""
 
     @abstractmethod
     def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
@@ -144,12 +150,22 @@ class InputAdapter(ABC):
     def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
         """Overwrite all inputs of the model `running`. Raises InputRefused, or whatever the features raise."""
 
+    def fill_for_run(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
+        """Call `fill`, and add the id of the reading. A later run on the same reading has another cause, and no id."""
+        filled, reading_id = self.fill(trigger, into, running), self._cause[1]
+        if trigger.observation.reading is not None:
+            reading_id = id_of(trigger.observation.reading)
+        if reading_id is None:
+            return filled
+        self._cause = "", None
+        return filled._replace(reading_id=reading_id)
+
     def save(self, trigger: Trigger, running: ModelInfo) -> tuple[Trigger, int]:
         """Return a trigger with a copy of the present inputs, for a queue, and the size of that copy in bytes."""
         tensors = running.inputs
         into = NamedInputs(tensors) if self.by_name else np.zeros(running.input.shape, np.float32)
         try:
-            filled = self.fill(trigger, into, running)
+            filled = self.fill_for_run(trigger, into, running)
             if not isinstance(into, dict):
                 return trigger._replace(saved=(into, filled)), into.nbytes
             arrays = zip(tensors, arrays_of(into, tensors), strict=True)
@@ -199,7 +215,15 @@ class InputAdapter(ABC):
                 return
         replaced = len(messages) - len({each.topic for each in messages}) if runs else 0
         self._context.note_readings(replaced)
+        for message in messages:
+            reading_id = (
+                id_in(message.payload) if message.topic != self._context.results_topic else None
+            )
+            if reading_id is not None or message.topic == self._cause[0]:
+                self._cause = message.topic, reading_id
+        cause = self._cause
         while runs:
+            self._cause = cause  # one reading may complete several windows
             self._trigger(self._made_ns(messages[0]))
             runs = self.has_step and self._advance()
 
@@ -227,6 +251,10 @@ class InputAdapter(ABC):
             return str(self._fitting.missing(self._context.world.snapshot()))
         except Exception as error:  # noqa: BLE001 - users' features may raise anything
             return self._record_error(error)
+
+    def problems(self) -> Iterable[ProblemFinding]:
+        """Return what is suspicious about inputs that do not stop the model."""
+        return ()
 
     @property
     def problem(self) -> str:

@@ -44,6 +44,7 @@ class ResultPublisher:
         version: str | None,
         learner: Learner | None,
         about: DetectedObject | None = None,
+        reading_id: object = None,
     ) -> None:
         """Label and publish a result, unless its version is unknown or the device that computed it has done so."""
         label = learner.recognise(decision) if learner is not None else ""
@@ -70,6 +71,7 @@ class ResultPublisher:
             label=label if may_publish else "",
             object=about,
             others=others,
+            id=reading_id,
         )
         if about is not None:
             self.is_about_object, self._classes = True, message.classes

@@ -13,8 +13,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
-from flockmq_agent.core.interfaces.sensor import AmbiguousKey
-from flockmq_agent.sensors.floor.position_keys import (
+from flockmq_agent.contract.position_keys import (
     AGE_KEYS,
     OTHER_UNIT,
     SIGHTING_AGE_KEYS,
@@ -25,6 +24,7 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_number,
     read_text,
 )
+from flockmq_agent.core.interfaces.sensor import AmbiguousKey
 from flockmq_agent.sensors.floor.sightings import SAME_ANGLE_RAD
 
 if TYPE_CHECKING:

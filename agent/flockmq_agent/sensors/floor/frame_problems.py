@@ -1,7 +1,7 @@
 """Finds objects that a device misses because they are in another frame.
 
-A scan or a report that this release's programs send in a frame without a `[floor]` is refused. Raw events, sensors of a
-device without `[floor]`, and the reports of earlier releases still arrive in such frames, so every reader checks, too.
+Scans and reports share one rule: what is in a frame that no `[floor]` has stays off the map, and is a problem. A scan's
+device says so at once. Obstacle events may name any frame, since subscribers can use it, so each reader checks them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Publishes what a device adds to the floor: its zones, its fixed pose, and which hall it has. Names what disagrees."""
+"""Publishes what a device adds to the floor: its zones, fixed pose, origin and hall. Names what disagrees."""
 
 from __future__ import annotations
 
@@ -74,13 +74,14 @@ class OwnLayout:
             for frame, digest in digests.items()
             if digest
         }
-        if self._zones or config.fixed_pose:
+        if self._zones or config.fixed_pose or config.origin:
             layouts[frame_level(config.frame)] = FloorLayout(
                 frame=config.frame,
                 zones=self._zones,
                 pose=config.fixed_pose,
                 unconfirmed=self._unconfirmed,
                 hall=digests.get(config.frame, ""),
+                origin=config.origin,
             )
         before, self.levels = self.levels, set(layouts)
         for level in sorted(before | self.levels):
@@ -104,6 +105,17 @@ class OwnLayout:
                     "write their frame into the hall's file", NOTE, about=frame_level(frame), after_s=SETTLE_S,
                 )  # fmt: skip
         yield from self._zone_problems(self._world.floor(self._config.frame))
+        yield from self._origin_problems(self._world.floor(self._config.frame))
+
+    def _origin_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
+        own = self._config.origin
+        for device, each in floor.layouts.by_device.items() if own else ():
+            if each.origin is not None and each.origin != own:
+                yield ProblemFinding(
+                    "origin", f"{device} has another origin for the frame {floor.frame}",
+                    f"it has {list(each.origin)}, so the same lat and lon give other positions there",
+                    "write the same origin in [floor] on all devices", about=device, after_s=SETTLE_S,
+                )  # fmt: skip
 
     def _hall_problems(self, floor: Floor) -> Iterator[ProblemFinding]:
         """Compare the living devices that have a hall, or an observer whose view one would end."""

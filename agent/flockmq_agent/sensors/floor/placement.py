@@ -16,9 +16,9 @@ from flockmq_agent.contract.payloads.floor import (
     Coverage,
     kind_name,
 )
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorPlace
-from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.world.floor.geometry import depth_in, from_pose
 
 if TYPE_CHECKING:

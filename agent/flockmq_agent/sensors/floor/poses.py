@@ -8,11 +8,9 @@ from contextlib import suppress
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq_agent.contract.geodetic import GeoPoint, Origin
 from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
-from flockmq_agent.core.config.tables.floor import place_problem, wrapped
-from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, says_invalid
-from flockmq_agent.sensors.floor.headings import HeadingCheck
-from flockmq_agent.sensors.floor.position_keys import (
+from flockmq_agent.contract.position_keys import (
     Meaning,
     PlacementError,
     check_localised,
@@ -20,6 +18,9 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_frame,
     read_stamp,
 )
+from flockmq_agent.core.config.tables.floor import place_problem, wrapped
+from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, says_invalid
+from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.hall import NO_HALL, Hall
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
@@ -40,8 +41,9 @@ _WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"
 class PoseReader:
     """Reads the successive poses of one source."""
 
-    def __init__(self, extent_m: float) -> None:
+    def __init__(self, extent_m: float, origin: GeoPoint | None = None) -> None:
         self._extent_m = extent_m
+        self._origin = Origin(origin, extent_m)
         self._headings = HeadingCheck()
 
     def read(self, fields: Mapping[str, Any], frame: str, at_ns: int) -> tuple[Pose, Meaning]:
@@ -56,12 +58,12 @@ class PoseReader:
             raise PlacementError(
                 f'the pose is in the frame {named!r:.40}; give it in "{frame}", or set frame in [floor]'
             )
-        x, y = _number(fields, "x_m"), _number(fields, "y_m")
-        if fields.get("heading_deg") is None:
-            heading = _number(fields, "heading_rad")
+        is_geodetic = "lat" in fields and fields.keys().isdisjoint(("x_m", "y_m"))
+        if is_geodetic:
+            x, y = self._origin.place(_number(fields, "lat"), _number(fields, "lon"))
         else:
-            heading = math.radians(_number(fields, "heading_deg") % 360)
-        return self.checked((x, y, heading), at_ns), meaning
+            x, y = _number(fields, "x_m"), _number(fields, "y_m")
+        return self.checked((x, y, _heading(fields, is_geodetic=is_geodetic)), at_ns), meaning
 
     def checked(self, pose: Pose, at_ns: int) -> Pose:
         """Return a pose with its heading from -π to π. Raises PlacementError if it is evidently in other units."""
@@ -90,7 +92,7 @@ class PoseHistory:
         hall_of: Callable[[str], Hall] = lambda _: NO_HALL,
     ) -> None:
         self._config, self._hall_of = config, hall_of
-        self._reader = PoseReader(config.extent_m)
+        self._reader = PoseReader(config.extent_m, config.origin)
         self._lifetime_ns = max(
             [POSE_LIFETIME_NS, *(each.age_max_ms * 1_000_000 for each in commands)]
         )
@@ -219,6 +221,24 @@ class PoseHistory:
 
 def _is_in(frame: str, named: str) -> bool:
     return named in {"", frame, f"/{frame}"}  # ROS 1 writes a slash before the name
+
+
+def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
+    """Return a pose's heading in radians, counter-clockwise from the x axis."""
+    has_degrees, has_compass = (
+        fields.get(key) is not None for key in ("heading_deg", "compass_deg")
+    )
+    if is_geodetic and has_compass:
+        return math.radians(90 - _number(fields, "compass_deg") % 360)
+    if is_geodetic and (has_degrees or "heading_rad" not in fields):
+        # A receiver's degrees usually count from north, and would be read as counting from east.
+        raise PlacementError(
+            "the direction of a pose with lat and lon is missing or ambiguous; "
+            "give compass_deg, clockwise from north, or heading_rad, counter-clockwise from east"
+        )
+    if has_degrees:
+        return math.radians(_number(fields, "heading_deg") % 360)
+    return _number(fields, "heading_rad")
 
 
 def _number(fields: Mapping[str, Any], name: str) -> float:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
 
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, Unplaced
-from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.contract.position_keys import PlacementError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.ambiguous_ages import AgedPoses, common_coverage
@@ -23,7 +24,6 @@ from flockmq_agent.sensors.floor.placement import (
     with_pose_error,
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
-from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.world.floor.geometry import from_pose

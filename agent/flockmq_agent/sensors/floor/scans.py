@@ -16,6 +16,14 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
+from flockmq_agent.contract.position_keys import (
+    MEANING_KEYS,
+    SIGHTING_AGE_KEYS,
+    PlacementError,
+    read_age_ms,
+    read_frame,
+    read_stamp,
+)
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation, Sighting
 from flockmq_agent.sensors.floor.former_keys import (
     ambiguous_in,
@@ -27,14 +35,6 @@ from flockmq_agent.sensors.floor.former_keys import (
 )
 from flockmq_agent.sensors.floor.placement import check_polygon
 from flockmq_agent.sensors.floor.poses import PoseReader
-from flockmq_agent.sensors.floor.position_keys import (
-    MEANING_KEYS,
-    SIGHTING_AGE_KEYS,
-    PlacementError,
-    read_age_ms,
-    read_frame,
-    read_stamp,
-)
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.sensors.floor.sightings import EXAMPLE, kind_of, read_sighting

@@ -6,15 +6,15 @@ import math
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
-from flockmq_agent.core.config.tables.floor import HEADING_RAD_MAX
-from flockmq_agent.core.interfaces.sensor import Sighting
-from flockmq_agent.sensors.floor.placement import event_distance_m
-from flockmq_agent.sensors.floor.position_keys import (
+from flockmq_agent.contract.position_keys import (
     PlacementError,
     read_frame,
     read_number,
     read_text,
 )
+from flockmq_agent.core.config.tables.floor import HEADING_RAD_MAX
+from flockmq_agent.core.interfaces.sensor import Sighting
+from flockmq_agent.sensors.floor.placement import event_distance_m
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND
 
 if TYPE_CHECKING:

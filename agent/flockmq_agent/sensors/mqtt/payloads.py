@@ -27,7 +27,8 @@ from flockmq_agent.contract.text.written_values import (
     is_placeholder,
     value_of,
 )
-from flockmq_agent.world.values.paths import fields_in, value_at
+from flockmq_agent.world.values.fields import value_at
+from flockmq_agent.world.values.paths import fields_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

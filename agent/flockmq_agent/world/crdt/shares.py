@@ -11,6 +11,8 @@ from typing import TypeAlias
 
 import msgspec
 
+from flockmq_agent.world.crdt.resets import Mark, Reset
+
 __all__ = ["Share", "Sums", "add_up"]
 
 Sums: TypeAlias = tuple[int, int]
@@ -33,20 +35,33 @@ class Share(msgspec.Struct, frozen=True):
     """The sums of all starts with an id up to `folded_until`."""
     starts: Mapping[int, Sums] = {}
     """The sums of each later start, by id."""
+    folded_from: int = 0
+    """The id of the first start in `folded`; 0 if it is unknown."""
+    reset: Reset | None = None
+    """The device's last `set` of the counter."""
 
     @property
     def sums(self) -> Sums:
         """The sums of all starts."""
         return add_up((self.folded, *self.starts.values()))
 
+    def mark(self, device: str) -> Mark:
+        """Return the range of the starts, with their sums."""
+        last = max([self.folded_until, *self.starts])
+        first = self.folded_from if any(self.folded) else min(self.starts, default=last)
+        return Mark(device, first, last, *self.sums)
+
     def join(self, other: "Share") -> "Share":
         """Return the later fold, and the greater sums of each start after it."""
-        until, folded = max((self.folded_until, self.folded), (other.folded_until, other.folded))
+        until, folded, first = max(
+            (each.folded_until, each.folded, each.folded_from) for each in (self, other)
+        )
         starts: dict[int, Sums] = {}
         for start, sums in (*self.starts.items(), *other.starts.items()):
             if start > until:
                 starts[start] = max(sums, starts.get(start, sums))
-        return Share(until, folded, starts)
+        reset = self.reset.join(other.reset) if self.reset else other.reset
+        return Share(until, folded, starts, first, reset)
 
     def fold(self, keep: int) -> "Share":
         """Return the share with all but the last `keep` starts folded. `keep` is at least 1."""
@@ -54,4 +69,6 @@ class Share(msgspec.Struct, frozen=True):
             return self
         ordered = sorted(self.starts.items())
         earlier = dict(ordered[:-keep])
-        return Share(max(earlier), add_up((self.folded, *earlier.values())), dict(ordered[-keep:]))
+        first = self.folded_from if any(self.folded) else min(earlier)
+        folded = add_up((self.folded, *earlier.values()))
+        return Share(max(earlier), folded, dict(ordered[-keep:]), first, self.reset)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Track
 
@@ -46,6 +46,8 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     """By when the observer's next report is expected. After that, the track's position is no longer relied on."""
     jumped_from: tuple[tuple[int, Point], ...] = ()
     """The times and places of recent detections from which the track has jumped (`decision/following.py`)."""
+    further_fields: Mapping[str, object] | None = None
+    """What an agent has reported with the obstacle for which the track stands in."""
 
 
 class Estimate(msgspec.Struct, frozen=True, gc=False):

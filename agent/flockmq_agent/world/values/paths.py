@@ -11,6 +11,11 @@ A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested
     count/entry                           the total of the fleet, without device and field; 0 if nothing was counted
     floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
     set/tasks/size                        sets, settings, retained values and who is alive (`fleet_values.py`)
+    table/targets/t7/priority             a field of a table's record
+    mean(sensor/+/battery/percent, 100)   a function of several values (`aggregates.py`), with an optional default
+
+A function takes the values of the living devices that are fresh, or those of a table's records. `{device}` stands for
+the reading device.
 
 Missing and null values do not match. An invalid path raises `ValuePathError`, whose message is one sentence with the
 remedy. This module does no I/O and keeps no state.
@@ -18,13 +23,19 @@ remedy. This module does no I/O and keeps no state.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.messages import CLASSES, Inference
+from flockmq_agent.contract.typed_names import NAME_WORDS, id_for, read_name
+from flockmq_agent.world.tables import TableQuery
+from flockmq_agent.world.values.aggregates import FUNCTIONS, RunningStatistics, Statistics
+from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.fleet_values import FLEET_FORMS, fleet_value, join_path, split_path
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
 from flockmq_broker.api.topics import is_id
@@ -32,9 +43,11 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
 
 __all__ = [
+    "DEVICE",
     "FLEET",
     "LEAVES_MAX",
     "RESULTS_MAX",
@@ -52,14 +65,15 @@ __all__ = [
     "parse_path",
     "results_of",
     "similar_paths",
-    "value_at",
     "walk",
 ]
 
 FLEET: Final = "fleet"
 """Placeholder for the device of a value that belongs to no device, such as a total."""
+DEVICE: Final = "{device}"
+"""Stands for the id of the device that reads a path."""
 PATH_CHARACTERS_MAX: Final = 256
-"""Maximum length of a path, of which ids take at most 80 characters. An estimate."""
+"""Maximum length of a path, of which ids and names take at most 140 characters. An estimate."""
 LEAVES_MAX: Final = 256
 """Maximum fields listed for one message. A reading of 64 KB could have 10,000."""
 ITEMS_MAX: Final = 16
@@ -74,6 +88,12 @@ RESULTS_MAX: Final = 8
 _KINDS: Final = [name for name, row in CLASSES.items() if row.path]
 _NAMED: Final = {name for name in _KINDS if "DEVICE/NAME" in CLASSES[name].path}
 """The kinds whose paths have both a device and a name."""
+_TYPED: Final = frozenset({"sensor", "count"})
+"""The kinds whose names may be any that people type."""
+_CALL: Final = re.compile(
+    r"(\w+) *\( *(.*?) *(?:, *([+-]?(?:\d{1,30}(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d\d?)?) *)?\)"
+)
+"""A function, its path, and its default."""
 Steps: TypeAlias = tuple[str | int, ...]
 """The location of a nested value: field names and array indices."""
 
@@ -119,12 +139,20 @@ class ValuePath(NamedTuple):
     device: str
     """A device id, or `+` for any device."""
     name: str
-    """A name, or `+` for any name. For a floor, its frame, and for a retained value, its topic."""
+    """A name, or `+` for any name. For a floor, its frame; for a retained value, its topic; for a record, table and
+    key."""
     field: str
     """The field, with dots for nested fields; empty for a count."""
+    function: str = ""
+    """The function that combines the values; empty if there is none."""
+    default: float | None = None
+    """The function's result while it has no values."""
 
     def __str__(self) -> str:
         """Return the text that `parse_path` reads."""
+        if self.function:
+            default = "" if self.default is None else f", {self.default:.15g}"
+            return f"{self.function}({self.argument}{default})"
         if self.is_fleet_value:
             return join_path(self.kind, self.name, self.field)
         if self.kind == "count":
@@ -141,8 +169,46 @@ class ValuePath(NamedTuple):
 
     @property
     def is_fleet_value(self) -> bool:
-        """Whether the path is one of `fleet_values.py`, whose changes a `ValuesChangedEvent` announces."""
-        return self.kind in FLEET_FORMS
+        """Whether no single message carries the value, so that its reader must look it up after each change.
+
+        A `ValuesChangedEvent` announces that. For a function of messages, each message on its topics does so, too.
+        """
+        return self.kind in FLEET_FORMS or bool(self.function)
+
+    @property
+    def argument(self) -> ValuePath:
+        """The path without its function."""
+        return self._replace(function="", default=None)
+
+    @property
+    def combines_messages(self) -> bool:
+        """Whether the path is a function of the values that messages carry."""
+        return bool(self.function) and self.kind not in FLEET_FORMS
+
+    @property
+    def has_wildcard(self) -> bool:
+        """Whether the path may match several values."""
+        return not self.function and "+" in {self.device, self.name.rpartition("/")[2]}
+
+    @property
+    def table_query(self) -> TableQuery:
+        """What a path of the kind `table` reads."""
+        table, _, key = self.name.partition("/")
+        return TableQuery(table, key, self.field)
+
+    def is_unwritten(self, world: Snapshot) -> bool:
+        """Return whether the path reads a counter, set or table that nobody is known to have written."""
+        if self.kind == "count" and self.name == "+":
+            return bool(self.function) and not world.counts
+        written = {"count": world.counts, "set": world.tasks, "table": world.tables}.get(self.kind)
+        return written is not None and self.name.partition("/")[0] not in written
+
+    def watch(self, world: World) -> None:
+        """Have a world keep the path's value in its snapshots, if it does not anyway. Call this before its start."""
+        if self.kind == "retained":
+            world.retained.watch(self.name)
+        elif self.kind == "table":
+            world.tables.watch(self.table_query)
 
     @property
     def floor_field(self) -> FloorField | None:
@@ -154,22 +220,38 @@ class ValuePath(NamedTuple):
         if self.kind == "floor":
             return f"flock/v1/{site}/tracks/+/+"
         device = "+" if self.kind == "count" else self.device
-        name = f"/{self.name}" if self.kind in {*_NAMED, "count"} else ""
+        level = "+" if self.name == "+" else id_for(self.name)
+        name = f"/{level}" if self.kind in {*_NAMED, "count"} else ""
         return f"flock/v1/{site}/{self.kind}/{device}{name}"
 
     def matches(self, device: str, name: str) -> bool:
         """Return whether the path matches this device and name."""
         return self.device in {"+", device} and self.name in {"+", name}
 
-    def find(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
-        """Yield the values that the path currently matches, in the order in which they first appeared."""
+    def find(
+        self, world: Snapshot, now_ns: int, fresh_ms: int = STATE_AGE_MAX_MS
+    ) -> Iterator[PathMatch]:
+        """Yield the values that the path currently matches, in the order in which they first appeared.
+
+        A function leaves out the values that are older than `fresh_ms`.
+        """
+        if self.function:
+            result = self._statistics(world, now_ns, fresh_ms).result(self.function)
+            if result is None and (result := self.default) is None and self._is_zero_if_empty:
+                result = 0
+            if result is not None:
+                yield PathMatch(FLEET, self.function, result, None)
+            return
         if (field := self.floor_field) is not None:
             derived = FloorMoment(world.floors, self.name, world.device, now_ns).value(field)
             if derived is not None:
                 yield PathMatch(self.device, self.name, derived, None)
             return
         if self.is_fleet_value:
-            value = value_at(*fleet_value(world, self.kind, self.name, self.field, now_ns))
+            if self.kind == "table":
+                value = world.table_values.get(self.table_query)
+            else:
+                value = value_at(*fleet_value(world, self.kind, self.name, self.field, now_ns))
             if value is not None:
                 yield PathMatch(self.device, self.name, value, None)
             return
@@ -177,6 +259,24 @@ class ValuePath(NamedTuple):
             value = value_at(message, self.field)
             if value is not None:
                 yield PathMatch(device, name, value, None if made_ns is None else now_ns - made_ns)
+
+    @property
+    def _is_zero_if_empty(self) -> bool:
+        """Whether the function of no values is 0. A sum of readings is not: silent meters do not mean no power."""
+        return self.function == "count" or (
+            self.function == "sum" and self.kind in {"table", "count"}
+        )
+
+    def _statistics(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Statistics:
+        if self.kind == "table" and (query := self.table_query).key == "+":
+            statistics: Statistics = world.table_values.get(query, Statistics())
+            return statistics
+        living = {FLEET, world.device, *world.alive(now_ns)}
+        return RunningStatistics(
+            each.value
+            for each in self.argument.find(world, now_ns)
+            if each.device in living and (each.age_ns or 0) <= fresh_ms * 1_000_000
+        ).frozen()
 
     def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
         """Return the matching messages. A path without `+` needs only one lookup."""
@@ -188,16 +288,41 @@ class ValuePath(NamedTuple):
         return (each for each in entries(world, self.kind) if self.matches(each[0], each[1]))
 
 
-def parse_path(text: str) -> ValuePath:
-    """Parse a value path.
+def parse_path(text: str, device: str = "") -> ValuePath:
+    """Parse a value path, with a device's id in place of `{device}`.
 
     Raises:
         ValuePathError: The text is not a valid path.
     """
-    text = text.strip()
+    text = text.strip().replace(DEVICE, device or DEVICE)
     shown = text if len(text) <= 64 else f"{text[:64]}..."
     if len(text) > PATH_CHARACTERS_MAX:
         raise ValuePathError(f"{shown} is longer than {PATH_CHARACTERS_MAX} characters; shorten it")
+    if "(" not in text.partition("/")[0]:
+        path = _parse_plain(text, shown)
+        if path.kind == "table" and path.has_wildcard:
+            raise ValuePathError(f"{shown} means all records; combine them, as in count({shown})")
+        return path
+    if (call := _CALL.fullmatch(text)) is None or call[1] not in FUNCTIONS:
+        raise ValuePathError(
+            f"{shown} is no function of a path; write F(PATH) or F(PATH, NUMBER), where F is {', '.join(FUNCTIONS)}"
+        )
+    path = _parse_plain(call[2], shown)
+    if "," in path.field or (
+        path.kind in {"count", "table"} and "," in path.name and not path.field
+    ):
+        # Names may have commas, but this one more likely stands before a default that is no number.
+        raise ValuePathError(f"{shown} has a comma in its path; write one number as the default")
+    if path.kind == "floor":
+        raise ValuePathError(f"{shown} is a function of the floor; write the path alone")
+    if path.kind == "table" and not (path.field or path.has_wildcard):
+        raise ValuePathError(
+            f"{shown} names neither a field nor all records; write {FLEET_FORMS['table']}"
+        )
+    return path._replace(function=call[1], default=None if call[3] is None else float(call[3]))
+
+
+def _parse_plain(text: str, shown: str) -> ValuePath:
     kind, _, rest = text.partition("/")
     if kind in FLEET_FORMS:
         if (parts := split_path(kind, rest)) is None:
@@ -220,7 +345,13 @@ def parse_path(text: str) -> ValuePath:
     if len(levels) != form.count("/"):
         raise ValuePathError(f"{shown} has {len(levels) + 1} levels; write {form}")
     field = "" if kind == "count" else levels.pop()
-    for level in levels:
+    if kind in _TYPED and levels[-1] != "+":
+        if not (name := read_name(levels[-1])):
+            raise ValuePathError(
+                f'{shown}: "{levels[-1]}" is no name; write {NAME_WORDS}, or + for any'
+            )
+        levels[-1] = name
+    for level in levels[: -1 if kind in _TYPED else None]:
         if level != "+" and not is_id(level):
             raise ValuePathError(
                 f'{shown}: "{level}" is no name; write 1 to 32 characters of a-z, 0-9 and -, or + for any'
@@ -303,6 +434,9 @@ def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
 
     The suggestions come from the same message if it exists, else from the same device, else from any device.
     """
+    path = path.argument
+    if path.kind == "table":
+        return
     if path.is_fleet_value:
         whole, _ = fleet_value(world, path.kind, path.name, "", 0)
         yield from (str(path._replace(field=field)) for field, _ in leaves(whole))
@@ -333,35 +467,3 @@ def results_of(inference: Inference) -> list[tuple[str, Any]]:
     return [
         (f"outputs.{field}", value) for field, value in found if not isinstance(value, list | tuple)
     ]
-
-
-def value_at(value: Any, place: str, missing: Any = None) -> Any:
-    """Return the value at a dotted path. Field names may themselves contain dots, such as `PM2.5`.
-
-    Args:
-        value: An object, an array, or a struct.
-        place: The dotted path, such as `zones.till` or `forecast.0`.
-        missing: The value to return if the path does not exist.
-    """
-    if not place:
-        return value
-    if isinstance(value, Mapping):
-        end = len(place)
-        while end > 0:
-            if place[:end] in value:
-                found = value_at(value[place[:end]], place[end + 1 :], missing)
-                if found is not missing:
-                    return found
-            end = place.rfind(".", 0, end)
-        return missing
-    name, _, rest = place.partition(".")
-    if name == "classes" and rest and isinstance(value, Inference) and value.classes:
-        # Without a value, an alert on a class would never end. Logits may be below 0.
-        return value.classes.get(rest, min(0.0, *value.classes.values()))
-    if isinstance(value, msgspec.Struct):
-        is_there = name in value.__struct_fields__
-        return value_at(getattr(value, name), rest, missing) if is_there else missing
-    if isinstance(value, Sequence) and not isinstance(value, str):
-        is_there = name.isdecimal() and len(name) < 5 and int(name) < len(value)
-        return value_at(value[int(name)], rest, missing) if is_there else missing
-    return missing

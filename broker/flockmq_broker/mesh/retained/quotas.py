@@ -1,12 +1,13 @@
 """Quotas of the retained map: tracks the usage, and decides at publish time whether another value fits.
 
-Each topic belongs to a share of the map: user programs, flockmq's own topics, or control. The share depends only on the
-topic name, since all devices must evict the same values (`retained_map.py`). These names are all that the mesh core
-knows of topics.md.
+Each topic belongs to a share of the map: user programs, flockmq's own topics, control, or tables. The share depends
+only on the topic name, since all devices must evict the same values (`retained_map.py`). These names are all that the
+mesh core knows of topics.md.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import (
@@ -16,6 +17,8 @@ from flockmq_broker.mesh.limits import (
     RETAINED_GROWTH_SHARE,
     RETAINED_OWN_BYTES_MAX,
     RETAINED_OWN_TOPICS_MAX,
+    RETAINED_RECORDS_BYTES_MAX,
+    RETAINED_RECORDS_MAX,
     RETAINED_TOPICS_MAX,
     RETAINED_WRITER_OWN_BYTES_MAX,
     RETAINED_WRITER_OWN_TOPICS_MAX,
@@ -23,13 +26,25 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mesh.wire.bundle import is_device_id
 
-__all__ = ["CONTROL", "OWN", "PROGRAMS", "RetainedQuotas", "ShareUsage", "share_of"]
+__all__ = [
+    "CONTROL",
+    "OWN",
+    "PROGRAMS",
+    "TABLES",
+    "RetainedQuotas",
+    "ShareUsage",
+    "is_of_users",
+    "is_record_topic",
+    "share_of",
+]
 
 
 PROGRAMS: Final = 0
 OWN: Final = 1
 CONTROL: Final = 2
 """The shares, in the order of eviction."""
+TABLES: Final = 3
+"""The share of the records on `table/{name}/{key}`. Releases up to 0.9.0 count them as values of programs."""
 _SHARES_BY_CLASS: Final = {
     "status": (CONTROL, 5),
     "model": (CONTROL, 5),
@@ -53,6 +68,7 @@ _SHARES_BY_CLASS: Final = {
 }
 """By the fourth level of a topic: its share, and its number of levels. Lessons and landmarks count as program
 values, since people and programs decide how many there are, and these must not crowd out a setting."""
+_RECORD: Final = re.compile(r"flock/v1/[a-z0-9-]{1,32}/table/[^/]{1,64}/[^/]{1,64}")
 _LOCAL_PREFIXES: Final = ("local/flockmq/", "$")
 """Prefixes of the topics on which a device reports its own state, and which never leave the device."""
 _OWN_CHARACTERS_MAX: Final = 200
@@ -62,12 +78,19 @@ _OWN_CHARACTERS_MAX: Final = 200
 _shares: Final[dict[str, int]] = {}
 
 
+def is_record_topic(topic: str) -> bool:
+    """Return whether a topic is that of a table's record."""
+    return _RECORD.fullmatch(topic) is not None
+
+
 def share_of(topic: str) -> int:
     """Return the share of a valid topic."""
     if topic.startswith("flock/v1/"):
         known = _shares.get(topic)
         if known is not None:
             return known
+        if is_record_topic(topic):  # not cached, since a table has thousands of keys
+            return TABLES
         return (
             remember(_shares, topic, _share_of(topic))
             if len(topic) <= _OWN_CHARACTERS_MAX
@@ -85,6 +108,11 @@ def _share_of(topic: str) -> int:
     return share if fits else PROGRAMS
 
 
+def is_of_users(share: int) -> bool:
+    """Return whether users decide what a share holds, rather than flockmq."""
+    return share in {PROGRAMS, TABLES}
+
+
 class ShareUsage(NamedTuple):
     """Usage and limits of a share."""
 
@@ -98,6 +126,8 @@ def _limits(share: int) -> tuple[int, int]:
     """Return the limits of a share in topics and bytes."""
     if share == CONTROL:
         return RETAINED_CONTROL_TOPICS_MAX, RETAINED_CONTROL_BYTES_MAX
+    if share == TABLES:
+        return RETAINED_RECORDS_MAX, RETAINED_RECORDS_BYTES_MAX
     if share == OWN:
         return RETAINED_OWN_TOPICS_MAX, RETAINED_OWN_BYTES_MAX
     return RETAINED_TOPICS_MAX, RETAINED_BYTES_MAX
@@ -109,8 +139,8 @@ class RetainedQuotas:
     __slots__ = ("_bytes", "_topics", "_writers")
 
     def __init__(self) -> None:
-        self._topics = [0, 0, 0]
-        self._bytes = [0, 0, 0]
+        self._topics = [0, 0, 0, 0]
+        self._bytes = [0, 0, 0, 0]
         self._writers: dict[tuple[int, str], tuple[int, int]] = {}
         """By share and device: topics and bytes."""
 
@@ -126,7 +156,7 @@ class RetainedQuotas:
     def fits(self, topic: str, size: int, present_size: int | None, writer: str) -> bool:
         """Return whether a value fits the quotas of its share. A replacement that is not larger always fits.
 
-        One writer may fill the share of programs, but only a part of the other two.
+        One writer may fill the shares of programs and tables, but only a part of the other two.
 
         Args:
             topic: The value's topic.
@@ -149,7 +179,7 @@ class RetainedQuotas:
         topics, used_bytes = topics + (present_size is None), used_bytes + growth
         has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
         within_quota = has_topic and used_bytes <= RETAINED_WRITER_OWN_BYTES_MAX
-        return (share == PROGRAMS or within_quota) and self._bytes[share] + growth <= bytes_max
+        return (is_of_users(share) or within_quota) and self._bytes[share] + growth <= bytes_max
 
     def usage(self, share: int) -> ShareUsage:
         """Return the usage of a share."""

@@ -5,10 +5,10 @@ value which arrives late does not return. Rank comes first because some topics h
 model manifest's counter, and the map must agree with that order. Tombstones below the horizon (`horizon.py`) are
 compacted (`compacted_tombstones.py`), and so are those that are evicted.
 
-The map has three shares, each with its own quota: user programs, flockmq's own topics, and control. So no program can
-crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges two
-partitions of a fleet may hold more. Beyond a much higher limit the oldest values are evicted, program values first and
-control values last. The rule is the same everywhere, so two maps that have seen the same entries are equal.
+The map has four shares, each with its own quota: user programs, flockmq's own topics, control, and tables. So no
+program can crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges
+two partitions of a fleet may hold more. Beyond a much higher limit the oldest values are evicted, program values first
+and control values last. The rule is the same everywhere, so two maps that have seen the same entries are equal.
 
 Entries with equal versions are assumed to have equal values, because a version identifies one publish. Only a large
 value may be missing: a tombstone with the same version serves as its placeholder until the value arrives.
@@ -36,8 +36,10 @@ from flockmq_broker.mesh.retained.quotas import (
     CONTROL,
     OWN,
     PROGRAMS,
+    TABLES,
     RetainedQuotas,
     ShareUsage,
+    is_of_users,
     share_of,
 )
 from flockmq_broker.mesh.retained.ranges import RangeTree
@@ -141,7 +143,9 @@ def _is_deletion(entry: RetainedEntry) -> bool:
 
 def _eviction_row(topic: str, entry: RetainedEntry) -> tuple[int, Version, str]:
     """Return an entry's sort key for eviction: tombstones come first, then values by share and version."""
-    return (1 + share_of(topic) if entry.payload else 0, entry.version, topic)
+    share = share_of(topic)
+    order = PROGRAMS if is_of_users(share) else share  # as in releases that have no tables
+    return (1 + order if entry.payload else 0, entry.version, topic)
 
 
 class _Proofs:
@@ -273,7 +277,7 @@ class RetainedMap:
         return {
             topic: not self._entries[topic].payload
             for topic in self._ahead
-            if share_of(topic) == PROGRAMS
+            if is_of_users(share_of(topic))
         }
 
     def ending_with(self, text: str) -> list[str]:
@@ -300,12 +304,12 @@ class RetainedMap:
         devices.
         """
         present = self._entries.get(topic)
-        return present is not None and bool(present.payload) and share_of(topic) == PROGRAMS
+        return present is not None and bool(present.payload) and is_of_users(share_of(topic))
 
-    def shares(self) -> tuple[ShareUsage, ShareUsage, ShareUsage]:
-        """Return the usage of each share: programs, flockmq's own topics, control."""
+    def shares(self) -> tuple[ShareUsage, ...]:
+        """Return the usage of each share: programs, flockmq's own topics, control, tables."""
         usage = self._quotas.usage
-        return usage(PROGRAMS), usage(OWN), usage(CONTROL)
+        return usage(PROGRAMS), usage(OWN), usage(CONTROL), usage(TABLES)
 
     def merge(self, topic: str, entry: RetainedEntry) -> bool:
         """Store an entry if it is newer than the current one or fills a placeholder. Return whether it was stored.

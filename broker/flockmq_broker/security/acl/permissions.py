@@ -39,6 +39,7 @@ from flockmq_broker.topics.device_topics import (
     OPERATION_SERVICE,
     RELEASE_SERVICE,
     is_answer_topic,
+    is_typed_reading,
     robot_to_release,
 )
 
@@ -95,6 +96,8 @@ def right_for(topic: str, device: str) -> Right | None:
         return None
     if robot_to_release(topic):
         return Right.OPERATE
+    if is_typed_reading(topic, device):
+        return Right.OWN
     writer = classify(topic).writer
     if writer is Writer.DEVICE and parse(topic)["device"] != device:
         return None

@@ -317,4 +317,4 @@ async def test_rule_with_an_invalid_setting_has_the_limits_of_device_toml(tmp_pa
 )
 def test_invalid_setting_of_a_rule_is_explained(value, reason):
     with pytest.raises(ValueError, match=re.escape(reason)):
-        tuned(gas(), value)
+        tuned(gas(), value, "a")

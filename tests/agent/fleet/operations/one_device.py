@@ -44,7 +44,7 @@ class OneDevice:
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, stored_values=self.disk,
             recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
-            retained_value=self._retained.get,
+            retained_value=self._retained.get, watch_events=lambda _: None,
             committed=self._committed, serve_operations=lambda serve: setattr(self, "on_message", serve),
         )  # fmt: skip
         here = SimpleNamespace(
@@ -56,7 +56,7 @@ class OneDevice:
         )
         counters = SimpleNamespace(
             add_now=lambda *added: self.added.append(added),
-            correct=lambda name, total: self.added.append((name, f"= {total}")),
+            set_total=lambda name, total: self.added.append((name, f"= {total}")),
         )
         context = SimpleNamespace(
             here=here, world=self.world, node=self.node, config=SimpleNamespace(floor=None),

@@ -2,8 +2,6 @@
 
 from types import SimpleNamespace
 
-import pytest
-
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.fleet.telemetry.counters import COUNTERS_MAX, FleetCounters
 from flockmq_agent.world.reducer import World
@@ -63,18 +61,17 @@ def test_crossings_of_several_doors_add_up():
 def test_total_is_corrected_and_later_crossings_count():
     fleet = CounterView()
     fleet.counts.add([("entry", 5)])
-    fleet.counts.correct("entry", 2)
+    fleet.counts.set_total("entry", 2)
     fleet.counts.add([("entry", 1)])
     fleet.counts.publish()
-    assert fleet.counter("entry").value == 3
+    assert fleet.counter("entry").value == fleet.world.snapshot().counts["entry"] == 3
 
 
-def test_correction_of_an_unknown_counter_is_explained():
+def test_new_counter_can_be_set():
     fleet = CounterView()
-    with pytest.raises(ValueError, match="known are: entry"):
-        fleet.counts.correct("entri", 5)
-    fleet.counts.correct("entri", 0)
-    assert fleet.world.snapshot().counts == {"entry": 7}
+    fleet.counts.set_total("stock", 5)
+    fleet.counts.set_total("empty", 0)
+    assert fleet.world.snapshot().counts == {"entry": 7, "stock": 5, "empty": 0}
 
 
 def test_counters_that_wait_are_limited():

@@ -1,4 +1,4 @@
-"""`flockmq status --world`: shows what a device knows of devices, agents, obstacles, models, counts and sets.
+"""`flockmq status --world`: shows what a device knows of devices, agents, obstacles, models, counts, sets and tables.
 
 Reads the topic `local/flockmq/world`.
 """
@@ -95,6 +95,13 @@ def render(view: WorldView, console: Console) -> None:
         console.print(f"hourly {escaped(about)} from {hour_text(hourly.from_ms)}")
     for name, tasks in view.tasks.items():
         console.print(f"set {escaped(name)}: {escaped(', '.join(tasks)) or 'none'}")
+    for name, table in view.tables.items():
+        console.print(f"table {escaped(name)}: {table.size:,} record{'s' * (table.size != 1)}")
+        for key, record in table.first.items():
+            console.print(f"  {escaped(key)}: {escaped(_as_text(record))}")
+        if more := table.size - len(table.first):
+            topics = f"flock/v1/{view.site}/table/{name}/+"
+            console.print(f"  {more:,} more on {escaped(topics)}")
     for kind, values in ("setting", view.settings), ("retained", view.retained):
         for name, value in values.items():
             console.print(f"{kind} {escaped(name)}: {escaped(_as_text(value))}")
@@ -111,9 +118,21 @@ def _render_values(view: WorldView, console: Console) -> None:
 
     for name, device in view.devices.items():
         for about, reading in device.measurements.items():
-            add(readings, about, name, reading.age_ms, reading.values)
+            add(
+                readings,
+                device.reading_names.get(about, about),
+                name,
+                reading.age_ms,
+                reading.values,
+            )
         for about, entry in device.readings.items():
-            add(readings, about, name, _age_ms(entry), summarise_junction(entry))
+            add(
+                readings,
+                device.reading_names.get(about, about),
+                name,
+                _age_ms(entry),
+                summarise_junction(entry),
+            )
         for model, result in device.inferences.items():
             values = result.outputs if len(result.outputs) > 1 else result.forecast
             add(results, f"{model} {result.version}", name, result.age_ms, values)

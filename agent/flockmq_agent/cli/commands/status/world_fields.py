@@ -113,6 +113,8 @@ class DeviceView(msgspec.Struct, frozen=True):
     measurements: dict[str, ReadingView] = {}
     readings: dict[str, dict[str, Any]] = {}
     """Readings of junctions and cameras. Each has `age_ms` among its fields."""
+    reading_names: dict[str, str] = {}
+    """The names behind the derived ids of readings."""
     links: dict[str, LinkView] = {}
     """The device's links, by neighbour."""
 
@@ -137,6 +139,13 @@ class HourlyView(msgspec.Struct, frozen=True):
     noise: float = 0.0
 
 
+class TableView(msgspec.Struct, frozen=True):
+    """A table's number of records, and its first ones by key."""
+
+    size: int = 0
+    first: dict[str, Any] = {}
+
+
 class WorldView(msgspec.Struct, frozen=True):
     """The part of a device's world that is shown."""
 
@@ -148,6 +157,7 @@ class WorldView(msgspec.Struct, frozen=True):
     counts: dict[str, int] = {}
     hourly: tuple[HourlyView, ...] = ()
     tasks: dict[str, tuple[str, ...]] = {}
+    tables: dict[str, TableView] = {}
     alerts: tuple[AlertView, ...] = ()
     agents: dict[str, str] = {}
     settings: dict[str, Any] = {}

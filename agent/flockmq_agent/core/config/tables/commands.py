@@ -187,6 +187,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
         return replace(
             self,
             topic=self.topic.replace(DEVICE, device),
+            input=self.input.replace(DEVICE, device) if isinstance(self.input, str) else self.input,
             requires=tuple(name.replace(DEVICE, device) for name in self.requires),
             min=min(results, default=None) if self.min is None else self.min,
             max=max(results, default=None) if self.max is None else self.max,

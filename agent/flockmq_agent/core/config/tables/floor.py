@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import force_setattr
 
+from flockmq_agent.contract.geodetic import GeoPoint  # noqa: TC001 - msgspec reads it
 from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.contract.payloads.floor import (
     BLIND_SPOTS_MAX,
@@ -21,6 +22,7 @@ from flockmq_agent.contract.payloads.floor import (
     Frame,
     Kind,
 )
+from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.core.config.tables.sensors import SENSOR_NAME_PATTERN, SENSOR_NAME_WORDS
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
 from flockmq_agent.world.floor.geometry import flaw_of, opened
@@ -112,6 +114,10 @@ class FloorConfig(ConfigTable, frozen=True):
 
     frame: Frame = DEFAULT_FRAME
     """The name of the map's coordinate system. Only detections in the same frame are fused."""
+    origin: GeoPoint | None = None
+    """Latitude and longitude of the point (0, 0), in degrees and the same on all devices. x is then east and y north,
+    and poses and agents' reports may have `lat` and `lon` in place of x and y. Raise `extent_m` for more than a
+    kilometre."""
     pose: Place | str | None = None
     """A fixed device's x, y and heading in radians; or the name of the reading in which a robot gives its pose."""
     zones: Annotated[dict[str, Points], Meta(max_length=ZONES_MAX)] = msgspec.field(
@@ -177,8 +183,8 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
     if floor.frame == OWN_FRAME:
         yield f'frame in [floor] is "{OWN_FRAME}", which means: relative to an observer; rename it'
     if isinstance(floor.pose, str):
-        name = floor.pose_reading
-        if not is_id(name) or floor.pose not in {name, f"sensor/{device}/{name}"}:
+        name, path = floor.pose_reading, floor.pose.replace("{device}", device)
+        if not read_name(name) or path not in {name, f"sensor/{device}/{name}"}:
             yield f'pose in [floor] is "{floor.pose[:64]}"; name one of its readings, or write [x, y, heading]'
     elif floor.pose is not None:
         yield _at("pose in [floor]", _pose_problem(floor.pose, extent_m))

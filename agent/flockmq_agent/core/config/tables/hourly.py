@@ -69,10 +69,10 @@ def _problem(hourly: HourlyConfig, device: str) -> str:
             f"count; write {hourly.times / NOISE_MAX:g} or more"
         )
     try:
-        path = parse_path(hourly.count)
+        path = parse_path(hourly.count, device)
     except ValuePathError as error:
         return f"count: {error}"
-    if path.kind not in {"sensor", "count"}:
+    if path.kind not in {"sensor", "count"} or path.function:
         return f"count: {path} is neither a reading nor a count; write sensor/+/NAME/FIELD or count/NAME"
     if path.kind == "sensor" and path.device not in {"+", device}:
         return f"count: {path} is a reading of {path.device}; put this table on that device, or write + as the device"

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Meta
 
+from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
 from flockmq_broker.api.topics import TopicError, check_topic_name
 
@@ -20,7 +21,7 @@ COMMANDS_MAX: Final = 8
 PLACEHOLDERS: Final = ("rule", "device", "name", "state", "value", "id")
 """The placeholders that the payloads `on` and `off` may contain in braces."""
 _IN_TOPICS: Final = ("rule", "device", "name")
-"""The placeholders allowed in topics. All are ids, so that a value cannot determine the topic."""
+"""The placeholders allowed in topics. Each is one level, and a value cannot determine the topic."""
 _RESERVED: Final = ("flock", "mesh", "local")
 
 Number: TypeAlias = Annotated[float, Meta(ge=-1e300, le=1e300)]
@@ -60,6 +61,12 @@ class RuleConfig(ConfigTable, frozen=True):
     - `setting/speed` is the value of a setting, and `setting/limits/max` a field of one.
     - `retained/swarm/speed` is the retained value on the topic `swarm/speed`, and `retained/swarm/goal#x` the field `x`
       of that on `swarm/goal`.
+    - `table/targets/t7/priority` is a field of the record `t7` in the table `targets`.
+    - `min(sensor/+/battery/percent)` is the least of the fresh readings of the living devices. `max`, `mean`, `sum` and
+      `count` work alike, also over the records of a table: `count(table/cells/+)`, `max(table/cells/+/depth_m)`.
+      Without any value, `count` and a table's `sum` are 0, and the others have no value unless they name a default:
+      `min(sensor/+/battery/percent, 100)`.
+    - `sensor/{device}/battery/percent` is this device's own reading. A rule with `{device}` acts on each device.
     - `floor/hall/zones.press.count` counts the objects in a zone, and has no value while the zone is not watched.
       `at_least` counts the known objects even then, and `watched` is a boolean. For one kind, write
       `zones.press.person`, `zones.press.person.at_least` or `zones.press.person.watched`.
@@ -96,24 +103,26 @@ class RuleConfig(ConfigTable, frozen=True):
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
     pause_s: Annotated[float, Meta(ge=0, le=1e6)] = 10.0
     """Minimum time between two alerts about the same value. The end of an alert is never delayed."""
+    state_age_max_ms: Annotated[int, Meta(ge=1, le=1_000_000_000)] = STATE_AGE_MAX_MS
+    """The age beyond which a function such as `min` leaves a reading out."""
 
 
-def rules_problem(rules: Sequence[RuleConfig]) -> str:
+def rules_problem(rules: Sequence[RuleConfig], device: str) -> str:
     """Check the rules that types cannot express. Return the first error, or an empty string."""
     names = [rule.name for rule in rules]
     for rule in rules:
         if names.count(rule.name) > 1:
             return f"[[rule]] {rule.name} is configured twice; rename one"
-        if problem := _problem(rule):
+        if problem := _problem(rule, device):
             return f"[[rule]] {rule.name}: {problem}"
     return ""
 
 
-def _problem(rule: RuleConfig) -> str:
-    from flockmq_agent.world.values.paths import ValuePathError, parse_path  # noqa: PLC0415 - few devices have rules
+def _problem(rule: RuleConfig, device: str) -> str:
+    from flockmq_agent.world.values.paths import DEVICE, ValuePathError, parse_path  # noqa: PLC0415 - few devices have rules
 
     try:
-        path = parse_path(rule.when)
+        path = parse_path(rule.when, device)
     except ValuePathError as error:
         return f"when: {error}"
     conditions = {
@@ -125,6 +134,10 @@ def _problem(rule: RuleConfig) -> str:
     given = [name for name, is_given in conditions.items() if is_given]
     if len(given) != 1:
         return f"has {' and '.join(given) or 'no condition'}; write one of {', '.join(conditions)}"
+    if DEVICE in rule.when and path.device != device and (path.has_wildcard or rule.silent_s):
+        return f"{rule.when} has {DEVICE} behind another device's name; write one value, and no silent_s"
+    if rule.silent_s is not None and path.function:
+        return f"{rule.when} is never silent; compare count({path.argument}) with a number"
     if rule.silent_s is not None and not path.is_regular:
         return (
             f"{rule.when} is published on changes only, so its silence means nothing; use a reading"

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
 from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
@@ -108,7 +109,9 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
         if each.kind not in {"device", "devices", "split"}  # `missing` lists lost devices
     ]
     # Drop totals that are out of range: remote sites would reject the whole summary.
-    counts = {name: total for name, total in world.counts.items() if abs(total) <= COUNTER_MAX}
+    counts = {
+        id_for(name): total for name, total in world.counts.items() if abs(total) <= COUNTER_MAX
+    }
     return SiteSummary(
         by=world.device,
         at_ms=at_ms,

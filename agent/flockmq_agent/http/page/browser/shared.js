@@ -1,4 +1,4 @@
-// The fleet's counters and sets. Hidden until there is one.
+// The fleet's counters, sets and tables. Hidden until there is one.
 
 import { count, h, show, whole, write, writeAll } from "./dom.js";
 import { textOf } from "./readings.js";
@@ -10,12 +10,13 @@ export class SharedState {
     this.list = section.querySelector("ul");
   }
 
-  update({ counts, sets, more }) {
+  update({ counts, sets, tables, more }) {
     const items = [
       ...[...counts].sort().map(([name, total]) => [`count/${name}`, name, textOf(total), ""]),
       ...[...sets].sort().map(([name, [size, first]]) => [`set/${name}`, name, count(size, "element"), listed(first, size)]),
+      ...[...tables].sort().map(([name, [size, first]]) => [`table/${name}`, name, count(size, "record"), listed(first, size)]),
     ];
-    const left = more.counts + more.sets;
+    const left = more.counts + more.sets + more.tables;
     this.section.hidden = !items.length;
     write(this.about, `merged from all devices${left ? `; ${whole(left)} more are left out` : ""}`);
     show(this.list, items, ([key]) => key, () => h("li", {}, h("span"), h("b"), h("small")), (item, [, ...texts]) => writeAll(item.children, texts));

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.position_keys import PlacementError, read_text
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.floor_view import FloorView
 from flockmq_agent.sensors.camera.options import check_geometry, read_with_lens
-from flockmq_agent.sensors.floor.position_keys import PlacementError, read_text
 from flockmq_agent.sensors.mqtt.positions.options import PAGE
 from flockmq_broker.api.runtime import get_logger
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
-from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.sensors.mqtt.payloads import ForeignPayloadError, parsed
 from flockmq_agent.sensors.mqtt.positions.jq_process import JQ, JqEndedError, jq_folder
 

@@ -17,14 +17,14 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
-from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
-from flockmq_agent.sensors.floor.former_keys import former_stamps
-from flockmq_agent.sensors.floor.position_keys import (
+from flockmq_agent.contract.position_keys import (
     SIGHTING_AGE_KEYS,
     PlacementError,
     read_stamp,
     read_text,
 )
+from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
+from flockmq_agent.sensors.floor.former_keys import former_stamps
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError

@@ -5,8 +5,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq_agent.contract.position_keys import PlacementError, read_frame
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.former_keys import (
@@ -14,7 +15,6 @@ from flockmq_agent.sensors.floor.former_keys import (
 )
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
-from flockmq_agent.sensors.floor.position_keys import PlacementError, read_frame
 from flockmq_agent.sensors.floor.scan_faults import ScanFaults
 from flockmq_agent.sensors.floor.scan_placer import EXTENT_M_MAX
 from flockmq_agent.sensors.floor.scans import scan_of

@@ -14,9 +14,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
+from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.core.interfaces.sensor import BLIND, SensorReport
-from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.sensors.mqtt.positions.expression import Expression, decoded
 from flockmq_agent.sensors.mqtt.positions.held import (
     SILENT,

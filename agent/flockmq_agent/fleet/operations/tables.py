@@ -1,0 +1,118 @@
+"""Writes the records of the fleet's tables. A record is one retained value, so the mesh merges and repairs it.
+
+The newest write of a key wins. So a device publishes even an unchanged record, and the removal of one that it lacks:
+the new stamp is what beats an older write that has not arrived yet.
+
+Clearing removes the records that the device knows at that moment. A large table is cleared in slices, between which
+other messages pass, and a record that is written again meanwhile stays.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.errors import OperationRefused
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import RETAINED_RECORDS_BYTES_MAX, RETAINED_RECORDS_MAX, with_expiry
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.operations import PutRecord
+    from flockmq_agent.fleet.operations.record_feed import RecordFeed
+    from flockmq_agent.world.tables import StoredRecord, Tables
+    from flockmq_broker.api.node import Node
+
+__all__ = ["SharedTables"]
+
+SLICE_RECORDS: Final = 32
+SLICE_PAUSE_S: Final = 0.004
+"""A slice takes about a millisecond on every device. With this pause, full tables are cleared in three seconds."""
+CLEARINGS_MAX: Final = 16
+"""Clearings that may be under way. Each holds a copy of its table's index, of up to 0.4 MB."""
+
+
+class _Clearing(NamedTuple):
+    table: str
+    left: dict[str, StoredRecord]
+    """The records that are still to be removed, as they were at the start."""
+    done: asyncio.Future[None]
+
+
+class SharedTables:
+    """The tables, for the agents of one device."""
+
+    def __init__(self, node: Node, tables: Tables, feed: RecordFeed) -> None:
+        self._node, self._tables, self._feed = node, tables, feed
+        self._clearings: deque[_Clearing] = deque()
+        self._has_clearings = asyncio.Event()
+
+    def put(self, put: PutRecord) -> None:
+        """Write a record.
+
+        Raises:
+            OperationRefused: The tables are full.
+            Refused: The mesh is full; try again later.
+        """
+        topic = self._topic(put.table, put.key)
+        properties = b"" if put.ttl_s is None else with_expiry(put.ttl_s)
+        if not self._node.can_retain(topic, put.record, properties):
+            raise OperationRefused(
+                f"the fleet's tables are full, with {RETAINED_RECORDS_MAX:,} records or "
+                f"{RETAINED_RECORDS_BYTES_MAX // 2**20} MiB together",
+                "remove records, give them a ttl_s, or clear a table",
+            )
+        self._write(topic, put.record, properties)
+
+    def remove(self, table: str, key: str) -> None:
+        """Remove a record. Raises Refused if the mesh is full."""
+        self._write(self._topic(table, key), b"")
+
+    def clear(self, table: str) -> asyncio.Future[None] | None:
+        """Remove the known records of a table. Return a future if that takes further turns.
+
+        Raises:
+            Refused: Too many tables are being cleared; try again later.
+        """
+        if len(self._clearings) >= CLEARINGS_MAX:
+            raise Refused(f"{CLEARINGS_MAX} tables are being cleared")
+        done = asyncio.get_running_loop().create_future()
+        clearing = _Clearing(table, dict(self._tables.records(table)), done)
+        self._clear_slice(clearing)
+        if not clearing.left:
+            return None
+        self._clearings.append(clearing)
+        self._has_clearings.set()
+        return done
+
+    async def keep_clearing(self) -> None:
+        """Finish the clearings in their order, until cancelled."""
+        try:
+            while await self._has_clearings.wait():
+                await asyncio.sleep(SLICE_PAUSE_S)
+                self._clear_slice(self._clearings[0])
+                if not self._clearings[0].left:
+                    self._clearings.popleft().done.set_result(None)
+                if not self._clearings:
+                    self._has_clearings.clear()
+        finally:
+            self._has_clearings.clear()
+            while self._clearings:
+                self._clearings.pop().done.cancel()
+
+    def _clear_slice(self, clearing: _Clearing) -> None:
+        with suppress(Refused):  # the next slice tries again
+            for _ in range(min(SLICE_RECORDS, len(clearing.left))):
+                key, record = next(reversed(clearing.left.items()))
+                entry = self._node.retained_entry(topic := self._topic(clearing.table, key))
+                if entry is not None and entry.payload and entry.version <= record.version:
+                    self._write(topic, b"")
+                clearing.left.popitem()
+
+    def _write(self, topic: str, record: bytes, properties: bytes = b"") -> None:
+        self._node.client_publish(topic, record, 1, retained=True, properties=properties)
+        self._feed.follow(topic)
+
+    def _topic(self, table: str, key: str) -> str:
+        return f"{self._feed.prefix}{table}/{key}"

@@ -1,0 +1,135 @@
+"""The world's tables: an index of the records that the mesh retains on `table/{name}/{key}`.
+
+The retained map has merged the records already, so this index only follows it (`fleet/operations/record_feed.py`).
+Records stay encoded, and share their memory with that map. A snapshot copies none of them. It has a summary of each
+table, and the values at the paths that this device's models and rules read. Both are updated with each change, so their
+cost does not depend on the size of a table.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from flockmq_agent.world.retained_values import decode_value
+from flockmq_agent.world.values.aggregates import RunningStatistics
+from flockmq_agent.world.values.fields import value_at
+from flockmq_agent.world.view import View
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["StoredRecord", "TableQuery", "TableSummary", "Tables"]
+
+RECORDS_SHOWN: Final = 8
+"""Records in the summary of a table: about two lines on the page."""
+
+
+class StoredRecord(Protocol):
+    """A record as the retained map holds it."""
+
+    @property
+    def payload(self) -> bytes:
+        """The encoded record."""
+
+    @property
+    def version(self) -> tuple[int, int, str]:
+        """The order among the writes of one key."""
+
+
+class TableSummary(NamedTuple):
+    """What a snapshot has of a table."""
+
+    size: int
+    """The number of records."""
+    first: tuple[tuple[str, bytes], ...]
+    """Key and payload of the first records, in the order of their keys."""
+
+
+class TableQuery(NamedTuple):
+    """What a path reads in a table."""
+
+    table: str
+    key: str
+    """`+` for all records."""
+    field: str
+    """Empty for the whole record."""
+
+
+class Tables:
+    """The records of all tables, and the results of the queries that are watched."""
+
+    def __init__(self) -> None:
+        self._records: dict[str, dict[str, StoredRecord]] = {}
+        self._keys: dict[str, list[str]] = {}
+        """By table: its keys in order."""
+        self._queries: dict[str, dict[TableQuery, RunningStatistics | None]] = {}
+        """By table: its queries, with the statistics of those over all records."""
+        self._changed: set[str] = set()
+        """The tables whose changes the views lack."""
+        self._summaries: View[str, TableSummary] = View()
+        self._results: View[TableQuery, Any] = View()
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether a path reads a table."""
+        return bool(self._queries)
+
+    def records(self, table: str) -> Mapping[str, StoredRecord]:
+        """Return the records of a table by key. The mapping changes with the table."""
+        return self._records.get(table, {})
+
+    def watch(self, query: TableQuery) -> None:
+        """Keep the result of a query in the snapshots: `Statistics` for all records, or else the value of one."""
+        queries = self._queries.setdefault(query.table, {})
+        if query in queries:
+            return
+        queries[query] = None
+        if query.key == "+":
+            records = self.records(query.table).values()
+            queries[query] = RunningStatistics(_value_in(each, query.field) for each in records)
+        self._changed.add(query.table)
+
+    def set(self, table: str, key: str, record: StoredRecord | None) -> bool:
+        """Replace a record, or remove it. Return whether that has changed anything."""
+        before = self.records(table).get(key)
+        if record is before:
+            return False
+        if record is None:
+            self._remove(table, key)
+        else:
+            self._records.setdefault(table, {})[key] = record
+            if before is None:
+                insort(self._keys.setdefault(table, []), key)
+        self._changed.add(table)
+        for query, statistics in self._queries.get(table, {}).items():
+            if statistics is not None:
+                statistics.remove(_value_in(before, query.field))
+                statistics.add(_value_in(record, query.field))
+        return True
+
+    def frozen(self) -> tuple[Mapping[str, TableSummary], Mapping[TableQuery, Any]]:
+        """Return immutable copies of the summaries by table, and of the results by query."""
+        while self._changed:
+            self._show(self._changed.pop())
+        return self._summaries.frozen(), self._results.frozen()
+
+    def _remove(self, table: str, key: str) -> None:
+        keys = self._keys[table]
+        del self._records[table][key], keys[bisect_left(keys, key)]
+        if not keys:
+            del self._records[table], self._keys[table]
+
+    def _show(self, table: str) -> None:
+        records, keys = self.records(table), self._keys.get(table, [])
+        first = tuple((key, records[key].payload) for key in keys[:RECORDS_SHOWN])
+        self._summaries.set(table, TableSummary(len(keys), first) if keys else None)
+        for query, statistics in self._queries.get(table, {}).items():
+            if statistics is None:
+                self._results.set(query, _value_in(records.get(query.key), query.field))
+            else:
+                self._results.set(query, statistics.frozen())
+
+
+def _value_in(record: StoredRecord | None, field: str) -> Any:
+    return None if record is None else value_at(decode_value(record.payload), field)

@@ -1,0 +1,89 @@
+"""The functions `min`, `max`, `mean`, `sum` and `count` of value paths.
+
+Booleans count as 1 and 0, and a text such as `"21.5"` as its number. Only `count` counts other values, so a sensor that
+says `unavailable` leaves a mean. Sums are exact until they are read, so they do not depend on the order of the values
+and are equal on all devices. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.text.written_values import value_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+__all__ = ["FUNCTIONS", "RunningStatistics", "Statistics", "number_in"]
+
+FUNCTIONS: Final = ("min", "max", "mean", "sum", "count")
+_FRACTION_BITS: Final = 1_074
+"""Every float is a whole multiple of two to the power of minus this."""
+_NUMBER_MAX: Final = 1e300
+"""Greater numbers are left out, so that no sum overflows."""
+
+
+class Statistics(NamedTuple):
+    """The result of each function. Without a number, only `values` has one."""
+
+    values: int = 0
+    """The result of `count`."""
+    min: float | None = None
+    max: float | None = None
+    mean: float | None = None
+    sum: float | None = None
+
+    def result(self, function: str) -> float | None:
+        """Return the result of a function; None if there is nothing that it could combine."""
+        found: float | None = (
+            self.values or None if function == "count" else getattr(self, function)
+        )
+        return found
+
+
+class RunningStatistics:
+    """The statistics of values that come and go. None is no value."""
+
+    def __init__(self, values: Iterable[object] = ()) -> None:
+        self._values = 0
+        self._numbers: list[float] = []
+        """In order."""
+        self._scaled_sum = 0
+        for value in values:
+            self.add(value)
+
+    def add(self, value: object) -> None:
+        """Add a value."""
+        self._values += value is not None
+        if (number := number_in(value)) is not None:
+            insort(self._numbers, number)
+            self._scaled_sum += _scaled(number)
+
+    def remove(self, value: object) -> None:
+        """Remove a value that was added."""
+        self._values -= value is not None
+        if (number := number_in(value)) is not None:
+            del self._numbers[bisect_left(self._numbers, number)]
+            self._scaled_sum -= _scaled(number)
+
+    def frozen(self) -> Statistics:
+        """Return the present results."""
+        numbers, scaled_sum = self._numbers, self._scaled_sum
+        if not numbers:
+            return Statistics(self._values)
+        mean = scaled_sum / (len(numbers) << _FRACTION_BITS)
+        total = scaled_sum / (1 << _FRACTION_BITS)
+        return Statistics(self._values, numbers[0], numbers[-1], mean, total)
+
+
+def number_in(value: object) -> float | None:
+    """Return the number that a JSON value stands for; None if it is none."""
+    if isinstance(value, str):
+        value = value_of(value)
+    return float(value) if isinstance(value, int | float) and abs(value) <= _NUMBER_MAX else None
+
+
+def _scaled(number: float) -> int:
+    numerator, denominator = number.as_integer_ratio()
+    return numerator << (_FRACTION_BITS + 1 - denominator.bit_length())

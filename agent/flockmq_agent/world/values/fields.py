@@ -1,0 +1,44 @@
+"""Looks up a dotted field, such as `zones.till` or `forecast.0`, in a message or a record. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from flockmq_agent.contract.messages import Inference
+
+__all__ = ["value_at"]
+
+
+def value_at(value: Any, place: str, missing: Any = None) -> Any:
+    """Return the value at a dotted path. Field names may themselves contain dots, such as `PM2.5`.
+
+    Args:
+        value: An object, an array, or a struct.
+        place: The dotted path, such as `zones.till` or `forecast.0`.
+        missing: The value to return if the path does not exist.
+    """
+    if not place:
+        return value
+    if isinstance(value, Mapping):
+        end = len(place)
+        while end > 0:
+            if place[:end] in value:
+                found = value_at(value[place[:end]], place[end + 1 :], missing)
+                if found is not missing:
+                    return found
+            end = place.rfind(".", 0, end)
+        return missing
+    name, _, rest = place.partition(".")
+    if name == "classes" and rest and isinstance(value, Inference) and value.classes:
+        # Without a value, an alert on a class would never end. Logits may be below 0.
+        return value.classes.get(rest, min(0.0, *value.classes.values()))
+    if isinstance(value, msgspec.Struct):
+        is_there = name in value.__struct_fields__
+        return value_at(getattr(value, name), rest, missing) if is_there else missing
+    if isinstance(value, Sequence) and not isinstance(value, str):
+        is_there = name.isdecimal() and len(name) < 5 and int(name) < len(value)
+        return value_at(value[int(name)], rest, missing) if is_there else missing
+    return missing
