@@ -38,7 +38,7 @@ class PluginJudge:
         call: Runs a coroutine in the plugins' thread.
         counters: Count the failures.
         login_s: Timeout for an answer about a login.
-        topic_s: Timeout for an answer about a topic.
+        topic_s: Timeout for an answer about a topic, or a probe.
     """
 
     def __init__(
@@ -62,7 +62,10 @@ class PluginJudge:
         A probe is a login that the device has made up. Many plugins cannot handle one, so its failure is not reported.
         """
         request = self._manager.map_plugin_auth(session=client)
-        answers = await self._ask(request, self._login_s, None if is_probe else client)
+        if is_probe:  # the device's start waits for it
+            answers = await self._ask(request, self._topic_s, None)
+        else:
+            answers = await self._ask(request, self._login_s, client)
         decided = [answer for answer in answers if answer is not None]
         return bool(decided) and all(decided)
 

@@ -2,7 +2,7 @@
 
 Decides: rules and plugins must both allow an access. As in Mosquitto, rules allow every subscription, and filter the
 messages instead; `may_share` is the exception. Decisions are cached until the client reconnects or rights change; a
-full cache is emptied. At amqtt's port, the plugins are asked about each message instead, as in stock amqtt.
+full cache is emptied. At amqtt's port, plugins may be asked about each message instead, as in stock amqtt.
 Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: a message for the client waits until the
 plugins answer, since it must neither be lost nor reach a client that may not see it. A live one at QoS 0 is dropped.
 """
@@ -84,14 +84,14 @@ class TopicAccess:
         self.on_decided: Callable[[], None] = lambda: None
         """Called when the decisions that `may_receive` requested are available."""
 
-    def also_ask(self, ask: Callable[[str, str], Awaitable[bool]]) -> None:
-        """Add the plugins of amqtt's port, which must allow each access, too, and may count messages."""
+    def also_ask(self, ask: Callable[[str, str], Awaitable[bool]], *, each_message: bool) -> None:
+        """Add further plugins, which must allow each access, too. With `each_message`, no answer is used twice."""
         first = self._ask
 
         async def ask_both(action: str, topic: str) -> bool:
             return (first is None or await first(action, topic)) and await ask(action, topic)
 
-        self._ask, self.asks_plugins, self._asks_each_message = ask_both, True, True
+        self._ask, self.asks_plugins, self._asks_each_message = ask_both, True, each_message
         self._decisions.clear()
 
     def may_publish(self, topic: str) -> bool:

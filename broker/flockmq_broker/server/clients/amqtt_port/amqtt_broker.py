@@ -20,6 +20,7 @@ from amqtt.broker import Broker
 from amqtt.contexts import ListenerType
 from amqtt.errors import BrokerError
 from amqtt.mqtt.packet import MQTTFixedHeader
+from amqtt.plugins.topic_checking import TopicAccessControlListPlugin, TopicTabooPlugin
 from amqtt.session import Session as AmqttSession
 
 from flockmq_broker.base.errors import PluginError
@@ -55,6 +56,8 @@ _REQUIRED: Final = {
     AmqttSession: ("_init_states",),
 }  # fmt: skip
 """The methods that are overridden, and the private ones that are called."""
+_STATELESS: Final = {TopicAccessControlListPlugin, TopicTabooPlugin}
+"""The topic plugins that always give the same answer to the same question."""
 
 
 def _switch_context(renewed: ssl.SSLContext, connection: ssl.SSLObject, *_: object) -> None:
@@ -81,9 +84,10 @@ class AmqttBroker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its
         super().__init__(config)
         self.events = PluginEvents(self)
         manager = self.plugins_manager
-        self.checks_topics = bool(manager.is_topic_filtering_enabled()) and any(
-            hasattr(each, "topic_filtering") for each in manager.plugins
-        )
+        judges = {type(each) for each in manager.plugins if hasattr(each, "topic_filtering")}
+        self.checks_topics = bool(manager.is_topic_filtering_enabled() and judges)
+        self.asks_each_message = self.checks_topics and not judges <= _STATELESS
+        """Whether a topic plugin may count messages, as for a quota. Each then costs a switch of threads."""
         # Logins may wait for each other's password hashes, so they get all the time that their connection has.
         limits = router.limits
         self.judge = PluginJudge(

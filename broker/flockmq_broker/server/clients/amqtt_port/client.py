@@ -136,9 +136,13 @@ class AmqttClient:
         self._session: Session | None = None
         self._decisions_end: asyncio.TimerHandle | None = None
         self._is_remote = False
+        self._judges_each = self._broker.asks_each_message or (
+            self._broker.checks_topics and self._events.has_receiver
+        )
+        """Whether each message waits for the topic plugins. Stock amqtt runs the handlers of its receipt meanwhile, so
+        that these can change the payload."""
         self._judged: IncomingApplicationMessage | None = None
-        """With topic plugins: the message that is being published. They are asked about each one. Stock amqtt runs the
-        handlers of its receipt meanwhile, so that these can change the payload."""
+        """With `_judges_each`: the message that is being published."""
         self._is_shown = False
         """Whether that message has been passed to those handlers."""
 
@@ -222,7 +226,7 @@ class AmqttClient:
         access = client.access
         if broker.checks_topics:
             access = access or TopicAccess(None, port.router.limits)
-            access.also_ask(self._may)
+            access.also_ask(self._may, each_message=broker.asks_each_message)
         if will is not None:  # cached for the later check of the will
             if access is not None:
                 await access.decide(PUBLISH, will.topic)
@@ -307,6 +311,7 @@ class AmqttClient:
         self._decisions_end = None
         if self._session is not None and self._session.access is not None:
             self._session.access.forget_decisions()
+            self._session.writable_topics.clear()
 
     # The session.
 
@@ -360,7 +365,7 @@ class AmqttClient:
         self, session: Session, topic: str, payload: bytes, flags: int, packet_id: int
     ) -> bytes:
         """Return the payload to publish. Raises `AccessUndecidedError` if the publish must wait for the plugins."""
-        if self._broker.checks_topics and session.access is not None:
+        if self._judges_each and session.access is not None:
             if self._judged is None:
                 self._judged = _message(topic, payload, flags, packet_id)
                 session.access.forget(PUBLISH, topic)

@@ -4,7 +4,7 @@ Decides: the device has the rights of `username` in `[amqtt]`. Without a name, i
 the plugins admit one, and otherwise all. A refused password leaves it none.
 
 On failure: while the plugins fail on this login, it is undecided what crosses, so messages wait. Many plugins always
-raise an exception for a missing password. So once they have admitted a client, a failure here counts as a refusal.
+raise an exception for a missing password. So once they have admitted a client, that counts as a refusal.
 """
 
 from __future__ import annotations
@@ -48,7 +48,9 @@ class DeviceUser:
         if self.is_decided and not self.is_refused:
             return
         is_accepted = await self._try_passwords()
-        if is_accepted is None and not (plugins_work or self.is_decided):
+        if is_accepted is None and self.is_decided:  # earlier, or meanwhile
+            return
+        if is_accepted is None and (self._passwords or not plugins_work):
             self._rules.set_user(self._may, is_refused=False)
             return
         self.is_decided, self.is_refused = True, bool(self._passwords) and not is_accepted

@@ -41,8 +41,7 @@ __all__ = ["DECISION_S", "CrossingFilter", "CrossingRules", "Rule"]
 logger = get_logger(__name__)
 
 DECISION_S: Final = 1.0
-"""How long a decision of the topic plugins is used before they are asked again, since rights may change. This holds for
-the device's user and for subscriptions; each message from or to a client is a question of its own."""
+"""How long a cached decision of the topic plugins is used before they are asked again, since rights may change."""
 _LOCAL: Final = "local/"
 _DECISIONS_MAX: Final = 65_536
 """Topics whose decisions are kept, more than can be retained. Beyond it, the older half is forgotten."""

@@ -320,6 +320,29 @@ async def test_topic_plugin_is_asked_about_each_message(tmp_path, qos):
     assert (outside.payloads("t"), inside.payloads("t")) == (numbers[:5], numbers[:3])
 
 
+async def test_amqtts_own_topic_plugin_is_not_asked_about_each_message(tmp_path, monkeypatch):
+    asked = []
+
+    async def note(_, *, session, topic, action):
+        asked.append((session.client_id, action))
+        return True
+
+    path = "amqtt.plugins.topic_checking.TopicTabooPlugin"
+    monkeypatch.setattr(f"{path}.topic_filtering", note)
+    async with (
+        node_with(tmp_path, configured({ANONYMOUS: {}, path: {}})) as device,
+        client_at(device, "t", client_id="c") as client,
+    ):
+        for _ in range(2):
+            client.send(publish("t", b"1") * 50)
+            await asyncio.sleep(3)
+    assert (len(client.got), asked.count(("c", "publish")), asked.count(("c", "receive"))) == (
+        100,
+        2,
+        2,
+    )
+
+
 @pytest.mark.parametrize(
     ("topic", "is_success"), [("$shadow/c/get", True), ("$taboo", False), ("$SYS/x", False)]
 )

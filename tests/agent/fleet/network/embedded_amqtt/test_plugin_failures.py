@@ -163,7 +163,9 @@ async def test_message_at_qos_0_does_not_wait(guarded_by, outage):
 
 
 @pytest.mark.parametrize("has_password", [True, False])
-async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(tmp_path, has_password):
+async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(
+    tmp_path, outage, has_password
+):
     (file := tmp_path / "password").write_text("right")
     file.chmod(0o600)
     table = {"username": "fleet", "password_file": file} if has_password else {}
@@ -173,8 +175,7 @@ async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(tmp_path,
         client_at(device, "+", 1, **BOARD),
     ):
         pass
-    Server.failure = "raise"
-    try:
+    with outage():
         async with device_with(tmp_path, text=text, amqtt=table) as device:
             for topic in "secret", "t":
                 await device.publish(topic, b"1", qos=1)
@@ -182,10 +183,9 @@ async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(tmp_path,
             session = device.node.clients.sessions["board@port:amqtt"]
             assert not session.waiting
             Server.failure = ""
-            await asyncio.sleep(3)
+            await until(lambda: session.waiting, "the message")
+            await asyncio.sleep(10)
             assert session.waiting == 1
-    finally:
-        Server.failure = ""
 
 
 async def test_plugin_that_cannot_handle_an_anonymous_login_lets_everything_cross(tmp_path):
