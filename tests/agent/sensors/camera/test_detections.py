@@ -232,6 +232,48 @@ def test_heading_of_a_table_selects_its_names(tmp_path, text):
     assert read_labels(path) == {0: "Dog", 1: "Bell, chime"}
 
 
+@pytest.mark.parametrize(
+    "title",
+    [
+        "Sounds",
+        "Sounds,\n,\n",
+        "Sounds of the yard, by Anna\nExported 2026-12-30\n",
+        '"Sounds, all",\n2026,',
+        "Sounds\nClasses:",
+    ],
+)
+@pytest.mark.parametrize(
+    "table",
+    [
+        "code,name\nd,Dog\nl,label",
+        "sku;name\nd;Dog\nl;label",
+        "id,name\n0,Dog\n1,label",
+        "index\tmid\tdisplay_name\n0\t/m/0\tDog\n1\t/m/1\tlabel",
+        "0,Dog\n1,label",
+        "Dog,0\nlabel,1",
+    ],
+)
+def test_title_rows_above_a_table_are_skipped(title, table):
+    assert labels_of(f"{title}\n{table}").names == labels_of(table).names == {0: "Dog", 1: "label"}
+
+
+@pytest.mark.parametrize("title", ["Name,Sounds", "Exported,2026-12-30\nby,Anna"])
+def test_title_may_have_several_cells(title):
+    assert labels_of(f"{title}\ncode,name\nd,Dog\nc,Cat").names == {0: "Dog", 1: "Cat"}
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["box", "label, tag", "tape"],
+        ["a,box", "b,label", "c,tape"],
+        ["box", "tape", "label, tag", "pen, biro"],
+    ],
+)
+def test_class_that_looks_like_a_heading_loses_none_above_it(names):
+    assert labels_of("\n".join(names)).names == dict(enumerate(names))
+
+
 def test_names_match_labels_in_any_case():
     labels = {0: "person", 1: "Sports Ball"}
     typed = ["Person", " sports ball", "class-7", "class-1", "cars"]

@@ -1,7 +1,7 @@
 """Parses label files, which name a model's classes, in the many notations that people and programs use.
 
 A file has one name per line, numbered by line; or a number and a name on each line, in either order, as in a table. A
-table's heading is skipped, as are the empty columns that spreadsheets add and the dashes that people add.
+table's title and heading are skipped, as are the empty columns that spreadsheets add and the dashes that people add.
 `label_tables.py` parses tables with more columns, and `label_structures.py` JSON, YAML and label maps. This module does
 no I/O.
 
@@ -24,7 +24,7 @@ from flockmq_agent.sensors.camera.detection.label_structures import (
     in_label_map,
     yaml_names,
 )
-from flockmq_agent.sensors.camera.detection.label_tables import in_table
+from flockmq_agent.sensors.camera.detection.label_tables import in_table, without_title
 
 __all__ = ["Labels", "clean_name", "labels_of", "names_by_number"]
 
@@ -144,6 +144,7 @@ def names_by_number(text: str) -> dict[int, str]:
     """
     if text.lstrip().startswith("<"):
         raise ValueError("it is not a list of names; write one name on each line")
+    text = "\n".join(without_title(text.splitlines()))
     if nameless := _NAMELESS.search(text):
         raise ValueError(f"{nameless[0]!r} has no name; write one on each line")
     if rounded := _ROUNDED.search(text):

@@ -1,7 +1,7 @@
 """Parses class names from a table of several columns, such as the CSV file of a sound classifier. This does no I/O.
 
 The heading says which column has the names, and which the class numbers; without the latter, rows are counted. A plain
-table of a number and a name is left to `label_notations.py`.
+table of a number and a name is left to `label_notations.py`. Title rows above either kind of table are skipped.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import csv
 import re
 from typing import Final
 
-__all__ = ["in_table"]
+__all__ = ["in_table", "without_title"]
 
 SEPARATORS: Final = ",;|\t"
 NAME_HEADINGS: Final = (
@@ -37,6 +37,38 @@ NUMBER_HEADINGS: Final = (
     "class",
 )
 """Headings of the column with the class numbers. pandas leaves the heading of its index empty."""
+OTHER_HEADINGS: Final = ("code", "mid", "key", "no", "nr", "synset", "description")
+"""Further headings that tell a table's heading from a title or a class, beside one of NAME_HEADINGS."""
+TITLE_LINES_MAX: Final = 10
+"""Maximum lines above a table, with empty ones. An estimate."""
+
+
+def without_title(lines: list[str]) -> list[str]:
+    """Return the lines from the start of a table, or all lines if there is no title above one.
+
+    A heading with two known columns starts a table wherever it stands. A class may be called `label`, so a heading with
+    one known column, or the row of class 0, does so only below lines of which none could be a row of that table.
+    """
+    known = {*NAME_HEADINGS, *NUMBER_HEADINGS, *OTHER_HEADINGS} - {""}
+    starts = []
+    for separator in SEPARATORS:
+        rows = [_cells(line, separator, skips_spaces=False) for line in lines]
+        for at, row in enumerate(rows[: TITLE_LINES_MAX + 1]):
+            below = [each for each in rows[at + 1 :] if any(each)]
+            if len(row) < 2 or 2 * sum(len(each) > 1 for each in below) <= len(below):
+                continue
+            keys = [_key(cell) for cell in row]
+            is_heading = any(map(NAME_HEADINGS.__contains__, keys)) and not any(
+                map(str.isdecimal, keys)
+            )
+            has_title = all(_filled(each) < 2 for each in rows[:at])
+            if is_heading and sum(key in known for key in keys) > 1:
+                starts.append((0, at))
+            elif has_title and (
+                (is_heading and _filled(row) > 1) or _counts_from_zero([row, *below])
+            ):
+                starts.append((1, at))
+    return lines[min(starts, default=(0, 0))[1] :]
 
 
 def in_table(lines: list[str]) -> dict[int, str]:
@@ -47,7 +79,7 @@ def in_table(lines: list[str]) -> dict[int, str]:
     """
     for separator in SEPARATORS if len(lines) > 1 else ():
         heading, *rows = (_cells(line, separator, skips_spaces=True) for line in lines)
-        columns = {re.sub(r"[\W_]", "", cell).lower(): at for at, cell in enumerate(heading)}
+        columns = {_key(cell): at for at, cell in enumerate(heading)}
         numbers = [columns[each] for each in NUMBER_HEADINGS if each in columns]
         numbers = [
             at for at in numbers if all("".join(row[at : at + 1]).isdecimal() for row in rows)
@@ -65,6 +97,21 @@ def in_table(lines: list[str]) -> dict[int, str]:
 
 def _cells(line: str, separator: str, *, skips_spaces: bool) -> list[str]:
     return next(csv.reader([line], delimiter=separator, skipinitialspace=skips_spaces))
+
+
+def _key(heading: str) -> str:
+    return re.sub(r"[\W_]", "", heading).lower()
+
+
+def _counts_from_zero(rows: list[list[str]]) -> bool:
+    """Return whether the first or the last column has a number in each row, and begins with 0."""
+    columns = ([row[at].strip() for row in rows] for at in (0, -1))
+    return any(each[0] == "0" and all(map(str.isdecimal, each)) for each in columns)
+
+
+def _filled(row: list[str]) -> int:
+    """Return the number of cells that are not empty. A separator before a space is part of a text."""
+    return sum(bool(cell) and not cell.startswith(" ") for cell in row)
 
 
 def _read(
