@@ -142,10 +142,10 @@ def in_place_of_the_camera(pi):
     """Return a function that shows objects to the model, and returns the object and the class of each new result."""
     door = pi.device._parts.require(ModelPicturesPart)._objects._camera
     watcher, door.watcher = door.watcher, None
-    whole = scene((1, 1, RED), (2, 2, GREEN))[..., ::-1]
 
-    async def see(second, results, *things):
-        tracks = [Track(*each, second * SECOND) for each in things]
+    async def see(second, results, *things, colours=(RED, GREEN), hidden=()):
+        whole = scene((1, 1, colours[0]), (2, 2, colours[1]))[..., ::-1]
+        tracks = [Track(*each, 0 if each in hidden else second * SECOND) for each in things]
         watcher(Frame(whole, second * SECOND, 1.0, whole), tracks, SimpleNamespace(masks=()))
         found = await pi.results(results)
         if found:
@@ -205,6 +205,31 @@ async def test_quiet_feeder_repeats_its_result_and_is_no_problem(workbench):
         assert not pi.device.report()["rules"]["jay"]["problem"]
         for second in (12, 22):
             assert await see(second, 1, jay) == [("door-jay", "r")]
+
+
+@pytest.mark.slow
+async def test_object_that_changes_where_it_stands_gets_its_new_name_among_others(workbench):
+    async with camera(workbench, '{ objects = "door", crop = 0.5 }') as pi:
+        see, swapped = in_place_of_the_camera(pi), (GREEN, RED)
+        a, b, c = ("a", "bird", RED_BOX), ("b", "bird", GREEN_BOX), ("c", "bird", GREEN_BOX)
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="rgb"))
+        assert await see(1, 2, a, b) == [("door-a", "r"), ("door-b", "g")]
+        assert await see(9, 1, a, b, c, colours=swapped) == [("door-c", "r")]
+        assert await see(11, 2, a, b, c, colours=swapped) == [("door-a", "g"), ("door-b", "r")]
+        assert await see(12, 1, a) == [("door-a", "r")], "the run after others have left"
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="RGB"))
+        assert await see(13, 1, a, colours=swapped) == [("door-a", "G")], "a new version's run"
+
+
+@pytest.mark.slow
+async def test_hidden_object_keeps_its_name_until_it_is_seen_again(workbench):
+    async with camera(workbench, '{ objects = "door", crop = 0.5 }') as pi:
+        see, a, swapped = in_place_of_the_camera(pi), ("a", "bird", RED_BOX), (GREEN, RED)
+        await pi.publish(workbench.version(MEANS, "--deviation 1", labels="rgb"))
+        assert await see(1, 1, a) == [("door-a", "r")]
+        assert await see(11, 1, a, colours=swapped, hidden=[a]) == [("door-a", "r")]
+        assert await see(12, 0, a, colours=swapped, hidden=[a]) == []
+        assert await see(13, 1, a, colours=swapped) == [("door-a", "g")]
 
 
 @pytest.mark.slow

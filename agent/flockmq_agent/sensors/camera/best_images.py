@@ -63,12 +63,15 @@ class BestImages:
             return
         self._checked_ns = frame.captured_ns
         for track in tracks:
-            quality = track.score * _visible_area(track.box)
-            is_better = quality > IMPROVEMENT_MIN * self._quality[track.id]
-            if is_better and track.seen_ns == frame.captured_ns:
-                self._quality[track.id] = quality
-                crop = _render(frame, masks, _with_margin(track.box, frame.aspect), self._side_max)
-                self._improved[track.id] = BestImage(track.id, track.kind, crop)
+            if _quality_of(track) > IMPROVEMENT_MIN * self._quality[track.id]:
+                self.renew(frame, track, masks)
+
+    def renew(self, frame: Frame, track: Track, masks: Sequence[Points]) -> None:
+        """Make an object's image in a frame its best one, unless that frame does not show it."""
+        if track.seen_ns == frame.captured_ns:
+            self._quality[track.id] = _quality_of(track)
+            crop = _render(frame, masks, _with_margin(track.box, frame.aspect), self._side_max)
+            self._improved[track.id] = BestImage(track.id, track.kind, crop)
 
     def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
         """See `SensorImages.take`."""
@@ -122,12 +125,9 @@ class CameraImages:
 
 
 def _render(frame: Frame, masks: Sequence[Points], region: Box, side_max: int) -> Picture:
-    """Return a region of a frame, masked and RGB: of the whole frame if there is one, else of the model's input."""
+    """Return a region of the whole frame, masked and RGB."""
     whole = frame.whole
-    if whole is None:
-        height = frame.picture.shape[0]
-        size = max(1, round(height * frame.aspect)), height
-        whole = cast("Picture", cv2.resize(frame.picture, size))[..., ::-1]
+    assert whole is not None, "a camera with images opens its source with `whole_side`"
     sides = np.array(whole.shape[:2])
     start = np.floor(region[:2] * sides).astype(int)
     end = np.ceil(region[2:] * sides).astype(int)
@@ -154,8 +154,8 @@ def _with_margin(box: Box, aspect: float) -> Box:
     return max(top - down, 0), max(left - across, 0), min(bottom + down, 1), min(right + across, 1)
 
 
-def _visible_area(box: Box) -> float:
-    """Return an object's area as a fraction of the frame, reduced if the object is cut off."""
-    top, left, bottom, right = box
+def _quality_of(track: Track) -> float:
+    """Return an object's score times its area as a fraction of the frame, reduced if the object is cut off."""
+    top, left, bottom, right = box = track.box
     is_whole = min(box) > EDGE and max(box) < 1 - EDGE
-    return (bottom - top) * (right - left) * (1 if is_whole else CUT_OFF)
+    return track.score * (bottom - top) * (right - left) * (1 if is_whole else CUT_OFF)

@@ -290,12 +290,12 @@ class CameraSensor:
 
     def _opener(self) -> Open:
         """Return the function that opens the source, given the width and height of the model's input."""
-        opener = partial(self._open_source, self._source, placing=self._detector.model.placing)
+        side = WHOLE_SIDE_MAX if self.pictures or self.watcher else 0
+        opener = partial(
+            self._open_source, self._source, placing=self._detector.model.placing, whole_side=side
+        )
         if self._source.kind is not SourceKind.PI_CAMERA:
-            side = WHOLE_SIDE_MAX if self.pictures or self.watcher else 0
-            opener = partial(
-                opener, whole_side=side, cameras=len(_CAMERAS), resolution=self._options.resolution
-            )
+            opener = partial(opener, cameras=len(_CAMERAS), resolution=self._options.resolution)
         degrees = self._options.rotate
         return partial(RotatedSource, opener, degrees) if degrees else opener
 

@@ -9,15 +9,13 @@ import cv2
 import numpy as np
 
 from flockmq_agent.inference.engine.tensors.picture_files import declared_pixels
-from flockmq_agent.sensors.camera.capture.crop import cropped
-from flockmq_agent.sensors.camera.capture.opencv import prepared
-from flockmq_agent.sensors.camera.detection.formats import ImageFit
+from flockmq_agent.sensors.camera.capture.scaling import region_at_size
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["decode_picture", "region_at_size"]
+__all__ = ["decode_picture"]
 
 PIXELS_MAX: Final = 16_000_000
 """Maximum size of a picture: a phone's photo, which takes 48 MB when decoded."""
@@ -34,8 +32,3 @@ def decode_picture(data: bytes, size: tuple[int, int], crop: Crop | None = None)
     if picture is None:
         raise ValueError("is a damaged picture")
     return region_at_size(cast("Picture", picture), size, crop)
-
-
-def region_at_size(picture: Picture, size: tuple[int, int], crop: Crop | None) -> Picture:
-    """Return a region of a BGR picture as RGB, stretched to a height and a width."""
-    return prepared(cropped(picture, crop), size, ImageFit.STRETCHED)

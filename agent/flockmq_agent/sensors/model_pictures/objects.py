@@ -1,24 +1,28 @@
 """Feeds a device's own model with the best picture of each object that one of its cameras detects. Needs OpenCV.
 
-Rules read only the newest result, which lists all objects in sight. So when an object leaves, the model runs again on a
-remaining one, to publish the shorter list. When the last one leaves, an empty result is published. The result is also
-repeated after REPEAT_NS without a change, since a message may be lost, and a restarted device has none.
+The model runs on an object when it is new, when there is a better picture, and at least every REPEAT_NS. Rules read only
+the newest result, which lists all objects in sight. So when an object leaves, the model also runs on a remaining one, to
+publish the shorter list. When the last one leaves, an empty result is published. That too is repeated after REPEAT_NS,
+since a message may be lost, and a restarted device has none.
+
+Each run takes its picture from the present frame: an object may change where it stands, or another may take its place
+and inherit its id. Only while an object is hidden, its last picture stands in.
 """
 
 from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.messages import DetectedObject
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.sensors.camera.best_images import BestImages
+from flockmq_agent.sensors.camera.capture.scaling import region_at_size
 from flockmq_agent.sensors.camera.detection.detections import match_names
 from flockmq_agent.sensors.camera.detection.model import describe_unknown_class
 from flockmq_agent.sensors.camera.sensor import CameraSensor
-from flockmq_agent.sensors.model_pictures.decoding import region_at_size
 from flockmq_agent.sensors.publisher import prefixed
 
 if TYPE_CHECKING:
@@ -37,7 +41,15 @@ __all__ = ["ObjectPictures"]
 SIDE_MAX: Final = 640
 """Maximum pixels on a side of the picture that is kept of each object in sight. Classifiers take up to 600."""
 REPEAT_NS: Final = 10_000_000_000
-"""The longest time without a result: a third of the time after which a rule without a value is reported."""
+"""The longest time without a result, and without a new picture of a visible object: a third of the time after which a
+rule without a value is reported."""
+
+
+class _Shot(NamedTuple):
+    """The picture of an object that the model got last."""
+
+    image: BestImage
+    captured_ns: int
 
 
 class ObjectPictures:
@@ -68,8 +80,8 @@ class ObjectPictures:
         self._name, self._camera = _camera_named(config.objects, sensors)
         self._camera.watcher = self._see
         self._best = BestImages(SIDE_MAX)
-        self._in_sight: dict[str, BestImage] = {}
-        """By id. The object that the model got last is at the end."""
+        self._in_sight: dict[str, _Shot] = {}
+        """By the object's id."""
         self._version: object = None
         """The manifest under which the model got these objects."""
         self._told_ns = 0
@@ -89,31 +101,44 @@ class ObjectPictures:
         return ""
 
     def _see(self, frame: Frame, tracks: Sequence[Track], options: Options) -> None:
-        """Pass the new and the improved pictures in a frame to the model."""
+        """Pass the pictures that are due in a frame to the model."""
         if tracks and self._config.kinds:
             kinds = match_names(self._config.kinds, self._camera.model.names)[0].values()
             tracks = [track for track in tracks if track.kind in kinds]
+        now_ns, before = frame.captured_ns, self._in_sight
+        self._in_sight = {each.id: before[each.id] for each in tracks if each.id in before}
+        has_left = len(self._in_sight) < len(before)
+        is_new_version = self._model.follower.active is not self._version
+        if is_new_version:
+            self._version, self._told_ns = self._model.follower.active, now_ns
+        repeats = now_ns - self._told_ns >= REPEAT_NS
+        known = [each for each in tracks if each.id in self._in_sight]
+        again = known if is_new_version else self._outdated(known, now_ns)
+        if known and not again and (has_left or repeats):
+            again = [max(known, key=lambda each: each.seen_ns)]
+        for track in again:
+            self._best.renew(frame, track, options.masks)
         self._best.see(frame, tracks, options.masks)
-        improved, ids = self._best.take()
-        has_left = not self._in_sight.keys() <= ids
-        self._in_sight = {key: each for key, each in self._in_sight.items() if key in ids}
-        due = {each.id: each for each in improved}
-        if self._model.follower.active is not self._version:
-            self._version, due = self._model.follower.active, self._in_sight | due
-            self._told_ns = frame.captured_ns
-        repeats = frame.captured_ns - self._told_ns >= REPEAT_NS
-        if not due and (has_left or repeats):
-            due = dict([*self._in_sight.items()][-1:])
+        new = {each.id: _Shot(each, now_ns) for each in self._best.take()[0]}
+        self._in_sight |= new
+        due = dict.fromkeys([*(each.id for each in again), *new])
         if due or has_left or repeats:
-            self._told_ns = frame.captured_ns
-        for image in due.values():
-            self._in_sight.pop(image.id, None)
-            self._in_sight[image.id] = image
-            self._submit(image)
+            self._told_ns = now_ns
+        keeps_originals = not self._model.has_backlog  # all objects of one frame are no backlog yet
+        for object_id in due:
+            self._submit(self._in_sight[object_id].image, keeps_original=keeps_originals)
         in_sight = frozenset(prefixed(self._name, each) for each in self._in_sight)
         self._model.note_objects(in_sight, repeats=repeats)
 
-    def _submit(self, image: BestImage) -> None:
+    def _outdated(self, tracks: Sequence[Track], now_ns: int) -> list[Track]:
+        """Return the objects that are visible now, and whose pictures are too old."""
+        return [
+            each
+            for each in tracks
+            if each.seen_ns == now_ns and now_ns - self._in_sight[each.id].captured_ns >= REPEAT_NS
+        ]
+
+    def _submit(self, image: BestImage, *, keeps_original: bool) -> None:
         self._model.note_readings(0)
         if (size := self._size()) is None:
             return
@@ -122,7 +147,7 @@ class ObjectPictures:
             self._name or UNNAMED, prefixed(self._name, image.id), image.kind
         )
         self._inputs.take_picture(
-            at_size(size), time.monotonic_ns(), None if self._model.has_backlog else at_size
+            at_size(size), time.monotonic_ns(), at_size if keeps_original else None
         )
 
 

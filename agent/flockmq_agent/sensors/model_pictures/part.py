@@ -25,6 +25,7 @@ from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
 from flockmq_agent.inference.part import InferencePart
 from flockmq_agent.sensors.camera.capture.libraries import opener_for
 from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
+from flockmq_agent.sensors.camera.capture.scaling import region_at_size
 from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
 from flockmq_agent.sensors.camera.motion_gate import CELL, MotionGate
 from flockmq_agent.sensors.images.limits import SIDE_MAX
@@ -45,6 +46,8 @@ __all__ = ["ModelPicturesPart"]
 
 CHECK_S: Final = 0.2
 """Interval at which a camera checks the size that the running version takes: one frame at the default rate."""
+BACKLOG_S: Final = 0.01
+"""Interval at which a waiting file checks the model's queue, which has work for longer than that."""
 DETECTOR_WITHIN_S: Final = 10.0
 """Time after start-up by which a camera knows the classes of a detector that other devices share. An estimate."""
 
@@ -76,11 +79,7 @@ class ModelPicturesPart(Part):
                 self._source = source_of(self._config.camera)
                 self._open = opener_for(self._source.kind)
                 ask = context.config.ask
-                if (
-                    ask
-                    and (ask.teacher or ask.experts)
-                    and self._source.kind is not SourceKind.PI_CAMERA
-                ):
+                if ask and (ask.teacher or ask.experts):
                     self._open = partial(self._open, whole_side=SIDE_MAX)  # they take other sizes
             elif isinstance(self._config, PicturesInput):
                 self._subscribe(context, self._config)
@@ -138,8 +137,6 @@ class ModelPicturesPart(Part):
         self._model.note_readings(self._superseded - before)
         at_size = None
         if frame.whole is not None:
-            from flockmq_agent.sensors.model_pictures.decoding import region_at_size  # noqa: PLC0415 - a Pi's camera needs no OpenCV
-
             at_size = partial(region_at_size, frame.whole, crop=self._config.crop)
         self._take(frame.picture, frame.captured_ns - frame.lag_ns, at_size)
 
@@ -192,6 +189,9 @@ class ModelPicturesPart(Part):
             while not self._files:
                 self._arrived.clear()
                 await self._arrived.wait()
+            # The file is the original for teachers, and takes less memory while it waits here than in the model's queue.
+            while self._model.has_backlog:  # noqa: ASYNC110 - no event announces a shorter queue
+                await asyncio.sleep(BACKLOG_S)
             (message, arrived_ns), size = self._take_file(), self._size()
             if size is None:
                 continue

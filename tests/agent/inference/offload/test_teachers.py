@@ -72,6 +72,19 @@ async def test_teacher_gets_the_picture_and_names_the_classes_by_its_own_package
         assert not camera.problems
 
 
+async def test_teacher_gets_the_original_of_each_file_in_a_burst(workbench):
+    tables = f"{CAMERA}queue = 30\n{ALWAYS}"
+    models = [teacher(workbench)], student(workbench)
+    async with camera_and_gateway(workbench, tables, *models) as (camera, _):
+        inputs, originals = camera.device._inference.own_model.inputs, []
+        take = inputs.take_picture
+        inputs.take_picture = lambda *given: (originals.append(given[2]), take(*given))
+        for _ in range(30):
+            camera.device._context.here.node.publish_nowait(TOPIC, photo("red"))
+        assert {each["by"] for each in await camera.results(30)} == {"gateway"}
+        assert all(originals)
+
+
 async def test_experts_keep_classes_of_their_own(workbench):
     scaled = "--deviation 255"
     warm = workbench.version(classifier(24, [0, 1]), f"--name warm {scaled}", ["rose", "green"])

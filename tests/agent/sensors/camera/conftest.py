@@ -1,5 +1,22 @@
-"""Shared by the tests of cameras: a simulated Edge TPU."""
+"""Shared by the tests of cameras: a simulated Edge TPU, and a Raspberry Pi's camera module."""
+
+import sys
+
+import pytest
 
 from tests.agent.inference.engine.stub_tpu import library, tpu
+from tests.agent.sensors.camera.picamera2_stand_in import Bench
+from tests.agent.sensors.camera.scripted import RED, scene
 
 __all__ = ["library", "tpu"]
+
+
+@pytest.fixture
+def bench(monkeypatch):
+    """Camera modules that see a red thing on the left."""
+    bench = Bench()
+    bench.cameras[0] = scene((1, 0, RED))
+    monkeypatch.setitem(sys.modules, "picamera2", bench.module())
+    monkeypatch.delitem(sys.modules, "flockmq_agent.sensors.camera.capture.picamera", raising=False)
+    yield bench
+    sys.modules.pop("flockmq_agent.sensors.camera.capture.picamera", None)

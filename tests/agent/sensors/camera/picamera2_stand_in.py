@@ -23,6 +23,7 @@ class Bench:
         busy: Another program uses the cameras.
         delivered: The format of the pictures.
         rounded: The size that the hardware makes of a requested one.
+        period_s: The time between frames.
         opened: The cameras that are open now.
         set: The controls that were set last.
     """
@@ -32,6 +33,7 @@ class Bench:
         self.busy = False
         self.delivered = "BGR888"
         self.rounded = lambda size: size
+        self.period_s = 0.0
         self.opened = []
         self.set = {}
 
@@ -106,6 +108,7 @@ class _Picamera2:
             self._free.release()
             self._cancelled.wait(wait)
             raise TimeoutError
+        self._cancelled.wait(self.bench.period_s)
         return _Request(self)
 
     def cancel_all_and_flush(self):

@@ -13,20 +13,9 @@ from flockmq_agent.sensors.camera.capture.reader import SourceLost
 from flockmq_agent.sensors.camera.capture.source import source_of
 from flockmq_agent.sensors.camera.sensor import make
 from tests.agent.sensors.camera.lot import OBSTACLE, looking
-from tests.agent.sensors.camera.picamera2_stand_in import SENSOR, WHOLE, Bench
+from tests.agent.sensors.camera.picamera2_stand_in import SENSOR, WHOLE
 from tests.agent.sensors.camera.scripted import DETECTOR, RED, scene
 from tests.support.waiting import until
-
-
-@pytest.fixture
-def bench(monkeypatch):
-    """Cameras that see a red thing on the left."""
-    bench = Bench()
-    bench.cameras[0] = scene((1, 0, RED))
-    monkeypatch.setitem(sys.modules, "picamera2", bench.module())
-    monkeypatch.delitem(sys.modules, "flockmq_agent.sensors.camera.capture.picamera", raising=False)
-    yield bench
-    sys.modules.pop("flockmq_agent.sensors.camera.capture.picamera", None)
 
 
 def opened(where="picamera", width=64, height=64, **more):
@@ -68,6 +57,18 @@ def test_crop_fills_the_frame(bench):
         assert bench.opened[0].camera_configuration()["main"]["size"] == (256, 256)
         assert source.grab()
         assert np.array_equal(source.picture(), np.full((64, 64, 3), RED))
+
+
+@pytest.mark.parametrize(
+    ("whole_side", "crop", "size"),
+    [(1920, None, (1640, 1232)), (820, None, (820, 616)), (820, (0, 0.25, 0.05, 0.5), (1280, 962))],
+)
+def test_whole_frame_is_as_large_as_the_sensor_and_the_crop_allow(bench, whole_side, crop, size):
+    with contextlib.closing(opened(whole_side=whole_side, crop=crop)) as source:
+        assert source.grab()
+        assert tuple(source.picture()[24, 8]) == RED
+        assert source.whole.shape[1::-1] == size
+        assert tuple(source.whole[size[1] * 3 // 8, size[0] // 8]) == RED[::-1]
 
 
 def test_second_camera_is_another_one(bench):

@@ -26,6 +26,7 @@ def images(**options):
 def see(pictures, second, *boxes, whole=None):
     """Let objects be in certain places in a frame, whose pixels are its second."""
     picture = np.full((10, 10, 3), second, np.uint8)
+    whole = np.full((10, 20, 3), second, np.uint8) if whole is None else whole
     tracks = [Track(f"seen-{n}", "cat", box, second * S) for n, box in enumerate(boxes)]
     pictures.see(Frame(picture, second * S, 2.0, whole), tracks, Counter({("gate", 1): 3}))
 

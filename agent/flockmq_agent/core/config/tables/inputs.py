@@ -132,10 +132,11 @@ class PicturesInput(SceneInput, frozen=True):
 class ObjectsInput(PictureInput, frozen=True):
     """The objects that a camera of this device detects, as in `inputs.image = { objects = "door", kinds = ["bird"] }`.
 
-    The model gets the picture of each new object, and again whenever there is a better one. That is its box with a
-    margin, cut from the whole frame. No other value runs the model, and it has a queue. Each result names its object,
-    and lists up to 16 others that are in sight. A rule's condition holds if it holds for any of them. While none is in
-    sight, results have no object, and the score 0 for all classes. There is a result at least every 10 s.
+    The model gets the picture of each new object, again whenever there is a better one, and a new one at least every
+    10 s. That is its box with a margin, cut from the whole frame. No other value runs the model, and it has a queue.
+    Each result names its object, and lists up to 16 others that are in sight. A rule's condition holds if it holds for
+    any of them. While none is in sight, results have no object, and the score 0 for all classes. There is a result at
+    least every 10 s.
     """
 
     objects: Annotated[str, Meta(min_length=1)]

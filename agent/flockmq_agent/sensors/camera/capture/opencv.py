@@ -91,10 +91,10 @@ class OpenCvSource:
         width: Width of the returned frames.
         height: Height of the returned frames.
         placing: How frames are fitted to this size; one side is shorter if they stay undistorted.
-        whole_side: Maximum pixels on the longer side of the frames for display; 0: none are wanted.
+        whole_side: Maximum pixels on the longer side of `whole`; 0: it is not wanted.
         cameras: The number of cameras that share the CPU, including this one.
         resolution: Width and height that a camera of this machine must deliver.
-        crop: The region that the returned frames show; the frames for display stay whole.
+        crop: The region that the returned frames show; `whole` is not cropped.
 
     Raises:
         SourceLost: The source cannot be opened.

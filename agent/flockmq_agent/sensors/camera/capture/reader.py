@@ -70,7 +70,8 @@ class Opened(Protocol):
     aspect: float
     """Aspect ratio (width / height) of the frames before they were resized."""
     whole: Picture | None
-    """The last frame for display, BGR; None unless it was requested."""
+    """The last frame before it was cropped and resized for the model, BGR. Each source has it if it was opened with a
+    `whole_side`; otherwise it is None."""
     stamp_ns: int | None
     """The time of the grabbed frame on a live stream's own clock; None if it has none."""
 
