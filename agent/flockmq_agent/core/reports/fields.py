@@ -454,6 +454,8 @@ class DeviceReport(NodeReport, frozen=True):
     content: ContentState = ContentState()
     runtime: str | None = None
     edge_tpu: str | None = None
+    edge_tpus: dict[str, str] | UnsetType = UNSET
+    """By accelerator in use: the model that runs on it. Only a device with `[model]`, `[share]` or `[ask]` says."""
     worker: WorkerStatus = WorkerStatus()
     learning: LearningState | None = None
     together: OffloadingStatus | None = None

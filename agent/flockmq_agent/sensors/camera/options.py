@@ -78,7 +78,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     answers within half of `deadline_ms`, `model` runs, which needs the same classes, format and size. Without it, the
     frame counts as failed."""
     edge_tpu_model: str = ""
-    """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used."""
+    """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used. It is tried against `model`,
+    and is not used if their results differ by more than rounding explains."""
     labels: str = ""
     """A file with the class names: one on each line, lines such as `0 person`, CSV with a column `name`, JSON such as
     Hugging Face's config.json, YAML with `names`, or TensorFlow's label map. Number them from 1 for a model trained

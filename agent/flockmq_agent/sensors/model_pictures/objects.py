@@ -1,9 +1,9 @@
 """Feeds a device's own model with the best picture of each object that one of its cameras detects. Needs OpenCV.
 
-The model runs on an object when it is new, when there is a better picture, and at least every REPEAT_NS. Rules read only
-the newest result, which lists all objects in sight. So when an object leaves, the model also runs on a remaining one, to
-publish the shorter list. When the last one leaves, an empty result is published. That too is repeated after REPEAT_NS,
-since a message may be lost, and a restarted device has none.
+The model runs on an object when it is new, when there is a better picture, and at least every REPEAT_NS. Rules read
+only the newest result, which lists all objects in sight. So when an object leaves, the model also runs on a remaining
+one, to publish the shorter list. When the last one leaves, an empty result is published. That too is repeated after
+REPEAT_NS, since a message may be lost, and a restarted device has none.
 
 Each run takes its picture from the present frame: an object may change where it stands, or another may take its place
 and inherit its id. Only while an object is hidden, its last picture stands in.

@@ -189,7 +189,7 @@ class ModelPicturesPart(Part):
             while not self._files:
                 self._arrived.clear()
                 await self._arrived.wait()
-            # The file is the original for teachers, and takes less memory while it waits here than in the model's queue.
+            # In a backlog, the model's queue keeps no originals for teachers. So files wait here.
             while self._model.has_backlog:  # noqa: ASYNC110 - no event announces a shorter queue
                 await asyncio.sleep(BACKLOG_S)
             (message, arrived_ns), size = self._take_file(), self._size()

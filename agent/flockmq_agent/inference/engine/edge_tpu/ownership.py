@@ -44,6 +44,10 @@ class Owner(Protocol):
     accelerator: Accelerator | None
     """The accelerator that the model has open."""
 
+    @property
+    def in_use(self) -> str:
+        """The name of the accelerator on which the model runs; empty if the CPU runs it."""
+
     async def give_up(self, reason: str) -> None:
         """Close the accelerator, and wait until it is free."""
 
@@ -68,6 +72,14 @@ class Owners:
     def of_running_loop(cls) -> Owners:
         """Return the instance that all models of the running event loop use."""
         return _BY_LOOP.setdefault(asyncio.get_running_loop(), cls())
+
+    def users(self) -> dict[str, str]:
+        """Return the name of the model that runs on each accelerator."""
+        return dict(sorted((each.in_use, each.name) for each in self.members if each.in_use))
+
+    def is_named_by_a_model(self) -> bool:
+        """Return whether a model has an accelerator because its `edge_tpu` names it."""
+        return any(each.rank[0] is Priority.NAMED and each.accelerator for each in self.members)
 
     async def take(self, claimant: Owner, candidates: Sequence[Accelerator]) -> Accelerator:
         """Return the first candidate that is free, or else take one from its owner. Hold `opening` meanwhile.

@@ -4,8 +4,9 @@ The accelerator is open only while the version has a file for it, and `ownership
 after it has loaded and passed its check. After a failure the accelerator is closed, and opened again with exponential
 back-off. A wrong file, or a library that crashes, is not tried again until the version changes.
 
-On a machine that has had an accelerator, it is a problem if the CPU runs a version with a file for one, unless other
-models of the device have priority. A file in the state folder remembers that beyond a restart.
+On a machine that has had an accelerator, it is a problem if the CPU runs a version with a file for one. A file in the
+state folder remembers that beyond a restart. It is no problem if other models of the device have priority, unless
+`edge_tpu` has displaced a detector: that key looks as if it only said where the Coral is plugged in.
 """
 
 from __future__ import annotations
@@ -125,6 +126,7 @@ class EdgeTpuRunner:
         self._seen_file: Path | None = None
         self._yields = False
         """Whether other models of this device have the accelerators."""
+        self._owners: Owners | None = None
         self._changed = asyncio.Event()
         self._supervision: asyncio.Task[None] | None = None
 
@@ -141,14 +143,30 @@ class EdgeTpuRunner:
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem if the CPU runs a version that an accelerator should run."""
         has_file = self._active is not None and self._active.compiled is not None
-        is_expected = has_file and (self._wish.device or self._has_had_one) and not self._yields
-        if is_expected and self.reason not in {"", PREPARING}:
-            yield ProblemFinding(
-                "accelerator", f"{self.name} runs on the CPU instead of the Edge TPU", self.reason,
+        if not has_file or self.reason in {"", PREPARING}:
+            return
+        is_named = self._owners is not None and self._owners.is_named_by_a_model()
+        if self._yields and is_named and self._wish.priority is Priority.CAMERA:
+            remedy = (
+                "remove edge_tpu from [model], so that the detector comes first; if that model is to keep the Coral, "
+                "remove edge_tpu_model from [sensor]"
+            )
+        elif not self._yields and (self._wish.device or self._has_had_one):
+            remedy = (
                 "check the Coral's cable and power, and the compiled file; if you have removed the Coral for good, "
-                f"delete {self._seen_file or SEEN_FILE} and restart",
-                about=self.name, after_s=LOST_S,
-            )  # fmt: skip
+                f"delete {self._seen_file or SEEN_FILE} and restart"
+            )
+        else:
+            return
+        what = f"{self.name} runs on the CPU instead of the Edge TPU"
+        yield ProblemFinding(
+            "accelerator", what, self.reason, remedy, about=self.name, after_s=LOST_S
+        )
+
+    @property
+    def in_use(self) -> str:
+        """See `Owner.in_use`."""
+        return "" if self.client is None else str(self.accelerator or self._wish.device)
 
     @property
     def client(self) -> InferenceClient | None:
@@ -158,7 +176,8 @@ class EdgeTpuRunner:
 
     def start(self) -> None:
         """Start the supervision."""
-        Owners.of_running_loop().members.add(self)
+        self._owners = Owners.of_running_loop()
+        self._owners.members.add(self)
         self._supervision = asyncio.create_task(self._supervise(), name=f"Edge TPU of {self.name}")
 
     async def stop(self) -> None:

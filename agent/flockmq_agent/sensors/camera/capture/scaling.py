@@ -1,7 +1,7 @@
 """Cuts a region out of a whole frame, and gives it the size that a model takes.
 
-OpenCV does that wherever it is installed, so all kinds of source give a model the same pixels. Only a Pi's camera module
-works without it, and numpy then averages the pixels.
+OpenCV does that wherever it is installed, so all kinds of source give a model the same pixels. Only a Pi's camera
+module works without it, and numpy then averages the pixels.
 """
 
 from __future__ import annotations

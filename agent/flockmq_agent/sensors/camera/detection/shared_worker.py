@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -15,6 +16,8 @@ from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
+from flockmq_agent.sensors.camera.detection.compiled_check import check_compiled
+from flockmq_agent.sensors.camera.detection.formats import Format
 from flockmq_agent.sensors.camera.detection.model_files import read_files
 from flockmq_broker.api.runtime import get_logger
 
@@ -188,7 +191,8 @@ class LocalModel:
             raise SensorError(
                 f"the model {self._options.model} cannot be used: {error.reason}"
             ) from None
-        self._client.use(version)
+        check = partial(check_compiled, version.client, Format(self._options.format))
+        self._client.use(version._replace(check=check))
         self._files = {}
         return version.info
 
