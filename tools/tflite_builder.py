@@ -11,7 +11,7 @@ from ai_edge_litert import schema_py_generated as schema
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-__all__ = ["Builder", "packed"]
+__all__ = ["Builder", "packed", "with_signature"]
 
 TYPES: Final = {
     np.dtype(np.float32): schema.TensorType.FLOAT32,
@@ -96,6 +96,24 @@ class Builder:
     def finish(self, inputs: list[int], outputs: list[int]) -> bytes:
         """Return the model's file."""
         return packed(self.model(inputs, outputs))
+
+
+def with_signature(model: Any) -> Any:
+    """Name a model's inputs and outputs as TensorFlow 2 does, and return it.
+
+    Their names move into a signature, and the tensors get others, such as `serving_default_x:0`.
+    """
+    graph = model.subgraphs[0]
+    maps = [
+        [schema.TensorMapT(graph.tensors[index].name, index) for index in indexes]
+        for indexes in (graph.inputs, graph.outputs)
+    ]
+    model.signatureDefs = [schema.SignatureDefT(*maps, "serving_default")]
+    for each in maps[0]:
+        graph.tensors[each.tensorIndex].name = f"serving_default_{each.name}:0"
+    for number, each in enumerate(maps[1]):
+        graph.tensors[each.tensorIndex].name = f"StatefulPartitionedCall:{number}"
+    return model
 
 
 def packed(model: Any) -> bytes:

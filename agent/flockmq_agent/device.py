@@ -495,6 +495,8 @@ class Device(Startable):
     async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:
         """Label the readings of the last few seconds. The device recognises the label from the next reading on.
 
+        A reading belongs to one lesson, so those that have a label already are left out.
+
         Args:
             label: The label to learn.
             seconds: How far back the labelled period begins, 60 at most.
@@ -504,7 +506,7 @@ class Device(Startable):
             The number of examples that the device has learnt from.
 
         Raises:
-            NotTaught: The model had no reading in that time, the label is invalid, or the disk is full.
+            NotTaught: The model had no such reading in that time, the label is invalid, or the disk is full.
             ConfigError: device.toml has no [learn].
         """
         if self._learner is None:

@@ -10,9 +10,14 @@ from onnx.helper import make_graph, make_tensor_value_info
 from onnx.helper import make_node as node
 
 from tests.agent.inference.engine.onnx_models import build
-from tools.tflite_builder import Builder, packed
+from tools.tflite_builder import Builder, packed, with_signature
 
 FLOAT, OPERATOR = TensorProto.FLOAT, schema.BuiltinOperator
+
+
+def converted(model):
+    """Return a TFLite file with a signature, as today's converters write it."""
+    return packed(with_signature(model))
 
 
 def weights(*shape):
@@ -107,7 +112,7 @@ def tflite_colour_means():
     x, y = graph.tensor("input", (1, 8, 8, 3), **form), graph.tensor("scores", (1, 3), **form)
     axes = graph.tensor("axes", (2,), np.int32, data=np.array([1, 2]))
     graph.operator(OPERATOR.MEAN, [x, axes], [y])
-    return graph.finish([x], [y])
+    return converted(graph.model([x], [y]))
 
 
 def tflite_colour_softmax():
@@ -121,7 +126,7 @@ def tflite_colour_softmax():
     graph.operator(
         OPERATOR.SOFTMAX, [means], [y], options=(schema.BuiltinOptions.SoftmaxOptions, options)
     )
-    return graph.finish([x], [y])
+    return converted(graph.model([x], [y]))
 
 
 def tflite_quadrupling(dtype, quantised=None, *, is_open=False):
@@ -133,7 +138,18 @@ def tflite_quadrupling(dtype, quantised=None, *, is_open=False):
         tensor.shapeSignature = [-1, -1]
     graph.operator(OPERATOR.ADD, [x, x], [h])
     graph.operator(OPERATOR.ADD, [h, h], [y])
-    return graph.finish([x], [y])
+    return converted(graph.model([x], [y]))
+
+
+def tflite_dense():
+    """Return a classifier as Keras writes it, which leaves the size of a batch open."""
+    graph = Builder()
+    x, y = (graph.tensor(name, (1, 4), np.float32) for name in "xy")
+    for tensor in graph.tensors:
+        tensor.shapeSignature = [-1, 4]
+    rows = graph.tensor("rows", (4, 4), np.float32, data=weights(4, 4))
+    graph.operator(OPERATOR.FULLY_CONNECTED, [x, rows, -1], [y])
+    return converted(graph.model([x], [y]))
 
 
 def tflite_sigmoid_16():
@@ -142,14 +158,14 @@ def tflite_sigmoid_16():
     x = graph.tensor("x", (1, 4), np.int16, quantised=(1 / 4096, 0))
     y = graph.tensor("y", (1, 4), np.int16, quantised=(1 / 32768, 0))
     graph.operator(OPERATOR.LOGISTIC, [x], [y])
-    return graph.finish([x], [y])
+    return converted(graph.model([x], [y]))
 
 
 def tflite_flex():
     graph = Builder()
     x, y = (graph.tensor(name, (1, 4), np.float32) for name in "xy")
     graph.operator(OPERATOR.CUSTOM, [x], [y], custom="FlexErf")
-    return graph.finish([x], [y])
+    return converted(graph.model([x], [y]))
 
 
 def tflite_joining():
@@ -160,7 +176,7 @@ def tflite_joining():
     graph.operator(OPERATOR.TANH, [x], [h])
     graph.operator(OPERATOR.ADD, [h, queues], [y])
     graph.operator(OPERATOR.MUL, [h, queues], [z])
-    return graph.finish([x, queues], [y, z])
+    return converted(graph.model([x, queues], [y, z]))
 
 
 def lstm(steps=4):
@@ -196,7 +212,7 @@ def lstm(steps=4):
     kind = schema.BuiltinOptions.UnidirectionalSequenceLSTMOptions
     graph.operator(OPERATOR.UNIDIRECTIONAL_SEQUENCE_LSTM, inputs, [h], options=(kind, options))
     graph.operator(OPERATOR.TANH, [h], [y])
-    return graph.finish([x], [y])
+    return converted(graph.model([x], [y]))
 
 
 def accumulator():
@@ -227,7 +243,7 @@ def accumulator():
     start.operators = [graph.operators[1], graph.operators.pop()]
     model = graph.model([x], [y])
     model.subgraphs.append(start)
-    return packed(model)
+    return converted(model)
 
 
 def bare(model):
@@ -239,20 +255,11 @@ def bare(model):
         session = onnxruntime.InferenceSession(model)
         names = [each.name for each in session.get_outputs()]
         return lambda inputs: dict(zip(names, session.run(names, inputs), strict=True))
-    interpreter = Interpreter(model_content=model)
+    runner = Interpreter(model_content=model).get_signature_runner()
 
     def run(inputs):
-        details = interpreter.get_input_details()
-        for each in details:
-            interpreter.resize_tensor_input(each["index"], inputs[each["name"]].shape)
-        interpreter.allocate_tensors()
-        for each in details:
-            interpreter.set_tensor(each["index"], inputs[each["name"]])
-        interpreter.invoke()
-        return {
-            each["name"]: real(interpreter.get_tensor(each["index"]), each["quantization"])
-            for each in interpreter.get_output_details()
-        }
+        outputs, details = runner(**inputs), runner.get_output_details()
+        return {name: real(each, details[name]["quantization"]) for name, each in outputs.items()}
 
     return run
 

@@ -1,5 +1,6 @@
-"""Each way to run a model gives the bare runtime's results, or `pack` has said why it does not run that way."""
+"""Each way to run a model gives the bare runtime's results, or a command has said why it does not run that way."""
 
+import json
 import time
 from contextlib import AsyncExitStack
 from typing import NamedTuple
@@ -11,6 +12,7 @@ from onnx import TensorProto
 
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.http.part import HttpPart
+from flockmq_agent.inference.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.offload.fleet import offered, runner
 from tests.agent.inference.workbench import MODEL
@@ -42,6 +44,7 @@ class Kind(NamedTuple):
     """How far integer inputs lie from the middle."""
     labels: tuple = ()
     """The lines of a label file for the classes CLASSES."""
+    can_be_refitted: bool = False
 
     @property
     def given(self):
@@ -117,6 +120,10 @@ KINDS = {
         kinds.tflite_sigmoid_16(), {"x": ((1, 4), "int16")}, quantised=(1 / 4096, 0), spread=20_000
     ),
     "tflite int8 logits": quantised("int8", (0.02, -3))._replace(options="--softmax", labels=TABLE),
+    "tflite dense": Kind(
+        kinds.tflite_dense(), options="--softmax", labels=TABLE, can_be_refitted=True
+    ),
+    "onnx dense": Kind(kinds.linear(kinds.weights(4, 4), "y"), can_be_refitted=True),
     "onnx logits": Kind(kinds.two_layers(), options="--softmax", can_be_cut=True),
     "onnx joining logits": Kind(
         kinds.joining(),
@@ -274,6 +281,31 @@ async def test_stages(workbench, name):
             pi.send(reading)
             results += await light.results(1)
         kind.check([each["outputs"] for each in results])
+
+
+def test_refit(workbench, name):
+    """The first two classes are to tell the sign of the first value."""
+    kind, folder = KINDS[name], workbench.folder
+    classes = [f"c{at}" for at in range(next(iter(next(kind.expected()).values())).size)]
+    workbench.version(kind.model, kind.options, classes if kind.can_be_refitted else kind.labels)
+    taught, unseen = np.random.default_rng(1).uniform(-1, 1, (2, 200, 1, 4)).astype(np.float32)
+    for best in (0, 1):
+        (folder / f"examples/c{best}").mkdir(parents=True)
+        np.save(folder / f"examples/c{best}/rows.npy", taught[(taught[:, 0, 0] > 0) == best])
+
+    words = (
+        f"model refit {folder}/m-1 --version 2 -o {folder}/m-2 --examples {folder}/examples --json"
+    )
+    status, out, errors = workbench.call(*words.split())
+
+    if not kind.can_be_refitted:
+        assert status and "m cannot be refitted, because it" in " ".join(errors.split())
+        return
+    assert status == 0, errors
+    told, (file,) = json.loads(out)["accuracy"], read_package(folder / "m-2").paths.values()
+    run = kinds.bare(file.read_bytes())
+    right = np.mean([run({"x": x})["y"].argmax() == (x[0, 0] > 0) for x in unseen])
+    assert told["before"] < told["low"] <= right <= told["high"]
 
 
 def heard(light, x):

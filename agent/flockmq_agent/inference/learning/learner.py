@@ -31,7 +31,7 @@ from flockmq_agent.inference.learning.examples import BYTES_MAX, ExampleFolder, 
 from flockmq_agent.inference.learning.label_names import label_key, name_problem, normalise_label
 from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
 from flockmq_agent.inference.learning.local_lessons import OwnLesson, OwnLessons, fewer_recognised
-from flockmq_agent.inference.learning.recent_inputs import SECONDS_MAX, RecentInputs
+from flockmq_agent.inference.learning.recent_inputs import SECONDS_MAX, RecentInputs, examples_among
 from flockmq_agent.inference.learning.votes import MAKER, OWN, LabelVotes
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_broker.api.errors import SecretUnusable
@@ -176,7 +176,9 @@ class Learner:
     # Called for user requests.
 
     async def teach(self, label: str, seconds: float = SECONDS, by: str = "") -> TeachingResult:
-        """Learn a label from the inputs of the last seconds.
+        """Learn a label from the inputs of the last seconds that belong to no lesson yet.
+
+        Repeating the last lesson without a new input changes nothing, and gives no examples.
 
         Args:
             label: The label for those inputs. Case and extra spaces do not matter.
@@ -184,7 +186,7 @@ class Learner:
             by: The teacher's name.
 
         Raises:
-            NotTaught: There was no reading in that period, the label is invalid, or the lesson cannot be stored.
+            NotTaught: There was no such reading, the label is invalid, or the lesson cannot be stored.
         """
         label = normalise_label(label)
         if problem := name_problem(label):
@@ -195,15 +197,25 @@ class Learner:
             )
         by = "".join(filter(str.isprintable, normalise_label(by)))[:TEACHER_CHARACTERS_MAX]
         async with self._changing:
-            seen = self._recent.since(time.monotonic_ns() - round(seconds * 1e9))
-            if not seen:
+            recent = self._recent.since(time.monotonic_ns() - round(seconds * 1e9))
+            if not recent:
                 raise NotTaught(
                     f"the model had no reading in the last {seconds:g} s"
                     + (f": {self._problem}" if self._problem else "; `flockmq status` may say why")
                 )
+            if not (free := [each for each in recent if not each.label]):
+                if label_key(recent[-1].label) == label_key(label):
+                    return TeachingResult(label, 0)
+                raise NotTaught(
+                    f"the model had no reading since the lesson {recent[-1].label!r}, and a reading has one label; "
+                    "show it something new, or let it forget that label first"
+                )
+            seen = examples_among(free)
             given = [each.given for each in seen]
             store = asyncio.to_thread(self._store, label, by, given)
             stored, evicted = await run_to_completion(store)
+            for each in free:
+                each.label = label
             known = self._own.about(label)
             kept = [each for each in known.lessons if each.stored not in evicted] if known else []
             lesson = OwnLesson(stored, [each.vector for each in seen])
@@ -232,6 +244,7 @@ class Learner:
             self._stored = [
                 each for each in self._stored if label_key(each.label) != label_key(label)
             ]
+            self._recent.release(label)
             self._own.change(label, [])
             await self._teach_own()
         return TeachingResult(found[-1].label, sum(each.examples for each in found))

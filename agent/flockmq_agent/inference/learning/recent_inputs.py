@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
+
+from flockmq_agent.inference.learning.label_names import label_key
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.inference.learning.label_space import Vector
 
-__all__ = ["SECONDS_MAX", "RecentInput", "RecentInputs"]
+__all__ = ["SECONDS_MAX", "RecentInput", "RecentInputs", "examples_among"]
 
 SECONDS_MAX: Final = 60.0
 """Maximum age of a buffered input. People do not remember the exact timing of older events."""
@@ -24,7 +27,8 @@ LESSON_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum size of one lesson, so that eight lessons with large images can be stored."""
 
 
-class RecentInput(NamedTuple):
+@dataclass(slots=True, eq=False)
+class RecentInput:
     """A buffered model input, with its label vector."""
 
     at_ns: int
@@ -32,6 +36,8 @@ class RecentInput(NamedTuple):
     """The input: an array, or a dictionary of arrays."""
     vector: Vector
     size_bytes: int
+    label: str = ""
+    """The label of the lesson that it belongs to; empty if there is none yet."""
 
 
 class RecentInputs:
@@ -58,11 +64,19 @@ class RecentInputs:
         self._inputs.clear()
         self._size_bytes = 0
 
-    def since(self, at_ns: int) -> Sequence[RecentInput]:
-        """Return the inputs since `at_ns`, evenly subsampled if there are too many for one lesson."""
-        entries = [entry for entry in self._inputs if entry.at_ns >= at_ns]
-        if not entries:
-            return entries
-        largest = max(entry.size_bytes for entry in entries)
-        count = min(len(entries), LESSON_MAX, max(1, LESSON_BYTES_MAX // max(1, largest)))
-        return [entries[len(entries) * number // count] for number in range(count)]
+    def since(self, at_ns: int) -> list[RecentInput]:
+        """Return the inputs since `at_ns`."""
+        return [entry for entry in self._inputs if entry.at_ns >= at_ns]
+
+    def release(self, label: str) -> None:
+        """Let the inputs with a label be labelled again."""
+        for entry in self._inputs:
+            if label_key(entry.label) == label_key(label):
+                entry.label = ""
+
+
+def examples_among(entries: Sequence[RecentInput]) -> list[RecentInput]:
+    """Return some inputs, evenly subsampled if there are too many for one lesson."""
+    largest = max(entry.size_bytes for entry in entries)
+    count = min(len(entries), LESSON_MAX, max(1, LESSON_BYTES_MAX // max(1, largest)))
+    return [entries[len(entries) * number // count] for number in range(count)]

@@ -247,6 +247,25 @@ async def test_lessons_that_do_not_fit_change_nothing(tmp_path):
 
 
 @pytest.mark.slow
+async def test_reading_belongs_to_one_lesson_until_that_is_forgotten(tmp_path):
+    draft = packed(tmp_path / "models")
+
+    async with fleets.device(tmp_path) as each:
+        await fleets.publish(each, draft)
+        await shake(each, "off")
+        await each.teach("idle", seconds=60)
+        assert (await teach(each, "drill", count=3)) == 3
+        assert (await teach(each, "off", count=2)) == 2
+
+        assert (await each.teach("OFF", seconds=60)) == 0
+        with pytest.raises(NotTaught, match="no reading since the lesson 'off'"):
+            await each.teach("saw", seconds=60)
+        await each._learner.forget("off")
+        assert (await each.teach("saw", seconds=60)) == 2
+        assert labels(each)["drill"]["examples"] == 3
+
+
+@pytest.mark.slow
 async def test_full_disk_and_too_many_labels_are_refused(tmp_path, monkeypatch):
     draft = packed(tmp_path / "models")
 
@@ -254,6 +273,7 @@ async def test_full_disk_and_too_many_labels_are_refused(tmp_path, monkeypatch):
         await fleets.publish(each, draft)
         await shake(each, "off")
         await teach_apart(each, "drill")
+        await shake(each, "drill")
         with monkeypatch.context() as patch:
             patch.setattr(learner, "LABELS_MAX", 1)
             with pytest.raises(NotTaught, match="taught 1 labels; let it forget one first"):
@@ -349,6 +369,7 @@ async def test_commands_and_buttons_teach(tmp_path):
         await shake(each, "drill")
         shown = await asyncio.to_thread(output_of, "teach", "drill", "-p", port)
         assert "drill: learnt from" in shown
+        await shake(each, "off")
         await each.node.publish("local/flockmq/teach", "off\n".encode("utf-8-sig"))
         await until(lambda: "off" in labels(each), "the button's label")
         await shake(each, "drill")

@@ -18,7 +18,7 @@ from tests.support.waiting import until
 
 PAGE = "docs/features/refit.md"
 GATEWAY, CAMERA, TABLE = (each.text for each in blocks(PAGE) if each.language != "sh")
-*PREPARE, TEACH, REFIT, PUBLISH = (shlex.split(line)[1:] for line in commands(PAGE))
+ON_FOLDER, *PREPARE, TEACH, REFIT, PUBLISH = (shlex.split(line)[1:] for line in commands(PAGE))
 TOPIC = re.search(r'pictures = "(.*?)"', CAMERA)[1]
 
 
@@ -86,5 +86,18 @@ async def test_camera_learns_from_its_teacher(tmp_path, monkeypatch):
         assert await own_accuracy() > before + 0.15
     assert TABLE.split()[:7] == printed[printed.index("device  ") :].split()[:7]
     assert re.search(r"\ndoor +\d+ +\d+ +\d+ -> \d+ +[\d.]+ -> [\d.]+ +yes", printed)
+    assert re.search(r"\d+% -> \d+% on \d+ held-back examples.*expect \d+% to \d+%", printed)
+    assert "forget" not in printed
     assert "would now suffice, instead of 20%" in printed
     assert "delta from version 1" in printed
+
+
+@pytest.mark.slow
+def test_folder_needs_no_device(tmp_path):
+    cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
+    classifiers.package(tmp_path, classifiers.tflite())
+    for number, (picture, best) in enumerate(zip(*classifiers.pictures(110), strict=True)):
+        (folder := tmp_path / "photos" / classifiers.NAMES[best]).mkdir(parents=True, exist_ok=True)
+        cv2.imwrite(str(folder / f"{number}.jpg"), picture[..., ::-1])
+
+    assert "created small-2" in output_of(*ON_FOLDER, cwd=tmp_path)

@@ -463,6 +463,12 @@ def refit(
     ],
     connection: ConnectionOptions,
     version: Annotated[str, typer.Option(help="Name of the new version, up to 32 characters.")],
+    examples: Annotated[
+        Path | None,
+        path_option(
+            help="Folder with a subfolder of examples for each class, as for `pack`. No device then takes part."
+        ),
+    ] = None,
     out: Annotated[
         Path | None,
         path_option("-o", "--out", help="Folder to create; by default NAME-VERSION."),
@@ -472,18 +478,18 @@ def refit(
     ] = 600,
     json: Json = False,
 ) -> None:
-    """Improve a classifier with the examples on the devices.
+    """Improve a classifier with the examples on the devices, or with a folder of them.
 
     Each device fits the last layer on its teacher's answers and taught labels, and no example leaves it. The package is
     written only if most devices improve on examples that they have held back. It is not published.
 
-    In a fleet with certificates, this requires an operator's --identity.
+    In a fleet with certificates, this requires an operator's --identity, except with --examples.
     """
     from flockmq_agent.cli.commands.model.refit import refit as run
     from flockmq_agent.cli.output.text import print_result
 
-    target = connection.target()
-    print_result(lambda: run(package, version, out, target, within), as_json=json)
+    source = examples or connection.target()
+    print_result(lambda: run(package, version, out, source, within), as_json=json)
 
 
 @app.command("list")

@@ -1,7 +1,8 @@
 """Reads a model's example inputs from a folder that has a subfolder of files for each label.
 
 An array is either a single input, or has one row per input. The same holds for a `.csv` file, which is a table of
-numbers. Images are scaled to the model's input size; black becomes `low` and white `high`.
+numbers. Images are scaled to the model's input size; their values lie between given levels, or else
+are those that a device gives its model.
 """
 
 from __future__ import annotations
@@ -9,14 +10,19 @@ from __future__ import annotations
 import io
 import math
 import zipfile
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import numpy as np
 
 from flockmq_agent.cli.commands.model.number_table import read_number_table
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.tensors.image_input import picture_layout
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, describe_name_mismatch
+from flockmq_agent.inference.engine.tensors.picture_tensor import (
+    picture_as_input,
+    says_how_to_scale,
+)
 from flockmq_agent.inference.learning.label_names import label_key, name_problem, normalise_label
 from flockmq_agent.inference.learning.label_space import MAKER_LABELS_MAX
 from flockmq_agent.sensors.camera.detection.formats import ImageFit
@@ -27,7 +33,9 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
 
-__all__ = ["find_examples", "read_examples"]
+__all__ = ["files_beside", "files_by_folder", "find_examples", "read_examples"]
+
+Levels: TypeAlias = tuple[float, float]
 
 IMAGES: Final = frozenset({".jpg", ".jpeg", ".png"})
 ARRAYS: Final = frozenset({".npy", ".npz"})
@@ -42,7 +50,7 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
     """
     examples: dict[str, list[Path]] = {}
     spellings: dict[str, Path] = {}
-    for each in _listed(folder, only_folders=True):
+    for each, files in files_by_folder(folder).items():
         name = normalise_label(each.name)
         if problem := name_problem(name):
             raise ModelUnusable(f"the folder {each}: {problem}")
@@ -51,42 +59,63 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
             raise ModelUnusable(
                 f"the folders {other} and {each.name} are one label; put all examples into one"
             )
-        examples[name] = _listed(each)
-        for file in examples[name]:
-            if file.suffix.lower() not in ARRAYS | IMAGES | {".csv"}:
-                raise ModelUnusable(
-                    f"{file} is not a supported kind of file; use .npy, .npz, .csv, .jpg or .png"
-                )
-        if not examples[name]:
-            raise ModelUnusable(f"the folder {each} is empty; put examples into it, or remove it")
+        examples[name] = files
     if len(examples) > MAKER_LABELS_MAX:
         raise ModelUnusable(
             f"--examples {folder} has {len(examples)} labels, and the limit is {MAKER_LABELS_MAX}"
         )
-    if not examples:
-        raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
     return examples
 
 
-def _listed(folder: Path, *, only_folders: bool = False) -> list[Path]:
+def files_by_folder(folder: Path) -> dict[Path, list[Path]]:
+    """Return the files of each subfolder, sorted by name. Hidden files are ignored.
+
+    Raises:
+        ModelMissing: A folder cannot be read.
+        ModelUnusable: There are no subfolders, or one is empty or has other files.
+    """
+    found = {each: _listed(each) for each in _listed(folder) if each.is_dir()}
+    for subfolder, files in found.items():
+        if not files:
+            raise ModelUnusable(
+                f"the folder {subfolder} is empty; put examples into it, or remove it"
+            )
+        for file in files:
+            if file.is_dir():
+                raise ModelUnusable(
+                    f"{file} is a folder; put the examples directly into {subfolder}"
+                )
+            if file.suffix.lower() not in ARRAYS | IMAGES | {".csv"}:
+                raise ModelUnusable(
+                    f"{file} is not a supported kind of file; use .npy, .npz, .csv, .jpg or .png"
+                )
+    if not found:
+        raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
+    return found
+
+
+def files_beside(folder: Path) -> list[Path]:
+    """Return the files that are in no subfolder, and so have no label. Raises ModelMissing."""
+    return [each for each in _listed(folder) if not each.is_dir()]
+
+
+def _listed(folder: Path) -> list[Path]:
     """Return the sorted entries of a folder, without hidden ones. Raises ModelMissing."""
     try:
-        shown = (each for each in folder.iterdir() if not each.name.startswith("."))
-        return sorted(each for each in shown if not only_folders or each.is_dir())
+        return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
     except OSError as error:
         raise ModelMissing(f"--examples: {folder} cannot be read: {error.strerror}") from None
 
 
 def read_examples(
-    path: Path, inputs: Sequence[TensorInfo], low: float, high: float
+    path: Path, inputs: Sequence[TensorInfo], levels: Levels | None = None
 ) -> list[list[Array]]:
     """Return the examples in a file, each with an array for every input of the model.
 
     Args:
         path: The file.
         inputs: The model's inputs.
-        low: The input value of a black pixel.
-        high: The input value of a white pixel.
+        levels: The input values of a black and a white pixel; None for the scaling that `inputs` describe.
 
     Raises:
         ModelMissing: The file cannot be read.
@@ -95,7 +124,7 @@ def read_examples(
         TextFileError: A table is not a text file.
     """
     try:
-        return _examples(_read(path, inputs, low, high), inputs)
+        return _examples(_read(path, inputs, levels), inputs)
     except OSError as error:
         raise ModelMissing(f"{path} cannot be read: {error.strerror or error}") from None
     except InferenceError as error:
@@ -117,7 +146,7 @@ def _examples(arrays: Mapping[str, Array], inputs: Sequence[TensorInfo]) -> list
     ]
 
 
-def _read(path: Path, inputs: Sequence[TensorInfo], low: float, high: float) -> Mapping[str, Array]:
+def _read(path: Path, inputs: Sequence[TensorInfo], levels: Levels | None) -> Mapping[str, Array]:
     """Return the arrays in a file, by the names of the inputs. Raises OSError, ModelUnusable, SensorError."""
     suffix, first = path.suffix.lower(), inputs[0]
     if suffix == ".npz":
@@ -126,7 +155,7 @@ def _read(path: Path, inputs: Sequence[TensorInfo], low: float, high: float) -> 
         names = ", ".join(each.name for each in inputs)
         raise ModelUnusable(f"the model has several inputs; save them as .npz with {names}")
     if suffix in IMAGES:
-        return {first.name: _read_image(path, first, low, high)}
+        return {first.name: _read_image(path, first, levels)}
     return {first.name: read_number_table(path) if suffix == ".csv" else _load(path)}
 
 
@@ -154,13 +183,16 @@ def _read_archive(path: Path, inputs: Sequence[TensorInfo]) -> Mapping[str, Arra
     return arrays
 
 
-def _read_image(path: Path, tensor: TensorInfo, low: float, high: float) -> Array:
+def _read_image(path: Path, tensor: TensorInfo, levels: Levels | None) -> Array:
     """Read an image, and convert it to the model's input layout and range. Raises SensorError, ModelUnusable."""
-    shape = tensor.shape[-3:]
-    colours_first = len(shape) == 3 and shape[0] == 3 and shape[2] != 3
-    if len(shape) != 3 or not (colours_first or shape[2] == 3) or set(tensor.open) - {0}:
+    layout = picture_layout(tensor)
+    if layout is None:
         raise ModelUnusable(
             f"the model takes {tensor.shape}, which is not an image of a fixed size; save its inputs as .npy"
+        )
+    if levels is None and not says_how_to_scale(tensor):
+        raise ModelUnusable(
+            "the package does not say how to scale a picture; pack it with --mean and --deviation"
         )
     try:
         from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional
@@ -169,14 +201,14 @@ def _read_image(path: Path, tensor: TensorInfo, low: float, high: float) -> Arra
         raise ModelUnusable(
             f"this needs OpenCV: {error}; pip install opencv-python-headless"
         ) from None
-    image_size = shape[1:] if colours_first else shape[:2]
-    image = opencv.prepared(
-        photo_check.read_photo(path), (image_size[0], image_size[1]), ImageFit.STRETCHED
-    )
-    placed = image.transpose(2, 0, 1) if colours_first else image
+    size = layout.height, layout.width
+    image = opencv.prepared(photo_check.read_photo(path), size, ImageFit.STRETCHED)
+    if levels is None:
+        return picture_as_input(image, tensor)
+    pixels, (low, high) = picture_as_input(image, tensor._replace(pixels=())), levels
     if not tensor.is_float:
-        return placed  # an integer model accepts raw pixel values
-    return np.float32(low) + placed.astype(np.float32) * np.float32((high - low) / 255)
+        return pixels  # an integer model accepts raw pixel values
+    return np.float32(low) + pixels.astype(np.float32) * np.float32((high - low) / 255)
 
 
 def _rows(array: Array, tensor: TensorInfo) -> Array:

@@ -105,7 +105,7 @@ def add_labels(
             [
                 _run(backend, example, at, path)
                 for path in paths
-                for example in read_examples(path, backend.inputs, low, high)
+                for example in read_examples(path, backend.inputs, (low, high))
             ]
         )
         for label, paths in find_examples(options.folder).items()

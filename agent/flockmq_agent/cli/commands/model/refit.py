@@ -1,8 +1,9 @@
-"""`flockmq model refit`: has the devices fit a classifier's last layer on their examples, and packs the result."""
+"""`flockmq model refit`: fits a classifier's last layer on the examples of devices or a folder, and packs it."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import shlex
 import time
 from contextlib import ExitStack
@@ -14,8 +15,9 @@ from rich.table import Table
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.package_names import find_package
+from flockmq_agent.cli.commands.model.refit_folder import refit_on_folder
 from flockmq_agent.cli.output.progress import progress, waiting
-from flockmq_agent.cli.output.tables import console_for_tables
+from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice
 from flockmq_agent.core.config.paths import path_exists
@@ -23,9 +25,11 @@ from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.learning.refit.classifier import version_id
+from flockmq_agent.inference.learning.refit.example_files import listed
 from flockmq_agent.inference.learning.refit.fleet_calls import exchange_with_fleet
 from flockmq_agent.inference.learning.refit.next_version import check_layers, next_version
-from flockmq_agent.inference.learning.refit.rounds import NoRefitError, Refit
+from flockmq_agent.inference.learning.refit.outcome import NoRefitError
+from flockmq_agent.inference.learning.refit.rounds import Refit
 from flockmq_agent.inference.models.packages.package import (
     PACKAGE_FILE,
     check_publishable,
@@ -36,16 +40,16 @@ from flockmq_agent.inference.models.publishing.signing import topics_of
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
-    from flockmq_agent.inference.learning.refit.rounds import Outcome
+    from flockmq_agent.inference.learning.refit.outcome import Outcome
     from flockmq_agent.inference.models.manifest import Draft
 
 __all__ = ["refit"]
 
 
 def refit(
-    name: str, version: str, out: Path | None, target: Target, within_s: float
+    name: str, version: str, out: Path | None, source: Target | Path, within_s: float
 ) -> dict[str, Any]:
-    """Refit a package in the fleet, write the next version, and return a description for `--json`.
+    """Refit a package in a fleet or on a folder, write the next version, and return a description for `--json`.
 
     Raises:
         ModelUnusable: The model cannot be refitted, or has not improved. Nothing is written.
@@ -66,10 +70,18 @@ def refit(
             f"{folder} has a package already, which a rollback may need; use another --out"
         )
     try:
-        outcome = _ask_fleet(old, shape, target, within_s)
-        _print_devices(outcome)
-        if outcome.objection:
-            raise NoRefitError(outcome.objection)  # noqa: TRY301 - all reasons end in the same message
+        if isinstance(source, Path):
+            outcome = refit_on_folder(package, source, shape)
+            _print_table(outcome, "folder")
+            objection = outcome.objection and "it has not improved on the held-back examples"
+        else:
+            outcome = _ask_fleet(old, shape, source, within_s)
+            _print_table(outcome, "device")
+            objection = outcome.objection
+        if objection:
+            raise NoRefitError(objection)  # noqa: TRY301 - all reasons end in the same message
+        _print_accuracy(outcome)
+        forgotten = _warn_of_forgetting(outcome, old)
         with without_info_lines() as errors, waiting("testing the new version", errors):
             new = next_version(package, version, outcome.classes, outcome.change)
     except (NoRefitError, ModelUnusable) as error:
@@ -96,6 +108,8 @@ def refit(
             }
             for device, counted in outcome.counted.items()
         },
+        "accuracy": None if (accuracy := outcome.accuracy()) is None else accuracy._asdict(),
+        "forgotten_classes": forgotten,
         "teacher_share": None if shares is None else round(shares[1], 3),
         "deltas": [
             {"base": each.base, "size_bytes": each.content.size_bytes} for each in new.draft.deltas
@@ -122,8 +136,8 @@ def _ask_fleet(draft: Draft, shape: tuple[int, int], target: Target, within_s: f
         return asyncio.run(exchange_with_fleet(rounds.run(), target, fleet, signer, draft.name))
 
 
-def _print_devices(outcome: Outcome) -> None:
-    table = Table("device", "examples", "held back", "right", "error", "improved")
+def _print_table(outcome: Outcome, heading: str) -> None:
+    table = Table(heading, "examples", "held back", "right", "error", "improved")
     table.box, table.pad_edge = None, False
     for device, counted in outcome.counted.items():
         cells = "", "", "", "left"
@@ -135,8 +149,51 @@ def _print_devices(outcome: Outcome) -> None:
                 f"{before.error:.3f} -> {after.error:.3f}",
                 "yes" if device in outcome.improved else "no",
             )
-        table.add_row(device, str(counted.examples), *cells)
+        table.add_row(escaped(device), str(counted.examples), *cells)
     console_for_tables().print(table)
+
+
+def _print_accuracy(outcome: Outcome) -> None:
+    """Say what to expect on new inputs, and whose figures say nothing about that."""
+    for device, verified in outcome.verified.items():
+        if verified.things is None:
+            print_line(
+                f"the figures of {device} may be too good, since its release tests on frames of the lessons that it "
+                "fits on; upgrade flockmq there"
+            )
+        elif not verified.things:
+            print_line(
+                f"the figures of {device} are too good, since it has too few lessons to hold back whole ones; teach "
+                "each class several times, with other things"
+            )
+    if (accuracy := outcome.accuracy()) is None:
+        print_line("so the accuracy on new inputs is unknown")
+        return
+    has_teacher = any(each.teacher_share for each in outcome.counted.values())
+    measure = "agreement with the teacher and people" if has_teacher else "accuracy"
+    if not outcome.has_labels:
+        measure = "agreement with the teacher"
+    tested = count_of(accuracy.examples, "held-back example")
+    if accuracy.things < accuracy.examples:
+        tested += f", worth about {count_of(accuracy.things, 'independent one')}"
+    print_line(
+        f"{measure}: {accuracy.before:.0%} -> {accuracy.after:.0%} on {tested}; on new inputs like them, expect "
+        f"{math.floor(100 * accuracy.low)}% to {math.ceil(100 * accuracy.high)}% (95% confidence)"
+    )
+
+
+def _warn_of_forgetting(outcome: Outcome, draft: Draft) -> int:
+    """Warn if people's labels leave some classes out, and return their number."""
+    names = draft.usage.classes.names() if draft.usage.classes and outcome.has_labels else ()
+    refitted = set(outcome.classes.tolist())
+    others = [name.split(",")[0] for at, name in enumerate(names) if at not in refitted]
+    if others:
+        print_line(
+            f"warning: only {len(refitted)} of {len(names):,} classes are refitted, so expect the new version to "
+            f"forget the other classes: {listed(others)}. In trials, a third to nine tenths of the right answers for "
+            "such classes were lost; label examples of each class that matters"
+        )
+    return len(others)
 
 
 def _print_next_steps(old: Draft, new: Draft, folder: Path) -> None:

@@ -19,17 +19,26 @@ import threading
 from contextlib import suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.model_kinds import Kind  # noqa: TC001 - msgspec reads the annotations
+from flockmq_agent.inference.engine.usage import Usage  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.inference.engine.worker.fork_server.process import worker_environment
-from flockmq_agent.inference.learning.refit.fitter import Fitter, FitterSettings
-from flockmq_agent.inference.learning.refit.messages import Job, Reply
+from flockmq_agent.inference.learning.refit.example_files import files_of_device
+from flockmq_agent.inference.learning.refit.fitter import Fitter
+from flockmq_agent.inference.learning.refit.messages import Count, Fit, Fitted, Job, Matrix, Reply
 
-__all__ = ["BUSY_SHARE", "FitterProcess"]
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.inference.learning.refit.messages import Result
+
+__all__ = ["BUSY_SHARE", "DeviceFitter", "FitterProcess", "FitterSettings"]
 
 BUSY_SHARE: Final = 0.05
 """The share of one core that fitting takes from a device without idle time. That is 30 s of CPU time in the 600 s that
@@ -37,6 +46,50 @@ a step may last, or 200 examples of 150 ms."""
 NICE: Final = 13
 """The niceness at which Linux gives a process BUSY_SHARE beside an ordinary one: their weights are 56 and 1,024."""
 OOM_SCORE: Final = 1000
+
+
+class FitterSettings(msgspec.Struct, frozen=True):
+    """The version to refit, and where the device has its examples."""
+
+    kind: Kind
+    usage: Usage
+    version: str
+    """The version's `version_id`."""
+    answers: str
+    """The folder of kept answers; empty if the device keeps none."""
+    lessons: str
+    teacher_share: float
+    uses_earlier_lessons: bool = False
+    """Whether the device has opted in for the lessons without `for_refits`."""
+
+
+class DeviceFitter:
+    """Does an operator's jobs on a device's examples. The arguments and errors are those of `Fitter`."""
+
+    def __init__(
+        self, settings: FitterSettings, model: bytes, on_progress: Callable[[float], None]
+    ) -> None:
+        files = files_of_device(
+            settings.lessons,
+            settings.answers,
+            settings.version,
+            settings.usage,
+            uses_earlier_lessons=settings.uses_earlier_lessons,
+        )
+        self._fitter = Fitter(settings.kind, settings.usage, model, files, on_progress)
+        self._teacher_share = settings.teacher_share
+
+    def do(self, job: Job) -> Result:
+        """Return the result of a job. Raises ValueError with a clause, or InvokeFailed."""
+        if isinstance(job, Count):
+            return self._fitter.count(self._teacher_share)
+        classes, features = np.array(job.classes), self._fitter.features
+        change = np.zeros((len(classes), features + 1))
+        if job.change is not None:
+            change = job.change.array(len(classes), features)
+        if isinstance(job, Fit):
+            return Fitted(Matrix.of(self._fitter.fit(classes, change, job.devices)))
+        return self._fitter.verify(classes, change)
 
 
 class FitterProcess:
@@ -129,7 +182,9 @@ def _serve(device: Connection) -> None:
     while True:
         job: Job = msgspec.json.decode(device.recv_bytes(), type=Job)
         try:
-            fitter = fitter or Fitter(settings, model, lambda done: send(Reply(progress=done)))
+            fitter = fitter or DeviceFitter(
+                settings, model, lambda done: send(Reply(progress=done))
+            )
             send(Reply(result=fitter.do(job)))
         except (ValueError, ModelUnusable, InferenceError) as error:
             send(Reply(refused=f"the model cannot be refitted there: {error!s:.300}"))

@@ -10,7 +10,7 @@ EXAMPLES_MIN: Final = 100
 DEVICE_EXAMPLES_MIN: Final = 10
 """Minimum number of examples on a device. With fewer, its update and its verdict would be mostly noise."""
 HELD_BACK_MIN: Final = 2
-"""Minimum number of those that the device holds back."""
+"""Minimum number of those that the device holds back, and of the things that they show."""
 CLASS_EXAMPLES_MIN: Final = 5
 """Two classes need this many examples each, or the model would learn to give one answer. An estimate."""
 PROTECTED_FROM: Final = 4
@@ -20,6 +20,8 @@ CHANGE_VALUES_MAX: Final = 88_000
 signed message of 248 KiB."""
 CLASSES_MAX: Final = 1_024
 """Maximum number of classes in a message."""
+REASONS_MAX: Final = 8
+"""Maximum number of reasons that a device gives for unused examples. Release 0.9.0 reads no more."""
 ANSWER_BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum size of a device's kept answers: 880 pictures of 224 x 224 for a quantised model, or 440 for another."""
 ANSWER_INTERVAL_S: Final = 60.0

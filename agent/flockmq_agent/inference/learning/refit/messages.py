@@ -8,7 +8,11 @@ from msgspec import Meta
 
 from flockmq_agent.contract.payloads.base import Id
 from flockmq_agent.core.interfaces.backend import Array
-from flockmq_agent.inference.learning.refit.limits import CHANGE_VALUES_MAX, CLASSES_MAX
+from flockmq_agent.inference.learning.refit.limits import (
+    CHANGE_VALUES_MAX,
+    CLASSES_MAX,
+    REASONS_MAX,
+)
 
 __all__ = [
     "SERVICE",
@@ -93,10 +97,12 @@ class Counted(msgspec.Struct, frozen=True, tag="counted"):
     classes: Annotated[dict[_Count, _Count], Meta(max_length=CLASSES_MAX)]
     """The number of examples, by the position of their best class."""
     held_back: _Count
-    unused: Annotated[tuple[_Sentence, ...], Meta(max_length=8)] = ()
+    unused: Annotated[tuple[_Sentence, ...], Meta(max_length=REASONS_MAX)] = ()
     """Describes the examples that do not count, such as `3 answers are for another version`."""
     teacher_share: _Share = 0.0
     """The share of its inputs about which the device asks its teacher."""
+    has_labels: bool | None = None
+    """Whether people have labelled some of the examples; None from release 0.9.0."""
 
     @property
     def examples(self) -> int:
@@ -125,6 +131,8 @@ class Verified(msgspec.Struct, frozen=True, tag="verified"):
     held_back: Annotated[int, Meta(ge=1, le=1_000_000)]
     before: Quality
     after: Quality
+    things: Annotated[float, Meta(ge=0, le=1_000_000)] | None = None
+    """See `Holdout.things`. None from release 0.9.0, which holds back single frames of its lessons."""
 
 
 Job: TypeAlias = Count | Fit | Verify

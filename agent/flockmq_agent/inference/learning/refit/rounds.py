@@ -1,4 +1,4 @@
-"""The operator's side of a refit, without I/O: which device is asked what, and whether the result is an improvement.
+"""The operator's side of a refit, without I/O: which device is asked what. `outcome.py` judges the results.
 
 A refit has ROUNDS + 2 steps. Devices count their examples, fit in each round, and verify the combined change. In each
 step, all devices first get their job and are then polled, so they work in parallel with one message in flight.
@@ -9,18 +9,14 @@ contributed, it counts as not improved, so an outage cannot turn a minority into
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 
 from flockmq_agent.inference.learning.refit.fitting import trimmed_mean
 from flockmq_agent.inference.learning.refit.limits import (
-    CHANGE_VALUES_MAX,
-    CLASS_EXAMPLES_MIN,
-    CLASSES_MAX,
     DEVICE_EXAMPLES_MIN,
-    EXAMPLES_MIN,
     HELD_BACK_MIN,
     PROTECTED_FROM,
     ROUNDS,
@@ -37,13 +33,14 @@ from flockmq_agent.inference.learning.refit.messages import (
     Verified,
     Verify,
 )
+from flockmq_agent.inference.learning.refit.outcome import NoRefitError, Outcome, choose_classes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["Call", "Exchange", "NoRefitError", "Outcome", "Refit"]
+__all__ = ["Call", "Exchange", "Refit"]
 
 STEPS: Final = (
     "counting examples",
@@ -52,19 +49,9 @@ STEPS: Final = (
 )
 ATTEMPTS: Final = 2
 """Attempts for each call. The second outlasts the repair of a link."""
-RARE_SHARE: Final = 0.01
-"""Classes below this share of the examples keep their weights, unless they are a tenth as frequent as the first. They
-are mostly a teacher's mistakes: with a fifth of this share, three times as many classes changed, and the model
-forgot twice as much (measured)."""
-TEACHER_SHARE_MIN: Final = 0.01
-"""The lowest share of questions that is suggested. A few examples without a mistake do not prove that none occur."""
 
 _T = TypeVar("_T")
 _R = TypeVar("_R", Counted, Fitted, Verified)
-
-
-class NoRefitError(Exception):
-    """The fleet's examples cannot give a better version. The text says why."""
 
 
 class Call(NamedTuple):
@@ -75,51 +62,6 @@ class Call(NamedTuple):
 
 
 Exchange: TypeAlias = "Generator[Call, Reply | None, _T]"
-
-
-class Outcome(NamedTuple):
-    """The combined change, and what devices have found on their held-back examples."""
-
-    classes: Array
-    change: Array
-    """A row for each of `classes`, as `LinearLayer.add` takes it."""
-    counted: dict[str, Counted]
-    """By each device that has contributed."""
-    verified: dict[str, Verified]
-    """By each of those that has stayed to the end."""
-
-    @property
-    def improved(self) -> list[str]:
-        """The devices whose error has fallen. On few examples, that varies less than the number of right answers."""
-        return [
-            name for name, each in self.verified.items() if each.after.error < each.before.error
-        ]
-
-    @property
-    def objection(self) -> str:
-        """Why the change must not become a version; empty if it may."""
-        devices, improved = len(self.counted), len(self.improved)
-        if 2 * improved <= devices:
-            return f"only {improved} of {devices} devices have improved"
-        fewer = sum(each.after.right < each.before.right for each in self.verified.values())
-        if 2 * fewer > devices:
-            return f"{fewer} of {devices} devices give fewer right answers"
-        return ""
-
-    def teacher_shares(self) -> tuple[float, float] | None:
-        """Return the mean share of questions, and the share that would now suffice; None without a teacher.
-
-        Questions serve to correct mistakes, so the estimate lets them fall in proportion to the mistakes.
-        """
-        asking = [name for name in self.verified if self.counted[name].teacher_share]
-        if not asking:
-            return None
-        share = sum(self.counted[name].teacher_share for name in asking) / len(asking)
-        results = [self.verified[name] for name in asking]
-        before = sum(each.held_back - each.before.right for each in results)
-        after = sum(each.held_back - each.after.right for each in results)
-        sufficient = share * after / before if after < before and before > 0 else share
-        return share, min(share, max(sufficient, TEACHER_SHARE_MIN))
 
 
 class Refit:
@@ -166,7 +108,7 @@ class Refit:
             if (reply := (yield from self._call(device, Request()))) is not None:
                 self._sessions[device] = reply.session
         counted = yield from self._count()
-        classes = self._choose_classes(counted.values())
+        classes = choose_classes(counted.values(), self._classes, self._features)
         examples = sum(each.examples for each in counted.values())
         self._say(f"refitting {len(classes)} of {self._classes:,} classes on {examples:,} examples")
         shape = len(classes), self._features
@@ -195,34 +137,10 @@ class Refit:
             if max(each.classes, default=0) >= self._classes:
                 self._leave_out(device, "it names classes that the model lacks")
             elif each.examples < DEVICE_EXAMPLES_MIN or each.held_back < HELD_BACK_MIN:
-                self._leave_out(
-                    device,
-                    f"it has too few different examples ({each.examples}); a covered camera or a still scene gives "
-                    "no new ones",
-                )
+                self._leave_out(device, _describe_lack(each))
         if not self._sessions:
             raise NoRefitError("all devices are left out")
         return {device: counted[device] for device in self._sessions}
-
-    def _choose_classes(self, counts: Iterable[Counted]) -> tuple[int, ...]:
-        """Return the classes to refit. Each device has the same weight in that, whatever it claims to have."""
-        examples, shares = Counter[int](), np.zeros(self._classes)
-        for each in counts:
-            examples.update(each.classes)
-            shares[[*each.classes]] += np.array([*each.classes.values()]) / each.examples
-        if examples.total() < EXAMPLES_MIN:
-            raise NoRefitError(
-                f"the devices have {examples.total()} usable examples, and a refit needs {EXAMPLES_MIN}; let them "
-                "collect more"
-            )
-        if sum(count >= CLASS_EXAMPLES_MIN for count in examples.values()) < 2:
-            raise NoRefitError(
-                "the examples show only one class, so the model would learn to answer that always; a second class "
-                f"needs {CLASS_EXAMPLES_MIN} examples"
-            )
-        frequent = np.count_nonzero(shares >= min(RARE_SHARE * shares.sum(), shares.max() / 10))
-        count = min(int(frequent), CLASSES_MAX, CHANGE_VALUES_MAX // (self._features + 1))
-        return tuple(sorted(np.argsort(-shares, kind="stable")[:count].tolist()))
 
     def _fit(self, job: Fit) -> Exchange[list[Array]]:
         """Return the valid updates of one round."""
@@ -283,3 +201,15 @@ class Refit:
         del self._sessions[device]
         when = f" in {STEPS[self._step]}" if 0 < self._step <= ROUNDS else ""
         self._say(f"{device} is left out{when}: {reason}")
+
+
+def _describe_lack(counted: Counted) -> str:
+    """Say in a clause why a device's examples are too few."""
+    if counted.examples >= DEVICE_EXAMPLES_MIN:
+        return f"it has held back only {counted.held_back} of its {counted.examples} examples for a test"
+    lack = f"it has too few usable examples ({counted.examples} of {DEVICE_EXAMPLES_MIN})"
+    if counted.teacher_share and not counted.unused:
+        return (
+            f"{lack}; it keeps a teacher's answer only for an input that differs from earlier ones"
+        )
+    return lack

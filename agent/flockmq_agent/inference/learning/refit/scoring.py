@@ -9,12 +9,16 @@ import numpy as np
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["calibrated_error", "cross_entropy", "right_answers"]
+__all__ = ["calibrated_error", "cross_entropy", "likely_range", "right_answers"]
 
 STEP: Final = 1 / 256
 """Added to each probability, since an 8-bit output rounds smaller ones to 0."""
 SMOOTHINGS: Final = np.linspace(0, 1, 11)
 """The shares of the uniform distribution that calibration tries to mix in."""
+TAIL: Final = 0.025
+"""The probability on each side of a confidence interval."""
+SHARES: Final = (np.arange(10_000) + 0.5) / 10_000
+"""The shares over which a distribution is summed."""
 
 
 def right_answers(found: Array, wanted: Array) -> int:
@@ -38,3 +42,20 @@ def calibrated_error(found: Array, wanted: Array) -> float:
     """
     uniform = 1 / found.shape[1]
     return min(cross_entropy((1 - each) * found + each * uniform, wanted) for each in SMOOTHINGS)
+
+
+def likely_range(share: float, trials: float) -> tuple[float, float]:
+    """Return the 95 % confidence interval of a share that was seen in independent trials.
+
+    It is that of Clopper and Pearson (1934). Narrower ones miss too often if there are only a few trials.
+    """
+    right, wrong = share * trials, (1 - share) * trials
+    low = _beta_quantile(right, wrong + 1, TAIL) if right else 0.0
+    high = _beta_quantile(right + 1, wrong, 1 - TAIL) if wrong else 1.0
+    return min(low, share), max(high, share)
+
+
+def _beta_quantile(alpha: float, beta: float, probability: float) -> float:
+    logarithms = (alpha - 1) * np.log(SHARES) + (beta - 1) * np.log1p(-SHARES)
+    sums = np.cumsum(np.exp(logarithms - logarithms.max()))
+    return float(SHARES[np.searchsorted(sums, probability * sums[-1])])

@@ -17,8 +17,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.inference.learning.refit.classifier import cpu_variants, version_id
-from flockmq_agent.inference.learning.refit.fitter import FitterSettings
-from flockmq_agent.inference.learning.refit.fitter_process import BUSY_SHARE, FitterProcess
+from flockmq_agent.inference.learning.refit.fitter_process import (
+    BUSY_SHARE,
+    FitterProcess,
+    FitterSettings,
+)
 from flockmq_agent.inference.learning.refit.messages import (
     SIGNATURE_KIND,
     AddressedRequest,

@@ -10,7 +10,7 @@ from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tests.agent.inference.engine.onnx_models import build
-from tools.tflite_builder import Builder
+from tools.tflite_builder import Builder, packed, with_signature
 
 NAMES = ("cat", "dog, puppy", "fox", "owl")
 SHAPE = (1, 16, 16, 3)
@@ -61,7 +61,14 @@ def accuracy(backend):
 
 
 def tflite(
-    dtype="float32", *, per_channel=False, conv=False, bias="own", end=OP.SOFTMAX, relu=False
+    dtype="float32",
+    *,
+    per_channel=False,
+    conv=False,
+    bias="own",
+    end=OP.SOFTMAX,
+    relu=False,
+    signed=True,
 ):
     """Return a student.
 
@@ -72,6 +79,7 @@ def tflite(
         bias: `own`, `added` by another operator, or None.
         end: The operator behind the last layer, or None.
         relu: Whether the last layer has an activation function.
+        signed: Whether the file has a signature, as those since 2021 do.
     """
     made = Builder()
     is_integer = dtype in {"int8", "uint8"}
@@ -145,7 +153,8 @@ def tflite(
         options = schema.BuiltinOptions.SoftmaxOptions, schema.SoftmaxOptionsT()
         options[1].beta = 1.0
         made.operator(end, [logits], [last], options=options if end == OP.SOFTMAX else None)
-    return made.finish([image], [last])
+    model = made.model([image], [last])
+    return packed(with_signature(model) if signed else model)
 
 
 def onnx(layout="gemm", end="Softmax", weights=WEIGHTS):
@@ -191,6 +200,29 @@ def onnx(layout="gemm", end="Softmax", weights=WEIGHTS):
         node(end, ["logits"], ["scores"]),
     ]
     return _onnx_file(nodes, constants)
+
+
+FILES = {
+    "float": tflite,
+    "float without a signature": lambda: tflite(signed=False),
+    "float16": lambda: tflite("float16"),
+    "float conv with logits": lambda: tflite(conv=True, end=None),
+    "float with ADD": lambda: tflite(bias="added"),
+    "float without bias": lambda: tflite(bias=None),
+    "hybrid": lambda: tflite("hybrid"),
+    "uint8": lambda: tflite("uint8"),
+    "uint8 conv": lambda: tflite("uint8", conv=True),
+    "int8": lambda: tflite("int8"),
+    "int8 per channel": lambda: tflite("int8", per_channel=True),
+    "int8 conv per channel": lambda: tflite("int8", per_channel=True, conv=True),
+    **{
+        f"onnx {layout}": lambda layout=layout: onnx(layout)
+        for layout in ("gemm", "matmul", "no bias", "constant", "conv", "qdq")
+    },
+    "onnx with logits": lambda: onnx(end="Identity"),
+    "onnx with LogSoftmax": lambda: onnx(end="LogSoftmax"),
+}
+"""Makes a student in each kind of file."""
 
 
 def teacher():

@@ -1,6 +1,7 @@
 """Which examples a device keeps, and which of them a refit uses."""
 
 import asyncio
+import re
 from contextlib import asynccontextmanager
 
 import numpy as np
@@ -146,7 +147,7 @@ def test_label_counts_if_it_names_a_class_and_wins_against_the_teacher(tmp_path,
 
     assert found.classes == {0: 2, 1: 1, 3: 1}
     assert set(found.unused) == {
-        "not used: taught examples whose label is no class of the model (3)",
+        'not used: taught examples whose label is not one class of the model, as "badger" (3)',
         "not used: examples that repeat others (1)",
     }
 
@@ -161,4 +162,7 @@ def test_nan_other_shapes_and_damaged_files_are_not_used(tmp_path):
     found = counted(tmp_path, small)
 
     assert found.examples == 2
-    assert "not used: examples that do not fit the model, or give NaN (3)" in found.unused
+    reasons = " | ".join(found.unused)
+    assert "do not fit the model, since inputs.image contains NaN" in reasons
+    assert re.search(r"do not fit the model, since inputs\.image [^|]*\b5\b", reasons)
+    assert "for which the model or the teacher gives NaN or infinity (1)" in reasons

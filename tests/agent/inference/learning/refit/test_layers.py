@@ -8,6 +8,7 @@ from flockmq_agent.inference.learning.refit.next_version import check_layers
 from flockmq_agent.inference.models.packing.builder import kind_of, load
 from tests.agent.inference.learning.refit.classifiers import (
     FEATURES,
+    FILES,
     LAYER,
     OP,
     USAGE,
@@ -20,26 +21,6 @@ from tests.agent.inference.learning.refit.classifiers import (
     tflite,
 )
 from tests.support.paths import ROOT
-
-FILES = {
-    "float": tflite,
-    "float16": lambda: tflite("float16"),
-    "float conv with logits": lambda: tflite(conv=True, end=None),
-    "float with ADD": lambda: tflite(bias="added"),
-    "float without bias": lambda: tflite(bias=None),
-    "hybrid": lambda: tflite("hybrid"),
-    "uint8": lambda: tflite("uint8"),
-    "uint8 conv": lambda: tflite("uint8", conv=True),
-    "int8": lambda: tflite("int8"),
-    "int8 per channel": lambda: tflite("int8", per_channel=True),
-    "int8 conv per channel": lambda: tflite("int8", per_channel=True, conv=True),
-    **{
-        f"onnx {layout}": lambda layout=layout: onnx(layout)
-        for layout in ("gemm", "matmul", "no bias", "constant", "conv", "qdq")
-    },
-    "onnx with logits": lambda: onnx(end="Identity"),
-    "onnx with LogSoftmax": lambda: onnx(end="LogSoftmax"),
-}
 
 
 def opened(data):

@@ -4,6 +4,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq_agent.inference.learning.examples import ExampleFolder
 from flockmq_agent.inference.learning.refit.messages import (
     Counted,
     Fitted,
@@ -12,10 +13,18 @@ from flockmq_agent.inference.learning.refit.messages import (
     Verified,
 )
 from flockmq_agent.inference.learning.refit.next_version import next_version
-from flockmq_agent.inference.learning.refit.rounds import NoRefitError, Outcome
+from flockmq_agent.inference.learning.refit.outcome import NoRefitError, Outcome
 from flockmq_agent.inference.models.packing.builder import load
-from tests.agent.inference.learning.refit.classifiers import accuracy, onnx, package, tflite
-from tests.agent.inference.learning.refit.virtual_devices import WITHIN_S, VirtualFleet
+from tests.agent.inference.learning.refit.classifiers import (
+    FILES,
+    NAMES,
+    accuracy,
+    input_of,
+    package,
+    pictures,
+    tflite,
+)
+from tests.agent.inference.learning.refit.virtual_devices import WITHIN_S, VirtualFleet, fitter_of
 
 UNPROTECTED = "with fewer than 4 devices, nothing protects against one that lies"
 SWAPS = {"relabel": lambda shown: (shown + 1) % 4}
@@ -62,18 +71,16 @@ def test_seven_devices_improve_the_model_and_work_in_parallel(tmp_path, small):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "file",
-    [
-        tflite,
-        lambda: tflite("int8", per_channel=True),
-        lambda: tflite(bias=None),
-        onnx,
-        lambda: onnx("qdq", "Identity"),
-    ],
-)
-def test_one_device_improves_each_kind_of_file_and_is_unprotected(tmp_path, file):
-    fleet = VirtualFleet(tmp_path, package(tmp_path, file()), 1, 150)
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("source", ["answers", "lessons"])
+def test_one_device_improves_each_kind_of_file_and_is_unprotected(tmp_path, name, source):
+    small = package(tmp_path, FILES[name]())
+    fleet = VirtualFleet(tmp_path, small, 1, 150 if source == "answers" else 0)
+    if source == "lessons":
+        folder = ExampleFolder(tmp_path / "lessons")
+        for picture, best in zip(*pictures(150), strict=True):
+            folder.add(NAMES[best], "", 0, [{"image": input_of(picture)}])
+        fleet.devices["d0"].fitter = fitter_of(tmp_path, small)
 
     assert gain(fleet) > 0.2
     assert sum(UNPROTECTED in each for each in fleet.said) == 1
@@ -124,7 +131,7 @@ def test_liar_among_three_spoils_the_refit_but_gets_no_package(tmp_path, small, 
             " in round 1 of 5: it has answered another question",
         ),
         (lambda _: Counted({4: 50}, 10), ": it names classes that the model lacks"),
-        (lambda _: Counted({0: 0}, 10), ": it has too few different examples (0)"),
+        (lambda _: Counted({0: 0}, 10), ": it has too few usable examples (0 of 10)"),
     ],
 )
 def test_device_that_sends_nonsense_is_left_out(tmp_path, small, tamper, sentence):
@@ -200,7 +207,7 @@ def test_teacher_that_guesses_gives_no_package(tmp_path, small, devices):
     ("count", "classes", "reason"),
     [
         (5, None, "all devices are left out"),
-        (40, None, "have 40 usable examples, and a refit needs 100"),
+        (40, None, "are 40 usable examples, and a refit needs 100"),
         (100, [2], "only one class"),
     ],
 )

@@ -128,7 +128,7 @@ async def test_operator_refits_publishes_and_rolls_back(fleet, usual_priority):
     done = await fleet.run("refit", "small-1", "--version", "2", "--json", runner=run_cli)
 
     assert "a is left out: it keeps no examples" in done.err
-    assert "d is left out: it has too few different examples (3); a covered camera" in done.err
+    assert "d is left out: it has too few usable examples (3 of 10); it keeps a" in done.err
     assert "nothing protects against one that lies" in done.err
     assert "compile its TFLite file" in done.err
     devices = json.loads(done.out)["devices"]

@@ -5,7 +5,7 @@ import numpy as np
 
 from flockmq_agent.inference.learning.refit.answer_folder import AnswerFolder
 from flockmq_agent.inference.learning.refit.classifier import cpu_variants, version_id
-from flockmq_agent.inference.learning.refit.fitter import Fitter, FitterSettings
+from flockmq_agent.inference.learning.refit.fitter_process import DeviceFitter, FitterSettings
 from flockmq_agent.inference.learning.refit.messages import Reply
 from flockmq_agent.inference.learning.refit.next_version import check_layers
 from flockmq_agent.inference.learning.refit.rounds import Refit
@@ -26,7 +26,7 @@ def fitter_of(folder, package):
     draft, kind = package.draft, cpu_variants(package.draft)[0].kind
     sources = str(folder / "answers"), str(folder / "lessons"), 0.2
     settings = FitterSettings(kind, draft.usage, version_id(draft), *sources)
-    return Fitter(settings, package.read(kind), lambda _: None)
+    return DeviceFitter(settings, package.read(kind), lambda _: None)
 
 
 class VirtualDevice:
