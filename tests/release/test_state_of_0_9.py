@@ -24,7 +24,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.learning.examples import ExampleFolder
 from flockmq_agent.inference.learning.refit.answer_folder import AnswerFolder
 from flockmq_agent.inference.learning.refit.classifier import version_id
-from flockmq_agent.inference.learning.refit.fitter import Fitter, FitterSettings
+from flockmq_agent.inference.learning.refit.fitter_process import DeviceFitter, FitterSettings
 from flockmq_agent.inference.learning.refit.messages import Count
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import check_sample
@@ -127,7 +127,7 @@ def test_lessons_enter_a_refit_only_if_the_device_has_opted_in(folders, has_opte
     draft = package.draft
     sources = "", str(lessons), 0.0, has_opted_in
     settings = FitterSettings(Kind.TFLITE, draft.usage, version_id(draft), *sources)
-    counted = Fitter(settings, package.read(Kind.TFLITE), lambda _: None).do(
+    counted = DeviceFitter(settings, package.read(Kind.TFLITE), lambda _: None).do(
         Count(settings.version)
     )
     assert any("refit = true in [learn]" in each for each in counted.unused) != has_opted_in

@@ -8,7 +8,7 @@ import shlex
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from rich.table import Table
@@ -44,6 +44,10 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Draft
 
 __all__ = ["refit"]
+
+FORGETTING_SHARE: Final = 0.05
+"""The share of people's labels among the examples from which the command warns of forgetting. A teacher's answers cost
+at most three points, since they give every class a score. An estimate."""
 
 
 def refit(
@@ -169,10 +173,8 @@ def _print_accuracy(outcome: Outcome) -> None:
     if (accuracy := outcome.accuracy()) is None:
         print_line("so the accuracy on new inputs is unknown")
         return
-    has_teacher = any(each.teacher_share for each in outcome.counted.values())
-    measure = "agreement with the teacher and people" if has_teacher else "accuracy"
-    if not outcome.has_labels:
-        measure = "agreement with the teacher"
+    measures = {0.0: "agreement with the teacher", 1.0: "accuracy"}
+    measure = measures.get(outcome.labelled_share, "agreement with the teacher and people")
     tested = count_of(accuracy.examples, "held-back example")
     if accuracy.things < accuracy.examples:
         tested += f", worth about {count_of(accuracy.things, 'independent one')}"
@@ -184,7 +186,9 @@ def _print_accuracy(outcome: Outcome) -> None:
 
 def _warn_of_forgetting(outcome: Outcome, draft: Draft) -> int:
     """Warn if people's labels leave some classes out, and return their number."""
-    names = draft.usage.classes.names() if draft.usage.classes and outcome.has_labels else ()
+    if draft.usage.classes is None or outcome.labelled_share < FORGETTING_SHARE:
+        return 0
+    names = draft.usage.classes.names()
     refitted = set(outcome.classes.tolist())
     others = [name.split(",")[0] for at, name in enumerate(names) if at not in refitted]
     if others:

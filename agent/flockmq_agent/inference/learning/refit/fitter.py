@@ -89,7 +89,7 @@ class Fitter:
         self._unused = examples.unused.copy()
         usable = [*self._usable(examples.files, on_progress)][::-1]
         self._classes = Counter(each.candidate.best for each in usable)
-        self._has_labels = any(each.candidate.origin is not Origin.ANSWER for each in usable)
+        self._labelled = sum(each.candidate.origin is not Origin.ANSWER for each in usable)
         held_back, self._things = hold_back([each.candidate for each in usable])
         self._held_back = [*_read_again(examples.files, [usable[at] for at in sorted(held_back)])]
         self._training = None
@@ -114,7 +114,7 @@ class Fitter:
             len(self._held_back),
             tuple(f"not used: {what:.450} ({count})" for what, count in reasons),
             teacher_share,
-            self._has_labels,
+            self._labelled,
         )
 
     def fit(self, classes: Array, change: Array, devices: int) -> Array:

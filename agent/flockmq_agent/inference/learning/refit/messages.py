@@ -101,8 +101,8 @@ class Counted(msgspec.Struct, frozen=True, tag="counted"):
     """Describes the examples that do not count, such as `3 answers are for another version`."""
     teacher_share: _Share = 0.0
     """The share of its inputs about which the device asks its teacher."""
-    has_labels: bool | None = None
-    """Whether people have labelled some of the examples; None from release 0.9.0."""
+    labelled: _Count | None = None
+    """How many of the examples people have labelled; None from release 0.9.0."""
 
     @property
     def examples(self) -> int:

@@ -78,12 +78,13 @@ class Outcome(NamedTuple):
         return ""
 
     @property
-    def has_labels(self) -> bool:
-        """Whether people have labelled examples. Release 0.9.0 does not say, but needs them or a teacher."""
-        return any(
-            not each.teacher_share if each.has_labels is None else each.has_labels
+    def labelled_share(self) -> float:
+        """The share of the examples that people have labelled. At release 0.9.0, all count unless it has a teacher."""
+        labelled = sum(
+            (0 if each.teacher_share else each.examples) if each.labelled is None else each.labelled
             for each in self.counted.values()
         )
+        return min(1.0, labelled / sum(each.examples for each in self.counted.values()))
 
     def accuracy(self) -> Accuracy | None:
         """Return the accuracy at the devices that have held back whole things; None if none has."""
