@@ -1,10 +1,10 @@
 """Turns the obstacles that agents report into events on `obstacle/{device}/{id}`.
 
-The device supplies what an agent should not have to know: a version above all earlier ones, and a removal that lives as
-long as any earlier event. Events have `reported_by`, so that a restarted device does not take them for a sensor's.
+The device supplies what an agent should not have to know: a version above all earlier ones, and a lifetime as long as
+that of any earlier event. Events have `reported_by`, so that a restarted device does not take them for a sensor's.
 
-A world keeps an obstacle until the latest expiry among its events. So if an agent shortens a lifetime, the device
-publishes a removal when the shorter one ends.
+A world keeps an obstacle until the latest expiry among its events. So if an agent shortens a lifetime, the event
+states the shorter one as `shortened_ms`, and the device publishes a removal when that ends, or at its next start.
 
 A removed obstacle gives up its place in the limit, since a full world evicts removals first. Releases up to 0.9.0 evict
 the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
@@ -12,7 +12,6 @@ the oldest event instead, which may be that of a present obstacle. So beside the
 
 from __future__ import annotations
 
-import math
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -131,7 +130,7 @@ class ReportedObstacles:
         event, kept_until_ns = held
         known = self._reported.get(obstacle)
         if known is None or known.event.version < event.version:
-            ends_ns = (message.made_ns or time.monotonic_ns()) + event.ttl_ms * _MS
+            ends_ns = _end_of(event, message.made_ns or time.monotonic_ns())
             known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = known._replace(
             kept_until_ns=max(known.kept_until_ns, kept_until_ns)
@@ -165,25 +164,26 @@ class ReportedObstacles:
         return known
 
     def _publish_removal(self, obstacle: str, known: _Reported) -> None:
-        left_ms = math.ceil((known.kept_until_ns - time.monotonic_ns()) / _MS)
-        ttl_ms = min(max(left_ms, 1), TTL_MS_MAX)
-        self._publish(
-            obstacle, replace(known.event, state="gone", ttl_ms=ttl_ms, further_fields={}), known
-        )
+        removal = replace(known.event, state="gone", ttl_ms=1, shortened_ms=0, further_fields={})
+        self._publish(obstacle, removal, known)
 
     def _publish(self, obstacle: str, event: Obstacle, known: _Reported | None) -> None:
-        """Publish an event with the next version. Its `at_ms` is the earliest time that it may have."""
-        here, topic = self._here, self._topic(obstacle)
-        earlier = [each[0].version for each in (known, self._world.obstacle_event(topic)) if each]
-        version = max([here.node.incarnation << BOOT_BITS, self._forgotten_version, *earlier]) + 1
+        """Publish an event with the next version. Its `at_ms` and `ttl_ms` are the least that it may have."""
+        here, topic, now_ns = self._here, self._topic(obstacle), time.monotonic_ns()
+        version = max(here.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
+        ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
+        own = known and (known.event, known.kept_until_ns)
+        for earlier, until_ns in filter(None, (own, self._world.obstacle_event(topic))):
+            version, kept_until_ns = max(version, earlier.version + 1), max(kept_until_ns, until_ns)
+        if (ttl_ms := min((kept_until_ns - now_ns) // _MS, TTL_MS_MAX)) > event.ttl_ms:
+            shortened_ms = event.ttl_ms if event.state == "present" else 0
+            event = replace(event, ttl_ms=ttl_ms, shortened_ms=shortened_ms)
         at_ms = max(here.now_ms(), event.at_ms if event.has_fleet_id else 0)
         payload = encode(event := replace(event, version=version, at_ms=at_ms))
         cost = _QUOTA.cost(payload)
         if event.state == "present" and (known is None or cost > known.cost):
             self._make_room(obstacle, cost)
         here.publish_effect(topic, payload)
-        ends_ns = time.monotonic_ns() + event.ttl_ms * _MS
-        kept_until_ns = max(ends_ns, known.kept_until_ns if known else 0)
         self._reported[obstacle] = _Reported(event, ends_ns, kept_until_ns, cost)
 
     def _make_room(self, obstacle: str, cost: int) -> None:
@@ -209,6 +209,11 @@ class ReportedObstacles:
     def _topic(self, obstacle: str) -> str:
         here = self._here
         return topic_names.obstacle_topic(site=here.site, device=here.device, obstacle=obstacle)
+
+
+def _end_of(event: Obstacle, published_ns: int) -> int:
+    """Return when the lifetime ends that an agent has given its report."""
+    return published_ns + (event.shortened_ms or event.ttl_ms) * _MS
 
 
 def _if_within(value: object, least: float, most: float) -> float | None:
