@@ -260,6 +260,7 @@ def test_title_rows_above_a_table_are_skipped(title, table):
 @pytest.mark.parametrize("title", ["Name,Sounds", "Exported,2026-12-30\nby,Anna"])
 def test_title_may_have_several_cells(title):
     assert labels_of(f"{title}\ncode,name\nd,Dog\nc,Cat").names == {0: "Dog", 1: "Cat"}
+    assert labels_of("Exported,today\nsku,name\nd,Dog\nc,Cat").names == {0: "Dog", 1: "Cat"}
 
 
 @pytest.mark.parametrize(

@@ -85,6 +85,7 @@ def _files_in(folder: Path, usage: Usage, inputs: Sequence[TensorInfo]) -> Examp
     if not positions:
         raise NoRefitError("the package has no names for its classes; pack it with --labels")
     keys = {each: label_key(each.name) for each in by_folder}
+    keys = {each: key if key in positions else key.replace("_", " ") for each, key in keys.items()}
     if unknown := [each for each, key in keys.items() if key not in positions]:
         near = difflib.get_close_matches(keys[unknown[0]], positions, n=1)
         like = f', as "{unknown[0].name}" to "{near[0]}",' if near else " as in its labels,"

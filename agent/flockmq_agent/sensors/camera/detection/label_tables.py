@@ -46,8 +46,8 @@ TITLE_LINES_MAX: Final = 10
 def without_title(lines: list[str]) -> list[str]:
     """Return the lines from the start of a table, or all lines if there is no title above one.
 
-    A heading with two known columns starts a table wherever it stands. A class may be called `label`, so a heading with
-    one known column, or the row of class 0, does so only below lines of which none could be a row of that table.
+    A heading with two known columns is the surest start, and one with a column `name` the last resort. A class may be
+    called `label`, so any other heading, or the row of class 0, counts only below lines that cannot be such rows.
     """
     known = {*NAME_HEADINGS, *NUMBER_HEADINGS, *OTHER_HEADINGS} - {""}
     starts = []
@@ -68,6 +68,8 @@ def without_title(lines: list[str]) -> list[str]:
                 (is_heading and _filled(row) > 1) or _counts_from_zero([row, *below])
             ):
                 starts.append((1, at))
+            elif is_heading and _filled(row) > 1 and "name" in keys:
+                starts.append((2, at))
     return lines[min(starts, default=(0, 0))[1] :]
 
 

@@ -126,6 +126,13 @@ def test_package_that_cannot_read_the_folder_gets_one_sentence(tmp_path, refit, 
     assert code and sentence in said
 
 
+def test_underscore_in_a_folders_name_stands_for_a_space(tmp_path, refit):
+    save(tmp_path / "photos", 12)
+    (tmp_path / "photos/puppy").rename(tmp_path / "photos/dog,_puppy")
+
+    assert "there are 12 usable examples" in refit()[2]
+
+
 def test_too_many_files_are_refused_at_once(tmp_path, refit, monkeypatch):
     monkeypatch.setattr(refit_folder, "FILES_MAX", 11)
     save(tmp_path / "photos", 12)
