@@ -1,4 +1,4 @@
-"""Writes the models of `deploy/example` and `deploy/swarm`: logistic functions with chosen weights, not trained."""
+"""Writes the models of the examples in `deploy/`: logistic functions with chosen weights, not trained."""
 
 from pathlib import Path
 from typing import Final
@@ -60,8 +60,26 @@ def drive_model(samples_wanted: int) -> bytes:
     return builder.finish(inputs, [speed, done])
 
 
+def steer_model() -> bytes:
+    """Return a `.tflite` file that gives a boat's `speed` in m/s, and repeats its inputs as `seen`."""
+    builder, operators = Builder(), schema.BuiltinOperator
+    inputs = [builder.tensor("buoy", (1, 2), np.float32), builder.tensor("fleet", (1, 4), np.float32)]
+    seen = builder.tensor("seen", (1, 6), np.float32)
+    along_rows = schema.BuiltinOptions.ConcatenationOptions, schema.ConcatenationOptionsT(axis=1)
+    builder.operator(operators.CONCATENATION, inputs, [seen], options=along_rows)
+    # Slow near a large buoy and with empty batteries, and fast for an urgent target.
+    row = np.array([[0.1, -0.5, 0.01, 0.01, 0, 0.3]])
+    weights = builder.tensor("weights", (1, 6), np.float32, data=row)
+    biases = builder.tensor("bias", (1,), np.float32, data=np.array([-2]))
+    logit, speed = (builder.tensor(name, (1, 1), np.float32) for name in ("logit", "speed"))
+    builder.operator(operators.FULLY_CONNECTED, [seen, weights, biases], [logit])
+    builder.operator(operators.LOGISTIC, [logit], [speed])
+    return builder.finish(inputs, [speed, seen])
+
+
 if __name__ == "__main__":
     for version, parameters in WEAR_VERSIONS.items():
         (DEPLOY / "example" / f"wear-{version}.tflite").write_bytes(wear_model(*parameters))
     for version, samples in DRIVE_VERSIONS.items():
         (DEPLOY / "swarm" / f"drive-{version}.tflite").write_bytes(drive_model(samples))
+    (DEPLOY / "harbour" / "steer.tflite").write_bytes(steer_model())

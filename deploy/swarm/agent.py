@@ -18,7 +18,7 @@ async def step(mqtt: aiomqtt.Client, x: float, y: float, heading: float) -> floa
     await mqtt.publish(f"flock/v1/swarm/sensor/{ROVER}/pose", pose)
     for name, (x_m, y_m) in ROCKS.items():
         if math.dist((x, y), (x_m, y_m)) < 3:
-            rock = json.dumps({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 5})
+            rock = json.dumps({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 5, "shared": True})
             await mqtt.publish(f"local/flockmq/obstacle/{name}/report", rock)
             once = json.dumps({"amount": 1, "id": name})  # a repeated id counts once
             await mqtt.publish("local/flockmq/count/sightings/add", once, qos=1)
