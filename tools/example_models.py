@@ -63,7 +63,10 @@ def drive_model(samples_wanted: int) -> bytes:
 def steer_model() -> bytes:
     """Return a `.tflite` file that gives a boat's `speed` in m/s, and repeats its inputs as `seen`."""
     builder, operators = Builder(), schema.BuiltinOperator
-    inputs = [builder.tensor("buoy", (1, 2), np.float32), builder.tensor("fleet", (1, 4), np.float32)]
+    inputs = [
+        builder.tensor("buoy", (1, 2), np.float32),
+        builder.tensor("fleet", (1, 4), np.float32),
+    ]
     seen = builder.tensor("seen", (1, 6), np.float32)
     along_rows = schema.BuiltinOptions.ConcatenationOptions, schema.ConcatenationOptionsT(axis=1)
     builder.operator(operators.CONCATENATION, inputs, [seen], options=along_rows)

@@ -356,9 +356,13 @@ def _groups(pairs: Iterable[tuple[str, str]]) -> list[set[str]]:
 
 def _has_all(own: NodeProgress, other: NodeProgress, earlier: NodeProgress | None) -> bool:
     """Return whether a device has another device's retained values, and the messages that the other had `earlier`."""
-    return own.retained == other.retained and all(
-        own.positions.get(stream, START) >= position
-        for stream, position in (earlier.positions.items() if earlier else ())
+    return (
+        own.retained == other.retained
+        and not own.awaits_tick
+        and all(
+            own.positions.get(stream, START) >= position
+            for stream, position in (earlier.positions.items() if earlier else ())
+        )
     )
 
 

@@ -191,9 +191,9 @@ same size as the previous one."""
 RETAINED_MERGED_TOPICS_MAX: Final = 2 * (
     RETAINED_TOPICS_MAX + RETAINED_OWN_TOPICS_MAX + RETAINED_CONTROL_TOPICS_MAX
 )
-"""Values in one map after a merge. Two partitions of a fleet that both filled up during a network split lose nothing.
-The objects take 56 MB; a Pi Zero 2 has 512. Beyond this limit the oldest value of a user program is evicted, the same
-value on every device."""
+"""Values in one map after a merge. Two partitions of a fleet that both filled up during a network split lose nothing,
+unless both have also filled the tables with different keys. The objects take 56 MB; a Pi Zero 2 has 512. Beyond this
+limit the oldest record or value of a program is evicted. That must be the same value on every device and release."""
 RETAINED_MERGED_BYTES_MAX: Final = (
     (2 * (RETAINED_BYTES_MAX + RETAINED_OWN_BYTES_MAX + RETAINED_CONTROL_BYTES_MAX))
     * (RETAINED_GROWTH_SHARE + 1)

@@ -30,6 +30,8 @@ class NodeProgress(NamedTuple):
     """For each reliable stream: the position up to which all messages are delivered."""
     retained: int
     """The fingerprint of the retained values."""
+    awaits_tick: bool = False
+    """Whether messages have arrived that the node's subscribers get only at the next tick."""
 
 
 class RetainedStatistics(NamedTuple):

@@ -100,6 +100,42 @@ async def test_changed_register_or_setting_runs_the_model_and_a_missing_one_is_n
         assert await is_fed(pi, 1, 5, 7)
 
 
+@pytest.mark.slow
+async def test_model_reads_all_peers_and_records_and_outlives_a_peer(workbench):
+    buoy = '{ nearest = 1, of = ["present", "fields.size.radius_m"] }'
+    paths = (
+        '"sensor/{device}/s/x", "min(sensor/+/s/x)", "count(sensor/+/s/x)", "mean(table/t/+/x, -1)"'
+    )
+    tables = (
+        f"[floor]\npose = [0, 0, 0]\n{MODEL}state_age_max_ms = 600000\ninputs.x = [{buoy}, {paths}]"
+    )
+    async with workbench.device(tables) as pi:
+        assert not await pi.publish(workbench.version(kinds.linear(np.eye(6))))
+        await pi.device.report_obstacle("a", "buoy", 3, 4, ttl_s=600, size={"radius_m": 2})
+        pi.send({"x": 90})
+        assert await is_fed(pi, 1, 2, 90, 90, 1, -1)
+        async with workbench.device("", "other", pi) as other:
+            await other.device.linked("pi")
+            other.send({"x": 40})
+            for key in 1, 2:
+                await other.device.put_record("t", str(key), {"x": key})
+            assert await is_fed(pi, 1, 2, 90, 40, 2, 1.5)
+        assert await is_fed(pi, 1, 2, 90, 90, 1, 1.5)
+
+
+@pytest.mark.slow
+async def test_result_repeats_the_id_of_its_reading_and_of_no_earlier_one(workbench):
+    paths = '"sensor/{device}/Cow_1/x", "count/inside"'
+    async with workbench.device(f"{MODEL}state_age_max_ms = 600000\ninputs.x = [{paths}]") as pi:
+        assert not await pi.publish(workbench.version(kinds.linear(np.eye(2))))
+        for x, cow in enumerate(["DE 09 123", 0, None, {"ear": 7}]):
+            pi.send({"x": x, "id": cow}, sensor="Cow_1")
+            (result,) = await pi.results(1)
+            assert (result["forecast"], result.get("id")) == ([x, 0], cow)
+        await pi.device.add_to_count("inside")
+        assert "id" not in (await pi.results(1))[0]
+
+
 def test_window_over_a_fleet_value_is_refused():
     with pytest.raises(ConfigError, match="set/tasks/size has no history"):
         make("pi", {"inputs": {"x": {"last": 4, "every_s": 1, "of": "set/tasks/size"}}})

@@ -23,6 +23,7 @@ TEXT, NUMBER = output("label", (1,), "str"), output("label", (1,), "int64")
 def readers(field="", equals=None, command=None):
     rule = SimpleNamespace(name="r", when=f"inference/+/m/{field}", equals=equals)
     config = SimpleNamespace(
+        device="pi",
         rule=[rule] if field else [],
         command=[command] if command else [],
         model=SimpleNamespace(name="m"),

@@ -74,7 +74,7 @@ def test_full_share_does_not_limit_the_others(small_limits):
     assert [has_room(held, share) for share in TOPICS] == [False, True, False]
     put(held, PROGRAMS, "0", b"", clock=99)
     assert [has_room(held, share) for share in TOPICS] == [True, True, False]
-    assert [share.topics for share in held.shares()] == [4, 0, 3]
+    assert [share.topics for share in held.shares()] == [4, 0, 3, 0]
 
 
 def test_value_may_be_replaced_in_a_full_map(small_limits):

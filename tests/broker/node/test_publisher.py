@@ -277,7 +277,7 @@ def test_reply_goes_only_to_the_device_that_its_topic_names(topic, to):
 @pytest.mark.interpreted
 def test_operation_on_a_local_topic_is_applied():
     (_, local), applied = publisher(), {}
-    local.apply_operation = applied.__setitem__
+    local.operations.agent = applied.__setitem__
     for topic in "local/other", "local/flockmq/agent/driver/heartbeat":
         local.publish(topic, b"3", 0, retained=False)
     assert applied == {"local/flockmq/agent/driver/heartbeat": b"3"}

@@ -249,7 +249,7 @@ class OperationsPart(Part):
 
     def _on_record_ended(self, topic: str) -> None:
         """Tell subscribers of an expired record as of a removed one. MQTT itself tells them nothing."""
-        self._node.tell_clients(topic, b"")
+        self._node.tell_subscribers(topic, b"")
         self._emit(RecordsChangedEvent())
 
     def _on_obstacle(self, message: Delivered, _: object) -> None:

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_agent.core.config.device_config import Config
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
@@ -28,6 +29,11 @@ def nothing(_):
         ("alive/devices/has.b", {"equals": True}, nothing, lambda b: b.stop()),
         ("retained/Swarm/mode", {"equals": "halt"}, retain("Swarm/mode", "halt"), retain("Swarm/mode", "go")),
         ("retained/goal#x", {"above": 5}, retain("goal", {"x": 6}), retain("goal", {"x": 1})),
+        ("count(table/Cells/+)", {"below": 1}, nothing, lambda b: b.put_record("Cells", "3,4")),
+        ("table/t/Tür/open", {"equals": True},
+         lambda b: b.put_record("t", "Tür", {"open": True}), lambda b: b.put_record("t", "Tür", {"open": False})),
+        ("max(table/t/+/depth, 0)", {"above": 5},
+         lambda b: b.put_record("t", "k", {"depth": 6}), lambda b: b.clear_table("t")),
         ("floor/map/nearest.rock.distance_m", {"below": 4},
          lambda b: b.report_obstacle("r", "rock", 3, 0), lambda b: b.remove_obstacle("r")),
     ],
@@ -114,3 +120,66 @@ async def test_camera_that_stays_dead_after_a_restart_is_no_all_clear():
             assert "no observer reports" in problem()
         await scan()
         assert not problem()
+
+
+def lamp(when, topic="lamp", **condition):
+    publish = [{"topic": topic, "on": "ON", "off": "OFF", "retain": True}]
+    return {"rule": [{"name": "r", "when": when, "publish": publish, **condition}]}
+
+
+def battery(percent):
+    async def program(device):
+        while True:
+            topic = f"flock/v1/home/sensor/{device.node.device}/Battery_1"
+            await device.publish(topic, {"percent": percent})
+            await asyncio.sleep(1)
+
+    return program
+
+
+async def test_peer_that_goes_off_leaves_a_minimum_and_own_readings_act_on_each_device():
+    lowest = lamp("min(sensor/+/Battery_1/percent)", below=20)
+    own = lamp("sensor/{device}/Battery_1/percent", "lamp/{device}", below=60)
+    async with LocalFleet() as fleet:
+        for name, rule, percent in ("a", lowest, 90), ("b", {}, 50), ("c", {}, 10):
+            await fleet.add_device({"device": name} | rule)
+            fleet.run(name, battery(percent))
+        await asyncio.sleep(15)
+        assert fleet.device("a").node.retained_value("lamp") == b"ON"
+        await fleet.kill("c")
+        await asyncio.sleep(6)
+        assert fleet.device("a").node.retained_value("lamp") == b"OFF"
+    async with LocalFleet() as fleet:
+        for name, percent in ("a", 90), ("b", 50), ("c", 10):
+            await fleet.add_device({"device": name} | own)
+            fleet.run(name, battery(percent))
+        await asyncio.sleep(15)
+        lamps = [fleet.device("a").node.retained_value(f"lamp/{name}") for name in "abc"]
+        assert [each == b"ON" for each in lamps] == [False, True, True]
+
+
+@pytest.mark.parametrize("when", ["count/stock", "set/stock/size", "count(table/stock/+)"])
+@pytest.mark.parametrize("is_written", [False, True])
+async def test_new_board_takes_nothing_for_unwritten_before_it_has_caught_up(
+    monkeypatch, when, is_written
+):
+    monkeypatch.setattr(Config, "expects_neighbours", True)
+    async with LocalFleet() as fleet:
+        old = await fleet.add_device({"device": "old"})
+        if is_written:
+            await old.add_to_count("stock", 500)
+            await old.add_to_set("stock", "nails")
+            await old.put_record("stock", "nails")
+        fleet.cut("old")
+        await fleet.add_device({"device": "new"} | lamp(when, below=1))
+        await asyncio.sleep(20)
+        await fleet.restart("new")
+        await asyncio.sleep(20)
+        new = fleet.device("new")
+        assert not new.node.retained_value("lamp")
+        assert "caught up with a neighbour" in new.report()["rules"]["r"]["problem"]
+        orders = []
+        new.node.subscribe(orders.extend, prefixes=("lamp",))
+        await fleet.heal()
+        await asyncio.sleep(20)
+        assert (b"ON" in [each.payload for each in orders]) != is_written
