@@ -167,8 +167,8 @@ RETAINED_TOPICS_MAX: Final = 20_000
 RETAINED_BYTES_MAX: Final = 28 * 1024 * 1024
 """Payload and topic bytes of the retained values of user programs: a hundred images of 250 KB."""
 RETAINED_RECORDS_MAX: Final = 16_000
-"""Records of all tables. Releases up to 0.9.0 count them in RETAINED_TOPICS_MAX, and so keep 4,000 topics for
-programs."""
+"""A harbour of 1.6 km² in cells of 10 m. A device that has no tables yet counts them as values of programs, and still
+has room for 4,000 of those."""
 RETAINED_RECORDS_BYTES_MAX: Final = 8 * 1024 * 1024
 """Payload and topic bytes of all records, at 500 bytes each."""
 RETAINED_OWN_TOPICS_MAX: Final = 16_000

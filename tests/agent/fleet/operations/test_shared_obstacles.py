@@ -33,7 +33,7 @@ async def test_shared_reports_are_one_object_at_the_newest_position_until_the_la
         await fleet.device("b").remove_obstacle("R4")
         assert await places(fleet, "a") == [1]
         await fleet.device("c").remove_obstacle("R4")
-        assert await places(fleet, "a") == []
+        assert await merged(fleet, "a", "obstacles") == []
 
 
 async def test_other_reports_with_that_id_stay_apart():
