@@ -49,7 +49,7 @@ def share_of(message: Count, clock: int) -> Share:
     reset = None
     if (given := message.reset) is not None:
         seen = tuple(map(Mark._make, given.seen))
-        reset = Reset(given.clock, given.revision, given.total, seen)
+        reset = Reset(given.clock, given.total, seen)
     return Share(message.folded_until, folded, message.starts, message.folded_from, reset)
 
 
@@ -70,9 +70,7 @@ def to_superseded_count(share: Share) -> SupersededCount:
 def _history_of(share: Share) -> dict[str, Any]:
     reset = None
     if (held := share.reset) is not None:
-        reset = CountReset(
-            held.clock, held.total, tuple(each[:] for each in held.seen), held.revision
-        )
+        reset = CountReset(held.clock, held.total, tuple(each[:] for each in held.seen))
     return {
         "starts": dict(sorted(share.starts.items())),
         "folded_until": share.folded_until,

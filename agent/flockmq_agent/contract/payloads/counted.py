@@ -4,7 +4,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct, field
 
-from flockmq_agent.contract.limits import COUNT_MAX, REPLICAS_MAX
+from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.payloads.base import AtMs, Id, Payload, Tally
 from flockmq_agent.contract.typed_names import TypedName
 
@@ -17,12 +17,11 @@ class CountReset(Struct, frozen=True, omit_defaults=True):
     """The last `set` that a device has applied to a counter (`world/crdt/resets.py`)."""
 
     clock: StartId
-    total: Annotated[int, Meta(ge=-COUNT_MAX, le=COUNT_MAX)]
+    total: Tally
     seen: Annotated[
-        tuple[tuple[Id, StartId, StartId, Tally, Tally], ...], Meta(max_length=REPLICAS_MAX)
+        tuple[tuple[Id, StartId, StartId, Tally, Tally], ...], Meta(max_length=3 * REPLICAS_MAX)
     ]
-    """What it replaces of each share: the device, its first and last start, and the two sums of these starts."""
-    revision: Tally = 0
+    """What it replaces, in about two parts of each share: the device, a first and a last start, and their two sums."""
 
 
 class Count(Payload, frozen=True, omit_defaults=True):

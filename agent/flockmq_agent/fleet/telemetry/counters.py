@@ -5,7 +5,8 @@ published once a second. An agent's addition is published at once, since the age
 
 An agent may also set a total. The share then carries a reset (`world/crdt/resets.py`). Releases up to 0.9.0 ignore that
 and only add shares, so this device also adds the difference, which the reset replaces like everything else that it has
-seen. Concurrent resets overshoot at those releases, and the device with the newest one adds the difference again.
+seen. Concurrent resets overshoot at those releases, and the device with the newest one adds a *correction*. That
+counts as a start of its own, so that the reset can replace it without replacing the device's later additions.
 
 A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
 supersede a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
@@ -23,16 +24,15 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from msgspec.structs import replace
-
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import COUNT_MAX, COUNTER_SHARES_MAX, COUNTERS_WRITTEN_MAX
 from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encode
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.counts import newest_setter, total_of
-from flockmq_agent.world.crdt.resets import Reset
+from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.replicas import share_of, to_count, to_superseded_count
+from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.topics import Delivered, topic_names
 
@@ -54,6 +54,7 @@ STARTS_LISTED_ALONE: Final = 64
 """Starts that a share lists without a link. Folding them sooner would cover the starts of a replaced disk."""
 START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
+_QUOTA: Final = CLASS_QUOTAS["count"]
 
 
 class _Written(NamedTuple):
@@ -63,6 +64,24 @@ class _Written(NamedTuple):
     sums: Sums = (0, 0)
     reset: Reset | None = None
     name: str = ""
+    corrections: Sums = (0, 0)
+
+    @property
+    def share(self) -> Share:
+        """This as a part of the device's share. The corrections have the id after that of the start."""
+        starts = {self.start: self.sums}
+        if not any(self.corrections):
+            return Share(starts=starts, reset=self.reset)
+        return Share(starts=starts | {self.start + 1: self.corrections}, reset=self.reset)
+
+
+class _Change(NamedTuple):
+    """What a message adds to this device's share."""
+
+    added: Sums = (0, 0)
+    reset: Reset | None = None
+    """A new reset, with the marks of the other devices. It replaces the whole share, including `added`."""
+    correction: Sums = (0, 0)
 
 
 class FleetCounters:
@@ -104,18 +123,23 @@ class FleetCounters:
             raise OperationRefused(
                 f"flockmq itself counts {name}, as each appears", "choose another name"
             )
-        self._add_now(name, _as_sums(amount))
+        self._add_now(name, _Change(_as_sums(amount)))
 
     def set_total(self, name: str, total: int) -> None:
         """Give a counter this total in place of all that this device has seen of it. Raises what `add_now` does."""
         shares = self._shares(id_for(name))
-        seen = tuple(share.mark(device) for device, share in sorted(shares.items()))
+        seen = tuple(
+            mark
+            for device, share in shares.items()
+            for mark in share.marks(device, 1)
+            if device != self._here.device
+        )
         # A reset must beat those that it has seen, even if this device's clock is behind.
         clocks = [share.reset.clock + 1 for share in shares.values() if share.reset]
-        reset = Reset(max([self._here.node.clock(), *clocks]), 0, total, seen)
+        reset = Reset(max([self._here.node.clock(), *clocks]), total, seen)
         # Sums that differ are how a world notices that a lost disk had more. So even a reset to the same total adds.
         difference = total - _net_of(shares.values())
-        self._add_now(name, _as_sums(difference) if difference else (1, 1), reset)
+        self._add_now(name, _Change(_as_sums(difference) if difference else (1, 1), reset=reset))
         self._pending.pop(name, None)  # the new total includes it
 
     def restate_resets(self) -> None:
@@ -125,16 +149,10 @@ class FleetCounters:
             shares = self._shares(counter)
             if newest_setter(shares) != device:
                 continue
-            own, total = shares[device], total_of(shares)
-            if own.reset is not None and (difference := total - _net_of(shares.values())):
-                # The reset is about to replace all of this device's share, so its total takes over the later additions.
-                whole = replace(own, reset=own.reset.with_marks([own.mark(device)]))
-                later = total - total_of(shares | {device: whole})
-                reset = own.reset._replace(
-                    revision=own.reset.revision + 1, total=own.reset.total + later
-                )
+            if difference := total_of(shares) - _net_of(shares.values()):
+                change = _Change(correction=_as_sums(difference))
                 with suppress(OperationRefused, Refused):  # the next call tries again
-                    self._add_now(self._world.counts.name_of(counter), _as_sums(difference), reset)
+                    self._add_now(self._world.counts.name_of(counter), change)
 
     def on_share(self, message: Delivered) -> None:
         """Handle a message on `count/` that the world has applied."""
@@ -176,21 +194,34 @@ class FleetCounters:
                 for share_id in known.superseded:
                     here.delete(self._superseded_topic(device, name, share_id))
 
-    def _add_now(self, name: str, added: Sums, reset: Reset | None = None) -> None:
+    def _add_now(self, name: str, change: _Change) -> None:
         counter = id_for(name)
         if counter in self._deleted:
             raise Refused("the counter's share is being deleted")
         if self._here.device not in self._world.counts.shares(counter) and counter not in self._own:
             self._make_room(name)
-        message, own = self._next_share(counter, added, reset, name)
+        message, own = self._next_share(counter, change, name)
         try:
             payload = encode(message)
         except PayloadInvalid:
             raise OperationRefused(
                 f"this device's additions to {name} would exceed {COUNT_MAX}", "use a new counter"
             ) from None
+        if change.reset is not None and len(payload) > _QUOTA.small_bytes:
+            self._check_quota(counter, payload)
         self._here.publish_effect(self._topic(counter), payload)
         self._own[counter] = own
+
+    def _check_quota(self, counter: str, payload: bytes) -> None:
+        """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
+        retained = self._here.node.retained_value
+        others = {*self._world.counts.written_by(self._here.device), *self._own} - {counter}
+        payloads = [payload, *(retained(self._topic(each)) or b"" for each in others)]
+        if sum(map(_QUOTA.cost, payloads)) > _QUOTA.safe_bytes:
+            raise OperationRefused(
+                f"the counters that this device has set fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
+                "set this one at another device",
+            )
 
     def _make_room(self, name: str) -> None:
         """Make room for the share of another counter. Counters at 0 give up their place. Raises OperationRefused."""
@@ -218,44 +249,45 @@ class FleetCounters:
         """Return a counter's shares by device, with what this device has published in this turn."""
         shares = dict(self._world.counts.shares(counter))
         if (own := self._own.get(counter)) is not None:
-            written = Share(starts={own.start: own.sums}, reset=own.reset)
             device = self._here.device
-            shares[device] = self._world.counts.share((device, counter)).join(written)
+            shares[device] = self._world.counts.share((device, counter)).join(own.share)
         return shares
 
     def _publish_share(self, counter: str, added: Sums) -> bool:
         """Publish this device's joined share plus `added`. Return whether the node has accepted the message."""
         if counter in self._deleted:
             return False
-        message, own = self._next_share(counter, added)
+        message, own = self._next_share(counter, _Change(added))
         if not self._here.publish(self._topic(counter), message):
             return False
         self._own[counter] = own
         return True
 
-    def _next_share(
-        self, counter: str, added: Sums, reset: Reset | None = None, name: str = ""
-    ) -> tuple[Count, _Written]:
-        """Return the message with further sums and a new reset, and the entry for `_own` once it is published."""
+    def _next_share(self, counter: str, change: _Change, name: str = "") -> tuple[Count, _Written]:
+        """Return the message with a change, and the entry for `_own` once it is published."""
         node, counts = self._here.node, self._world.counts
         share = counts.share((node.device, counter))
         if share == Share() and (stored := node.retained_value(topic := self._topic(counter))):
             with suppress(PayloadInvalid):  # the world has evicted a share that is still retained
                 share = share_of(cast("Count", decode("count", stored)), node.retained_clock(topic))
         own = self._own.get(counter, _Written())
-        start, sums = own.start, add_up((own.sums, added))
+        start, sums = own.start, add_up((own.sums, change.added))
+        corrections = add_up((own.corrections, change.correction))
         if start <= share.folded_until:  # the first count, or the clock was behind a lost disk's
             start = max(node.clock(), share.folded_until, *share.starts)
             start += 1 + secrets.randbits(START_RANDOM_BITS)
-        share = share.join(Share(starts={start: sums}, reset=own.reset))
-        if reset is not None:
-            share = share.join(Share(reset=reset.with_marks([share.mark(node.device)])))
+        name = name or own.name or counts.name_of(counter)
+        own = _Written(start, sums, own.reset, name, corrections)
+        share = share.join(own.share)
+        if change.reset is not None:
+            reset = change.reset.with_marks(share.marks(node.device, len(share.starts)))
+            share = share.join(Share(reset=reset))
+        elif share.reset is not None and any(corrections):
+            mark = Mark(node.device, start + 1, start + 1, *corrections)
+            share = share.join(Share(reset=share.reset.with_marks([mark])))
         listed = STARTS_LISTED if node.has_neighbours() else STARTS_LISTED_ALONE
         share = share.fold(max(listed, sum(each >= start for each in share.starts)))
-        name = name or own.name or counts.name_of(counter)
-        return to_count(share, start, node.incarnation, name), _Written(
-            start, sums, share.reset, name
-        )
+        return to_count(share, start, node.incarnation, name), own._replace(reset=share.reset)
 
     def _retain_if_superseded(self, device: str, name: str) -> None:
         """Publish another device's joined share if the retained values lack a part of it."""

@@ -3,19 +3,27 @@
 A *reset* has the total, and marks how much of each device's share it replaces. Each device carries its own last reset
 in its share, so a reset is stored and repaired with the share, and needs no topic of its own.
 
-A *mark* names a range of starts and their sums. Marks of one share usually begin with the same start, so the greatest
-counts. After a lost disk, two resets may each have seen other starts, and their marks add up. A share that was deleted
-begins behind all earlier marks, and so counts in full.
+A *mark* names a range of starts and their sums. Marks that have no start in common add up, and the greatest such sum is
+what the resets replace. A share that was deleted begins behind all earlier marks, and so counts in full.
+
+After a disk was replaced or restored, two resets may each have seen starts that the other lacks. A mark for every start
+would keep them apart, but the reset travels with each addition. So a device marks only its own starts singly, and the
+last one of each other device. If each of two resets has a start in a range that the other lacks in its own, the total
+is wrong until the next `set`.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from bisect import bisect_left
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
 __all__ = ["Mark", "Reset", "replaced_by"]
+
+_LAST: Final = attrgetter("last")
 
 
 class Mark(NamedTuple):
@@ -43,8 +51,6 @@ class Reset(NamedTuple):
 
     clock: int
     """A hybrid clock above those of all resets that the device had seen. The device's name breaks a tie."""
-    revision: int
-    """Rises when the device restates the reset for earlier releases (`fleet/telemetry/counters.py`)."""
     total: int
     seen: tuple[Mark, ...]
 
@@ -70,11 +76,15 @@ class Reset(NamedTuple):
 
 def replaced_by(marks: Iterable[Mark], share: Mark) -> int:
     """Return the net amount that some marks of a device replace in its share."""
-    runs: list[Mark] = []
-    for mark in sorted(filter(share.overlaps, marks)):
-        if runs and runs[-1].overlaps(mark):
-            runs[-1] = Mark(*runs[-1][:2], *map(max, runs[-1][2:], mark[2:]))
-        else:
-            runs.append(mark)
-    ups, downs = sum(each.ups for each in runs), sum(each.downs for each in runs)
+    ordered = sorted(filter(share.overlaps, marks), key=_LAST)
+    ups, downs = (_greatest_sum(ordered, attrgetter(each)) for each in ("ups", "downs"))
     return min(ups, share.ups) - min(downs, share.downs)
+
+
+def _greatest_sum(ordered: Sequence[Mark], amount: Callable[[Mark], int]) -> int:
+    """Return the greatest sum of marks that do not overlap, by weighted interval scheduling."""
+    best = [0]
+    for mark in ordered:
+        before = bisect_left(ordered, mark.first, hi=len(best) - 1, key=_LAST)
+        best.append(max(best[-1], best[before] + amount(mark)))
+    return best[-1]

@@ -51,6 +51,13 @@ class Share(msgspec.Struct, frozen=True):
         first = self.folded_from if any(self.folded) else min(self.starts, default=last)
         return Mark(device, first, last, *self.sums)
 
+    def marks(self, device: str, singly: int) -> list[Mark]:
+        """Return a mark for each of the last `singly` starts, and one for all before. Empty ones are left out."""
+        share = self.fold(singly)
+        marks = [Mark(device, share.folded_from, share.folded_until, *share.folded)]
+        marks += [Mark(device, start, start, *sums) for start, sums in share.starts.items()]
+        return [each for each in marks if each.ups or each.downs]
+
     def join(self, other: "Share") -> "Share":
         """Return the later fold, and the greater sums of each start after it."""
         until, folded, first = max(
