@@ -55,6 +55,7 @@ class PluginJudge:
         self._counters = counters
         self._login_s = login_s
         self._topic_s = topic_s
+        self._last_failure = ""
 
     async def admits(self, client: Session, *, is_probe: bool = False) -> bool:
         """Return whether a client may connect: at least one plugin must accept it, and none refuse.
@@ -72,20 +73,24 @@ class PluginJudge:
     async def may(self, client: Session, action: str, topic: str) -> bool:
         """Return whether all plugins let a client `subscribe` to, `publish` to or `receive` from a topic."""
         request = self._manager.map_plugin_topic(session=client, topic=topic, action=Action(action))
-        return all(await self._ask(request, self._topic_s, client))
+        return all(
+            await self._ask(request, self._topic_s, client, f", when asked about {topic[:80]!r}")
+        )
 
-    def report(self, client_id: str, failure: str) -> None:
+    def report(self, client_id: str, failure: str, occasion: str = "") -> None:
         """Count a failure, and log it unless it repeats the last one, since clients could fill the log."""
-        if failure != self._counters.last_plugin_failure:
-            logger.error("an amqtt plugin failed for client %s: %s", client_id, failure)
+        if failure != self._last_failure:
+            self._last_failure = failure
+            logger.error("an amqtt plugin failed for client %s: %s%s", client_id, failure, occasion)
         self._counters.plugin_failures += 1
-        self._counters.last_plugin_failure = failure
+        self._counters.last_plugin_failure = failure + occasion
 
     async def _ask(
         self,
         request: Coroutine[Any, Any, Mapping[object, object]],
         timeout_s: float,
         reported: Session | None,
+        occasion: str = "",
     ) -> list[object]:
         """Return the plugins' answers: true, false, or None where a plugin does not decide."""
         try:
@@ -95,5 +100,5 @@ class PluginJudge:
             is_late = deadline.expired()
             failure = f"no answer within {timeout_s:g} s" if is_late else root_reason(error)
         if reported is not None:
-            self.report(reported.client_id, failure)
+            self.report(reported.client_id, failure, occasion)
         raise PluginFailedError(failure)

@@ -150,6 +150,8 @@ class Crossing(MessageTap):
     def close(self) -> None:
         """Cancel all tasks."""
         self.rules.close()
+        if self._table is not None:
+            self._table.close()
         for task in self._tasks:
             task.cancel()
 

@@ -323,6 +323,10 @@ class PluginEvents:
         """Enter a value from before the start in amqtt's table, without an event."""
         self._post(self._list_value, RetainedApplicationMessage(None, topic, payload, qos))
 
+    def on_expired_value(self, topic: str) -> None:
+        """Remove a value from amqtt's table, without an event."""
+        self._post(self._unlist_value, topic)
+
     def _add_effect(
         self, client_id: str | None, message: RetainedApplicationMessage, *, is_listed: bool
     ) -> None:
@@ -367,6 +371,9 @@ class PluginEvents:
 
     async def _list_value(self, message: RetainedApplicationMessage) -> None:
         self._broker.retained_messages[message.topic] = message
+
+    async def _unlist_value(self, topic: str) -> None:
+        self._broker.retained_messages.pop(topic, None)
 
     # Packets.
 

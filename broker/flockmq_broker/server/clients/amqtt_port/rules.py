@@ -151,11 +151,18 @@ class CrossingRules:
             return await self._ask(topic)
 
     def shuts_out_remote(self, topic: str) -> bool:
-        """Return whether a topic crosses into the device only for its programs, and there may be other clients."""
-        return self.is_public and self._inward is _EVERYTHING and topic.startswith(_LOCAL)
+        """Return whether the messages of remote clients on a topic must reach neither the device nor its programs.
+
+        That holds if the programs share the topic with the device by a default filter, unless `in` names it.
+        """
+        if not (self.is_public and topic.startswith(_LOCAL)):
+            return False
+        if self._inward is _EVERYTHING:
+            return True
+        return self.outward is _EVERYTHING and not self._matching(self._inward, topic)
 
     def hides_from_remote(self, topic_filter: str) -> bool:
-        """Return whether the same holds in the other direction, for a topic or some topics of a filter."""
+        """Return whether a topic, or some topics of a filter, cross from the device only to its programs."""
         is_default = self.is_public and self.outward is _EVERYTHING
         return is_default and (topic_filter == "#" or topic_filter.startswith((_LOCAL, "+/")))
 

@@ -255,6 +255,27 @@ async def test_retained_values_and_messages_for_absent_clients_are_announced(tmp
     ]
 
 
+@pytest.mark.parametrize("table", [{}, {"in": [{"filter": "other"}]}])
+async def test_value_leaves_the_plugins_table_when_it_expires(tmp_path, table):
+    def lasting(topic, seconds):
+        return publish5(topic, b"1", retained=True, values=[(properties.MESSAGE_EXPIRY, seconds)])
+
+    async with device_with(tmp_path, text=recording(), amqtt=table) as device:
+        async with client5(at_amqtt(device)) as client:
+            client.send(lasting("short", 3), lasting("stored", 60), lasting("renewed", 3))
+            client.send(publish5("renewed", b"2", retained=True))
+            await asyncio.sleep(2)
+            values = Recorder.latest.context.retained_messages
+            assert set(values) == {"short", "stored", "renewed"}
+            await asyncio.sleep(4)
+        assert set(values) == {"stored", "renewed"}
+    async with device_with(tmp_path, text=recording(), amqtt=table):
+        values = Recorder.latest.context.retained_messages
+        await until(lambda: "stored" in values, "the stored value")
+        await asyncio.sleep(60)
+        assert set(values) == {"renewed"}
+
+
 async def test_restored_values_and_dollar_topics_stay_among_amqtts_clients(tmp_path):
     async with device_with(tmp_path, text=recording("StoredValues")) as device:
         context = Recorder.latest.context

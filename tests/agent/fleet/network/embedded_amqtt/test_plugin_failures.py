@@ -40,6 +40,8 @@ class Server:
 
 class Rights(BaseTopicPlugin):
     async def topic_filtering(self, *, session=None, topic=None, action=None):
+        if topic == "odd":
+            raise IndexError("no second level")
         return await Server.answer() and topic != "secret"
 
 
@@ -93,6 +95,13 @@ async def test_login_is_put_off(guarded_by):
             Server.failure = ""
         await until(lambda: "amqtt_plugin" in problems_of(device), "the problem")
         assert "no server" in str(device.report()["problems"])
+
+
+async def test_status_names_the_topic_that_holds_up_messages(guarded_by):
+    async with guarded_by(RIGHTS) as (device, port), client_at(device, "+", 1, port=port):
+        await device.publish("odd", b"1", qos=1)
+        await until(lambda: "amqtt_plugin" in problems_of(device), "the problem")
+        assert "'odd'" in str(device.report()["problems"])
 
 
 async def test_board_that_returns_meanwhile_keeps_its_session(guarded_by, outage):

@@ -133,6 +133,22 @@ async def test_local_topics_of_boards_stay_among_them(start):
         assert (agent.got, board.payloads("local/x")) == ([], [b"1"])
 
 
+@pytest.mark.parametrize("topic", ["local/door", OBSTACLES])
+async def test_narrow_in_lets_no_board_write_to_the_local_topics_of_programs(start, topic):
+    async with start(**{"in": [{"filter": "sensors/#"}]}) as device:
+        async with (
+            client_at(device, topic) as agent,
+            board_at(device, will=(topic, b"board", 1, False)) as board,
+        ):
+            board.send(publish(topic, b"board", 1, retain=True))
+            await asyncio.sleep(1)
+            board.writer.transport.abort()
+            await asyncio.sleep(5)
+        async with client_at(device, topic) as late:
+            await asyncio.sleep(1)
+    assert b"board" not in agent.payloads(topic) + late.payloads(topic)
+
+
 async def test_only_a_program_may_share_local_topics(start):
     async with (
         start() as device,
