@@ -495,7 +495,8 @@ class Device(Startable):
     async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:
         """Label the readings of the last few seconds. The device recognises the label from the next reading on.
 
-        A reading belongs to one lesson, so those that have a label already are left out.
+        A reading belongs to one lesson, so those that have a label already are left out. If all have one, those of the
+        last lesson move to the new label, and the log says so.
 
         Args:
             label: The label to learn.
@@ -506,7 +507,7 @@ class Device(Startable):
             The number of examples that the device has learnt from.
 
         Raises:
-            NotTaught: The model had no such reading in that time, the label is invalid, or the disk is full.
+            NotTaught: The model had no reading in that time, the label is invalid, or the disk is full.
             ConfigError: device.toml has no [learn].
         """
         if self._learner is None:

@@ -25,7 +25,7 @@ from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
 from flockmq_broker.api.runtime import get_logger, write_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
     from pathlib import Path
 
 __all__ = ["BYTES_MAX", "ExampleFolder", "StoredLesson"]
@@ -108,7 +108,22 @@ class ExampleFolder:
             at_ms: When the lesson was taught, in milliseconds since 1970.
             examples: The model inputs; each is an array or a dictionary of arrays.
         """
+        self._number += 1
         about = _About(label, by, at_ms, len(examples), for_refits=True)
+        return self._write(self._folder / f"{self._number:06}.npz", about, examples)
+
+    def narrow(self, lesson: StoredLesson, positions: Collection[int]) -> StoredLesson | None:
+        """Keep only some examples of a lesson. If none remains, delete it and return None."""
+        examples = [each for at, each in enumerate(self.read(lesson)) if at in positions]
+        if not examples:
+            self.remove([lesson])
+            return None
+        about = _About(
+            lesson.label, lesson.by, lesson.at_ms, len(examples), for_refits=lesson.for_refits
+        )
+        return self._write(lesson.path, about, examples)
+
+    def _write(self, path: Path, about: _About, examples: Sequence[Any]) -> StoredLesson:
         arrays: dict[str, Any] = {_ABOUT: np.array(msgspec.json.encode(about).decode())}
         for number, given in enumerate(examples):
             if isinstance(given, dict):
@@ -118,10 +133,8 @@ class ExampleFolder:
         data = io.BytesIO()
         np.savez_compressed(data, **arrays)
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        self._number += 1
-        path = self._folder / f"{self._number:06}.npz"
         write_file(path, data.getvalue(), secret=True)
-        return StoredLesson(*_of(about), path, len(data.getbuffer()))
+        return StoredLesson(*_of(about), path, len(data.getbuffer()), about.for_refits)
 
     def read(self, lesson: StoredLesson) -> list[Any]:
         """Return the examples of a lesson; none if its file is corrupt or missing."""

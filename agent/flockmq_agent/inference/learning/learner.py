@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.results import InferenceResult
     from flockmq_agent.inference.learning.label_space import Vector
+    from flockmq_agent.inference.learning.recent_inputs import RecentInput
     from flockmq_agent.inference.loop import Decision
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.packages.library import ModelLibrary
@@ -70,6 +71,8 @@ class TeachingResult(NamedTuple):
 
     label: str
     examples: int
+    moved_from: str = ""
+    """The label that these readings had until now; empty if they had none."""
 
 
 class Learner:
@@ -178,7 +181,8 @@ class Learner:
     async def teach(self, label: str, seconds: float = SECONDS, by: str = "") -> TeachingResult:
         """Learn a label from the inputs of the last seconds that belong to no lesson yet.
 
-        Repeating the last lesson without a new input changes nothing, and gives no examples.
+        If there is no such input, the lesson of the newest one is corrected: its inputs of that period move to the new
+        label. Repeating its label changes nothing, and gives no examples.
 
         Args:
             label: The label for those inputs. Case and extra spaces do not matter.
@@ -186,7 +190,7 @@ class Learner:
             by: The teacher's name.
 
         Raises:
-            NotTaught: There was no such reading, the label is invalid, or the lesson cannot be stored.
+            NotTaught: There was no reading in that period, the label is invalid, or the lesson cannot be stored.
         """
         label = normalise_label(label)
         if problem := name_problem(label):
@@ -203,25 +207,29 @@ class Learner:
                     f"the model had no reading in the last {seconds:g} s"
                     + (f": {self._problem}" if self._problem else "; `flockmq status` may say why")
                 )
-            if not (free := [each for each in recent if not each.label]):
-                if label_key(recent[-1].label) == label_key(label):
+            lessons = {each.path for each in self._stored}
+            readings, corrected = [each for each in recent if each.lesson not in lessons], None
+            if not readings:
+                corrected = next(each for each in self._stored if each.path == recent[-1].lesson)
+                if label_key(corrected.label) == label_key(label):
                     return TeachingResult(label, 0)
-                raise NotTaught(
-                    f"the model had no reading since the lesson {recent[-1].label!r}, and a reading has one label; "
-                    "show it something new, or let it forget that label first"
-                )
-            seen = examples_among(free)
+                readings = [each for each in recent if each.lesson == corrected.path]
+            seen = examples_among(readings)
             given = [each.given for each in seen]
             store = asyncio.to_thread(self._store, label, by, given)
             stored, evicted = await run_to_completion(store)
-            for each in free:
-                each.label = label
+            for each in readings:
+                each.lesson = stored.path
             known = self._own.about(label)
             kept = [each for each in known.lessons if each.stored not in evicted] if known else []
             lesson = OwnLesson(stored, [each.vector for each in seen])
             self._own.change(label, [*kept, lesson])
-            await self._teach_own()
-        return TeachingResult(label, len(seen))
+            try:
+                if corrected is not None:
+                    await self._withdraw(readings, corrected)
+            finally:
+                await self._teach_own()
+        return TeachingResult(label, len(seen), "" if corrected is None else corrected.label)
 
     async def forget(self, label: str) -> TeachingResult:
         """Delete this device's own lessons for a label.
@@ -244,7 +252,6 @@ class Learner:
             self._stored = [
                 each for each in self._stored if label_key(each.label) != label_key(label)
             ]
-            self._recent.release(label)
             self._own.change(label, [])
             await self._teach_own()
         return TeachingResult(found[-1].label, sum(each.examples for each in found))
@@ -435,6 +442,30 @@ class Learner:
             raise NotTaught(f"{error.filename} cannot be written: {error.strerror}") from None
         self._stored = every
         return stored, evicted
+
+    async def _withdraw(self, readings: Sequence[RecentInput], stored: StoredLesson) -> None:
+        """Remove readings from a lesson of the running version. Raises NotTaught if the disk cannot be written."""
+        known = self._own.about(stored.label)
+        assert known is not None, "a new version empties the recent inputs"
+        vectors = next(each.vectors for each in known.lessons if each.stored == stored)
+        moved = {id(each.vector) for each in readings}
+        positions = [at for at, each in enumerate(vectors) if id(each) not in moved]
+        try:
+            rest = await run_to_completion(
+                asyncio.to_thread(self._examples.narrow, stored, positions)
+            )
+        except (SecretUnusable, OSError) as error:
+            raise NotTaught(
+                f"the readings are learnt, but also keep the label {stored.label!r}: {error}"
+            ) from None
+        logger.warning(
+            "there was no new reading, so the last ones no longer count as %r", stored.label
+        )
+        remaining = (rest if each == stored else each for each in self._stored)
+        self._stored = [each for each in remaining if each is not None]
+        narrowed = None if rest is None else OwnLesson(rest, [vectors[at] for at in positions])
+        lessons = (narrowed if each.stored == stored else each for each in known.lessons)
+        self._own.change(stored.label, [each for each in lessons if each is not None])
 
     async def _teach_own(self) -> None:
         """Update this device's votes from its own lessons, and publish the shared means if they have changed."""

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from flockmq_agent.inference.learning.label_names import label_key
-
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
 
     from flockmq_agent.inference.learning.label_space import Vector
 
@@ -36,8 +35,8 @@ class RecentInput:
     """The input: an array, or a dictionary of arrays."""
     vector: Vector
     size_bytes: int
-    label: str = ""
-    """The label of the lesson that it belongs to; empty if there is none yet."""
+    lesson: Path | None = None
+    """The file of the last lesson that has labelled it. That lesson may have been deleted since."""
 
 
 class RecentInputs:
@@ -67,12 +66,6 @@ class RecentInputs:
     def since(self, at_ns: int) -> list[RecentInput]:
         """Return the inputs since `at_ns`."""
         return [entry for entry in self._inputs if entry.at_ns >= at_ns]
-
-    def release(self, label: str) -> None:
-        """Let the inputs with a label be labelled again."""
-        for entry in self._inputs:
-            if label_key(entry.label) == label_key(label):
-                entry.label = ""
 
 
 def examples_among(entries: Sequence[RecentInput]) -> list[RecentInput]:

@@ -51,6 +51,8 @@ class TeachingAnswer(msgspec.Struct, frozen=True, kw_only=True):
     """The label; empty if the request failed."""
     examples: int = 0
     """Number of examples that were learnt or forgotten."""
+    moved_from: str | msgspec.UnsetType = msgspec.UNSET
+    """The label that these readings had until now, if there was no reading without one."""
     problem: str = ""
     """Why the request failed; empty on success."""
 
@@ -92,7 +94,15 @@ class TeachingRequests:
         except NotTaught as error:
             self._refuse(request.id, str(error))
         else:
-            self._answer(TeachingAnswer(id=request.id, label=done.label, examples=done.examples))
+            label, examples, moved_from = done
+            self._answer(
+                TeachingAnswer(
+                    id=request.id,
+                    label=label,
+                    examples=examples,
+                    moved_from=moved_from or msgspec.UNSET,
+                )
+            )
 
     async def _do(self, request: TeachingRequest) -> TeachingResult:
         if request.forget:

@@ -258,11 +258,34 @@ async def test_reading_belongs_to_one_lesson_until_that_is_forgotten(tmp_path):
         assert (await teach(each, "off", count=2)) == 2
 
         assert (await each.teach("OFF", seconds=60)) == 0
-        with pytest.raises(NotTaught, match="no reading since the lesson 'off'"):
-            await each.teach("saw", seconds=60)
         await each._learner.forget("off")
         assert (await each.teach("saw", seconds=60)) == 2
         assert labels(each)["drill"]["examples"] == 3
+
+
+@pytest.mark.slow
+async def test_another_label_without_a_new_reading_takes_those_of_the_last_lesson(tmp_path):
+    def counts():
+        return {name: label["examples"] for name, label in labels(each).items()}
+
+    draft = packed(tmp_path / "models")
+    async with fleets.device(tmp_path) as each:
+        await fleets.publish(each, draft)
+        await shake(each, "off")
+        idle = await each.teach("idle", seconds=60)
+        assert (await teach(each, "drill", count=5)) == 5
+
+        assert (await each._learner.teach("dril", 60)) == ("dril", 5, "drill")
+        assert counts() == {"idle": idle, "dril": 5}
+        for reading in each._learner._recent.since(0)[:-2]:
+            reading.at_ns -= 40 * 10**9
+        shown = await asyncio.to_thread(
+            output_of, "teach", "saw", "--seconds", "30", "-p", each.port
+        )
+        assert "2 examples of the last 30 s, which no longer count as 'dril'" in shown
+        assert counts() == {"idle": idle, "dril": 3, "saw": 2}
+    async with fleets.device(tmp_path) as each:
+        await until(lambda: counts() == {"idle": idle, "dril": 3, "saw": 2}, "the stored lessons")
 
 
 @pytest.mark.slow

@@ -44,7 +44,13 @@ async def teach(target: Target, label: str, seconds: float, *, as_json: bool) ->
         print_json(answer)
     else:
         learnt = count_of(answer["examples"], "example")
-        print_line(f"{answer['label']}: learnt from {learnt} of the last {seconds:g} s")
+        earlier = answer.get("moved_from")
+        moved = (
+            f", which no longer count as {earlier!r}, since there was no new reading"
+            if earlier
+            else ""
+        )
+        print_line(f"{answer['label']}: learnt from {learnt} of the last {seconds:g} s{moved}")
 
 
 async def forget(target: Target, label: str, *, as_json: bool) -> None:

@@ -30,8 +30,10 @@ export class Labels extends Polled {
     this.result.className = "";
     write(this.result, "…");
     try {
-      const { label, examples } = await ask("teach", request);
-      write(this.result, request.forget ? `${label} is forgotten` : `${label}: learnt from ${count(examples, "example")}`);
+      const { label, examples, moved_from: earlier } = await ask("teach", request);
+      const moved = earlier ? `, which no longer count as ${earlier}` : "";
+      const learnt = `${label}: learnt from ${count(examples, "example")}${moved}`;
+      write(this.result, request.forget ? `${label} is forgotten` : learnt);
       if (!request.forget) this.input.value = "";
     } catch (error) {
       this.result.className = "bad";
