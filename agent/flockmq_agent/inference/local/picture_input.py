@@ -15,7 +15,7 @@ from flockmq_agent.core.config.tables.inputs import PICTURE_TABLES, ObjectsInput
 from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
 from flockmq_agent.inference.engine.tensors.image_input import picture_layout
 from flockmq_agent.inference.engine.tensors.picture_tensor import (
-    PictureAtSize,
+    Original,
     picture_as_input,
     says_how_to_scale,
 )
@@ -49,8 +49,8 @@ class PictureSource:
         self.picture: Array | None = None
         """The newest picture, RGB of shape (height, width, 3)."""
         self.captured_ns = 0
-        self.at_size: PictureAtSize | None = None
-        """The same picture at the size that another model takes."""
+        self.original: Original | None = None
+        """What that picture was made from; None unless the device asks other models."""
         self.takes_objects = isinstance(self.config, ObjectsInput)
         self.object: DetectedObject | None = None
         """The object that the picture shows, if the input takes `objects`."""

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.messages import DetectedObject
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.inference.engine.tensors.picture_tensor import Original
 from flockmq_agent.sensors.camera.best_images import BestImages
 from flockmq_agent.sensors.camera.capture.scaling import region_at_size
 from flockmq_agent.sensors.camera.detection.detections import match_names
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import BestImage
     from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
     from flockmq_agent.inference.local.pipeline import OwnModel
-    from flockmq_agent.sensors.camera.capture.reader import Frame
+    from flockmq_agent.sensors.camera.capture.reader import Frame, Picture
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
@@ -61,6 +62,7 @@ class ObjectPictures:
         model: The device's own model.
         inputs: Its inputs.
         size: Returns the height and the width that the running version takes; None if none runs.
+        submit: Passes a picture to the model, with its time and its original.
 
     Raises:
         SensorError: There is no such camera, or its own detector lacks one of the kinds.
@@ -73,9 +75,10 @@ class ObjectPictures:
         model: OwnModel,
         inputs: BuiltInInputs,
         size: Callable[[], tuple[int, int] | None],
+        submit: Callable[[Picture, int, Original], None],
     ) -> None:
         assert inputs.picture is not None
-        self._config, self._model, self._inputs, self._size = config, model, inputs, size
+        self._config, self._model, self._size, self._give = config, model, size, submit
         self._source = inputs.picture
         self._name, self._camera = _camera_named(config.objects, sensors)
         self._camera.watcher = self._see
@@ -124,9 +127,8 @@ class ObjectPictures:
         due = dict.fromkeys([*(each.id for each in again), *new])
         if due or has_left or repeats:
             self._told_ns = now_ns
-        keeps_originals = not self._model.has_backlog  # all objects of one frame are no backlog yet
         for object_id in due:
-            self._submit(self._in_sight[object_id].image, keeps_original=keeps_originals)
+            self._submit(self._in_sight[object_id].image)
         in_sight = frozenset(prefixed(self._name, each) for each in self._in_sight)
         self._model.note_objects(in_sight, repeats=repeats)
 
@@ -138,7 +140,7 @@ class ObjectPictures:
             if each.seen_ns == now_ns and now_ns - self._in_sight[each.id].captured_ns >= REPEAT_NS
         ]
 
-    def _submit(self, image: BestImage, *, keeps_original: bool) -> None:
+    def _submit(self, image: BestImage) -> None:
         self._model.note_readings(0)
         if (size := self._size()) is None:
             return
@@ -146,9 +148,7 @@ class ObjectPictures:
         self._source.object = DetectedObject(
             self._name or UNNAMED, prefixed(self._name, image.id), image.kind
         )
-        self._inputs.take_picture(
-            at_size(size), time.monotonic_ns(), at_size if keeps_original else None
-        )
+        self._give(at_size(size), time.monotonic_ns(), Original(at_size, image.picture.nbytes))
 
 
 def _camera_named(wanted: str, sensors: Mapping[str, object]) -> tuple[str, CameraSensor]:

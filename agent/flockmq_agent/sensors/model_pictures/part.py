@@ -20,6 +20,7 @@ from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.core.config.tables.inputs import CameraInput, ObjectsInput, PicturesInput
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.engine.tensors.picture_tensor import Original
 from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
 from flockmq_agent.inference.part import InferencePart
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.sensors.camera.capture.reader import Picture
     from flockmq_agent.sensors.model_pictures.objects import ObjectPictures
     from flockmq_broker.api.topics import Delivered
@@ -74,13 +74,15 @@ class ModelPicturesPart(Part):
         """The messages that wait to be decoded, each with its time of arrival."""
         self._bytes = 0
         self._arrived = asyncio.Event()
+        ask = context.config.ask
+        self._keeps_originals = bool(ask and (ask.teacher or ask.experts))
+        """Whether the device asks other models, which take other sizes."""
         try:
             if isinstance(self._config, CameraInput):
                 self._source = source_of(self._config.camera)
                 self._open = opener_for(self._source.kind)
-                ask = context.config.ask
-                if ask and (ask.teacher or ask.experts):
-                    self._open = partial(self._open, whole_side=SIDE_MAX)  # they take other sizes
+                if self._keeps_originals:
+                    self._open = partial(self._open, whole_side=SIDE_MAX)
             elif isinstance(self._config, PicturesInput):
                 self._subscribe(context, self._config)
             else:
@@ -135,16 +137,19 @@ class ModelPicturesPart(Part):
         if self._capture is not None:
             self._superseded = self._capture.statistics().superseded
         self._model.note_readings(self._superseded - before)
-        at_size = None
+        original = None
         if frame.whole is not None:
             at_size = partial(region_at_size, frame.whole, crop=self._config.crop)
-        self._take(frame.picture, frame.captured_ns - frame.lag_ns, at_size)
+            original = Original(at_size, frame.whole.nbytes)
+        self._take(frame.picture, frame.captured_ns - frame.lag_ns, original)
 
-    def _take(self, picture: Picture, captured_ns: int, at_size: PictureAtSize | None) -> None:
+    def _take(self, picture: Picture, captured_ns: int, original: Original | None) -> None:
         """Pass a picture to the model, or say that it shows nothing new."""
         is_new = self._gate.passes(Frame(_in_whole_cells(picture), captured_ns), is_needed=False)
-        at_size = None if self._model.has_backlog else at_size
-        self._inputs.take_picture(picture if is_new else None, captured_ns, at_size)
+        self._submit(picture if is_new else None, captured_ns, original)
+
+    def _submit(self, picture: Picture | None, captured_ns: int, original: Original | None) -> None:
+        self._inputs.take_picture(picture, captured_ns, original if self._keeps_originals else None)
 
     def _watch_objects(self, context: PartContext, config: ObjectsInput) -> ObjectPictures:
         """Attach the model to a camera. Raises SensorError."""
@@ -153,7 +158,9 @@ class ModelPicturesPart(Part):
         opener_for(SourceKind.FILE)  # OpenCV also cuts the objects out
         from flockmq_agent.sensors.model_pictures.objects import ObjectPictures  # noqa: PLC0415 - it needs OpenCV
 
-        return ObjectPictures(config, context.sensors, self._model, self._inputs, self._size)
+        return ObjectPictures(
+            config, context.sensors, self._model, self._inputs, self._size, self._submit
+        )
 
     def _subscribe(self, context: PartContext, topic: PicturesInput) -> None:
         """Subscribe to the pictures. Raises SensorError."""
@@ -189,7 +196,7 @@ class ModelPicturesPart(Part):
             while not self._files:
                 self._arrived.clear()
                 await self._arrived.wait()
-            # In a backlog, the model's queue keeps no originals for teachers. So files wait here.
+            # A file takes less room here than beside its tensor in the model's queue.
             while self._model.has_backlog:  # noqa: ASYNC110 - no event announces a shorter queue
                 await asyncio.sleep(BACKLOG_S)
             (message, arrived_ns), size = self._take_file(), self._size()
@@ -201,7 +208,7 @@ class ModelPicturesPart(Part):
             except ValueError as error:
                 self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
             else:
-                self._take(picture, arrived_ns, at_size)
+                self._take(picture, arrived_ns, Original(at_size, len(message.payload)))
 
 
 def _in_whole_cells(picture: Picture) -> Picture:

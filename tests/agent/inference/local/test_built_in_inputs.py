@@ -9,8 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.core.parts.events import DecisionEvent, NoResultEvent, ResultEvent
+from flockmq_agent.inference.engine.tensors.picture_tensor import Original
 from flockmq_agent.inference.local.built_in_inputs import STEADY_S
 from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
 from tests.agent.inference.local.rig import MS, PATH, TOPIC, Rig, fields, model, settle
 from tests.agent.world.floor_messages import layout, scan, thing
 from tests.agent.world.world_inputs import SITE, count, inference
@@ -154,8 +156,7 @@ async def test_result_is_not_repeated_after_another_input_has_changed():
         assert (await rig.send(40), await rig.send(50)) == ([48], [58])
 
 
-@pytest.mark.parametrize("has_original", [False, True])
-async def test_teacher_gets_the_picture_at_its_own_size_from_the_original_if_any(has_original):
+async def test_teacher_gets_the_picture_at_its_own_size_from_the_original():
     rig, pictures = Rig(fields(PICTURES), GREY), []
 
     def client(_ask, local, _describe, _features, filled_picture):
@@ -164,10 +165,18 @@ async def test_teacher_gets_the_picture_at_its_own_size_from_the_original_if_any
 
     rig.own.enable_offloading(SimpleNamespace(client=client), SimpleNamespace(stages=()))
     async with rig:
-        original = (lambda size: np.full((*size, 3), 9)) if has_original else None
+        original = Original(lambda size: np.full((*size, 3), 9), 48)
         rig.own.inputs.take_picture(picture(1), time.monotonic_ns(), original)
         await settle()
-    assert np.array_equal(pictures[0]()((4, 4)), np.full((4, 4, 3), 9 if has_original else 1))
+    assert np.array_equal(pictures[0]()((4, 4)), np.full((4, 4, 3), 9))
+
+
+async def test_originals_count_towards_the_size_of_the_queue():
+    async with Rig(fields(PICTURES), GREY, queue=20) as rig:
+        for brightness in range(6):
+            original = Original(lambda _: None, QUEUE_BYTES_MAX // 5)
+            rig.own.inputs.take_picture(picture(brightness), time.monotonic_ns(), original)
+        assert await rig.results() == [8, 12, 16, 20]
 
 
 async def test_model_of_objects_runs_only_for_an_object():

@@ -21,7 +21,7 @@ from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
 from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
-from flockmq_agent.inference.local.pipeline import ORIGINALS_MAX, PUBLISHED_WITHIN_S
+from flockmq_agent.inference.local.pipeline import BACKLOG_MIN, PUBLISHED_WITHIN_S
 from flockmq_agent.inference.local.reading_queue import STREAM_QUEUE
 from flockmq_agent.inference.local.saturation import SaturationCheck
 from flockmq_broker.api.topics import READING_MS
@@ -140,11 +140,11 @@ async def test_models_that_need_every_reading_have_a_queue(source, running, keys
 async def test_queue_keeps_each_input_as_it_was():
     async with Rig(queue=20) as rig:
         assert rig.own.needs_each(TOPIC) and not rig.own.needs_each(f"{TOPIC}2")
-        for value in range(ORIGINALS_MAX):
+        for value in range(BACKLOG_MIN):
             assert not rig.own.has_backlog
             rig.deliver(rig.reading(value))
         assert rig.own.has_backlog
-        assert await rig.results() == list(range(ORIGINALS_MAX))
+        assert await rig.results() == list(range(BACKLOG_MIN))
         assert (rig.status.superseded, rig.problems) == (0, {})
 
 

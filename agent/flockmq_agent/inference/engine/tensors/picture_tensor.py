@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import numpy as np
 
@@ -13,7 +13,7 @@ from flockmq_agent.inference.engine.tensors.image_input import picture_layout
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
 
-__all__ = ["PictureAtSize", "picture_as_input", "resized", "says_how_to_scale"]
+__all__ = ["Original", "PictureAtSize", "picture_as_input", "says_how_to_scale"]
 
 PictureAtSize: TypeAlias = Callable[[tuple[int, int]], Array]
 """Returns one picture as RGB, stretched to any height and width. It may take milliseconds, so call it in a thread."""
@@ -22,12 +22,20 @@ LUMA: Final = np.array([[0.299], [0.587], [0.114]], np.float32)
 """The shares of red, green and blue in grey (ITU-R BT.601), as in Pillow and OpenCV."""
 
 
+class Original(NamedTuple):
+    """The frame or file behind a model's picture, from which a teacher or an expert gets its own."""
+
+    at_size: PictureAtSize
+    size_bytes: int
+    """The memory that it takes while it waits."""
+
+
 def says_how_to_scale(tensor: TensorInfo) -> bool:
     """Return whether an input's values follow from pixels: by its package, or because it takes them as they are."""
     return bool(tensor.pixels) or tensor.dtype == "uint8"
 
 
-def resized(picture: Array, size: tuple[int, int]) -> Array:
+def _resized(picture: Array, size: tuple[int, int]) -> Array:
     """Stretch a picture to a height and a width, by nearest neighbours, which needs no OpenCV."""
     if picture.shape[:2] == size:
         return picture
@@ -40,7 +48,7 @@ def picture_as_input(picture: Array, tensor: TensorInfo) -> Array:
     layout = picture_layout(tensor)
     assert layout is not None, "the caller has checked it"
     height, width, channels, channels_first = layout
-    picture = resized(picture, (height, width))  # it may have been made for another version
+    picture = _resized(picture, (height, width))  # it may have been made for another version
     if channels == 1:
         picture = np.rint(picture @ LUMA).astype(np.uint8)
     if tensor.pixels:
