@@ -32,7 +32,7 @@ from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER, find_runtime
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from flockmq_agent.inference.models.content import content_of, sha256_of
 from flockmq_agent.inference.models.manifest import Draft, Variant
 from flockmq_agent.inference.models.packages.package import write_package
@@ -51,7 +51,7 @@ __all__ = ["KINDS", "RUNTIMES", "bad_file", "offer_all"]
 
 KINDS: Final = ("truncated", "random", "overwritten", "bits flipped", "another shape")
 RUNTIMES: Final = (Kind.TFLITE, Kind.ONNX)
-HEADS: Final = {Kind.TFLITE: b"\x1c\0\0\0" + FILE_IDENTIFIER, Kind.ONNX: HEAD}
+HEADS: Final = {Kind.TFLITE: b"\x1c\0\0\0" + Kind.TFLITE.traits.magic, Kind.ONNX: HEAD}
 """First bytes of a file."""
 NETWORKS: Final[dict[Kind, Callable[[int, int, int], bytes]]] = {
     Kind.TFLITE: dense,

@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from tests.support.program import PROGRAM, device, output_of, poll_until, report, run_cli
 from tests.support.small_disk import small_disk
 
 pytest.importorskip("onnx", reason="the model is built with onnx")
-if not is_installed():
+if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
 from tests.agent.inference.learning import fleets

@@ -1,16 +1,75 @@
-"""Model file formats, shared by manifests, workers and commands. This module imports nothing heavy."""
+"""The kinds of model file, with all that flockmq needs to know of their runtimes. This module imports nothing heavy.
+
+A kind's name is that of its module in `runtimes/`, and stands in manifests. Every version has a file of a *source*
+kind, which runs on any CPU, gives the sample's expected output, and can be cut or refitted. A *compiled* file is made
+from it for one accelerator. A device runs the first kind that it can, in the order of the rows.
+"""
+
+from __future__ import annotations
 
 from enum import StrEnum
+from importlib.util import find_spec
+from typing import Final, NamedTuple, Self
 
-__all__ = ["Kind"]
+__all__ = ["COMPILED_KINDS", "SOURCE_KINDS", "Kind", "Traits", "kind_of"]
+
+
+class Traits(NamedTuple):
+    """The properties of a kind of model file."""
+
+    suffix: str = ""
+    """The end of its name in a package."""
+    magic: bytes = b""
+    """The bytes that each such file has at the offset `magic_at`."""
+    magic_at: int = 0
+    marker: bytes = b""
+    """Bytes anywhere in the file, which tell it from a later kind with the same magic."""
+    package: str = ""
+    """The Python package without which a device skips such files; empty if no device lacks the runtime."""
+    accelerator: str = ""
+    """The hardware for which the file is compiled, as in "the file for the Edge TPU"; empty for a source kind."""
+    source: str = ""
+    """The kind that it is compiled from, and which runs if the accelerator does not."""
+    has_own_worker: bool = False
+    """Whether only one process may open the accelerator, so that `edge_tpu/runner.py` runs all its versions."""
+    copies_model: bool = False
+    """Whether the runtime keeps its own copy of a file, so that the worker can free the file's bytes."""
 
 
 class Kind(StrEnum):
     """The format and target hardware of a model file."""
 
-    TFLITE = "tflite"
-    """A TFLite file for the CPU, run by LiteRT or tflite-runtime."""
-    EDGETPU = "edgetpu"
-    """A TFLite file compiled for a Coral Edge TPU."""
-    ONNX = "onnx"
-    """An ONNX file for the CPU, run by ONNX Runtime."""
+    traits: Traits
+
+    def __new__(cls, name: str, traits: Traits = Traits()) -> Self:  # noqa: B008 - it is immutable
+        """Create a row. Its value is its name alone."""
+        kind = str.__new__(cls, name)
+        kind._value_, kind.traits = name, traits
+        return kind
+
+    # fmt: off
+    EDGETPU = "edgetpu", Traits(
+        "_edgetpu.tflite", b"TFL3", 4, b"edgetpu-custom-op",
+        accelerator="Edge TPU", source="tflite", has_own_worker=True,
+    )
+    TFLITE = "tflite", Traits(".tflite", b"TFL3", 4)
+    ONNX = "onnx", Traits(".onnx", package="onnxruntime", copies_model=True)  # it has no magic, and so comes last
+    # fmt: on
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether the runtime's package is installed. This does not import it."""
+        return not self.traits.package or find_spec(self.traits.package) is not None
+
+
+SOURCE_KINDS: Final = tuple(kind for kind in Kind if not kind.traits.source)
+COMPILED_KINDS: Final = tuple(kind for kind in Kind if kind.traits.source)
+
+
+def kind_of(data: bytes) -> Kind:
+    """Detect the kind of a model file from its bytes."""
+    return next(
+        kind
+        for kind in Kind
+        if data.startswith(kind.traits.magic, kind.traits.magic_at) and kind.traits.marker in data
+    )

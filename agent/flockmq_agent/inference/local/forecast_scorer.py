@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.core.interfaces.features import Judge
 from flockmq_agent.core.parts.events import ForecastScoredEvent
-from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.local.forecast_errors import VersionErrors
 from flockmq_broker.api.runtime import get_logger
 
@@ -65,5 +64,5 @@ class ForecastScorer:
         forecast = decision.output.ravel().tolist()
         self._judge.forecast(made_at_s, now, forecast)
         if version is not None and decision.provenance is None:
-            on_edge_tpu = decision.model.kind is Kind.EDGETPU
+            on_edge_tpu = decision.model.kind.traits.has_own_worker
             self.versions.add_forecast(version, made_at_s, now, forecast, on_edge_tpu=on_edge_tpu)

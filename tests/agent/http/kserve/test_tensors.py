@@ -12,7 +12,7 @@ from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefuse
 from flockmq_agent.http.kserve.part import KServePart
 from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_agent.http.part import HttpPart
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
@@ -21,7 +21,7 @@ from tests.agent.inference.offload.fleet import MODEL, devices, runner
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="the model is built with onnx")
-pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
+pytestmark = pytest.mark.skipif(not Kind.ONNX.is_installed, reason="no ONNX Runtime")
 
 ROWS = [[5.1, 3.5, 1.4, 0.2], [6.3, 3.3, 6.0, 2.5]]
 

@@ -19,13 +19,13 @@ from flockmq_agent.core.interfaces.backend import (
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
+from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.engine.versions import ModelFile
 from tests.agent.inference.engine import tiny_models, tiny_onnx
 
 # Not importorskip: importing ONNX Runtime is what starts its telemetry.
 pytestmark = pytest.mark.skipif(
-    not is_installed(), reason="no ONNX Runtime; 32-bit systems have no wheel of it"
+    not Kind.ONNX.is_installed, reason="no ONNX Runtime; 32-bit systems have no wheel of it"
 )
 
 DENSE = dense(tiny_models.WEIGHTS, tiny_models.BIAS)

@@ -10,7 +10,6 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.versions import ModelFile
@@ -23,7 +22,7 @@ from tests.support.waiting import DEADLINE_S
 onnx_models = pytest.importorskip(
     "tests.agent.inference.engine.onnx_models", reason="these models are built with onnx"
 )
-pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
+pytestmark = pytest.mark.skipif(not Kind.ONNX.is_installed, reason="no ONNX Runtime")
 
 RNG = np.random.default_rng(3)
 FLOWERS = RNG.uniform(0, 7, (256, 4)).astype(np.float32)

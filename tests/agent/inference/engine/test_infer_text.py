@@ -6,14 +6,14 @@ import pytest
 from flockmq_agent.core.interfaces.backend import ModelRejected, UnknownCategoryError
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
+from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.engine.runtimes.onnx_categories import known_categories
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.inference.engine.named_inputs import infer, run
 
 pytest.importorskip("onnx", reason="these models are built with onnx")
-if not is_installed():
+if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
 from onnx import TensorProto, helper, numpy_helper

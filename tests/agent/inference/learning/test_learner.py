@@ -11,7 +11,7 @@ import pytest
 from flockmq_agent.contract.errors import NotTaught
 from flockmq_agent.contract.payloads.lesson import LabelMean, Lesson
 from flockmq_agent.core.config.device_config import HttpConfig, LearnConfig
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.learning import learner, local_lessons
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_broker.base.errors import SecretUnusable
@@ -24,7 +24,7 @@ from tests.support.program import output_of, poll_until, run_cli
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="the model is built with onnx")
-if not is_installed():
+if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
 from flockmq_agent.http.part import HttpPart

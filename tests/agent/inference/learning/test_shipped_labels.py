@@ -5,11 +5,11 @@ import asyncio
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.packages.package import read_package
 
 pytest.importorskip("onnx", reason="the model is built with onnx")
-if not is_installed():
+if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
 from tests.agent.inference.learning import fleets

@@ -12,7 +12,7 @@ from flockmq_agent.contract.local_topics import TAUGHT_TOPIC
 from flockmq_agent.contract.payloads.lesson import LabelMean, Lesson
 from flockmq_agent.core.config.device_config import LearnConfig
 from flockmq_agent.fleet.telemetry import part as periodic
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.learning.examples import ExampleFolder
 from flockmq_agent.inference.learning.requests import TeachingRequest, read_request
 from flockmq_broker.topics import topic_names
@@ -20,7 +20,7 @@ from tests.agent.inference.models.follow import SITE, payload
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="the model is built with onnx")
-if not is_installed():
+if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
 from tests.agent.inference.learning import fleets

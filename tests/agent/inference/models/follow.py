@@ -11,7 +11,7 @@ from flockmq_agent.core.signed_documents.kinds import MODEL
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
 from flockmq_agent.inference.loop import InferenceLoop, InputAge
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import (
@@ -25,7 +25,6 @@ from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_agent.inference.models.rollout.acceptance import (
-    KINDS,
     ManifestValidator,
     manifest_digest,
 )
@@ -198,7 +197,7 @@ class FollowerHarness:
             trust,
             self.memory,
             lambda: Moment(now_ms or time.time_ns() // 1_000_000, synchronised=True),
-            KINDS,
+            SOURCE_KINDS,
             unsigned=trust is None,
         )
         around = FollowerContext(

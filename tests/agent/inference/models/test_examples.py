@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from bench.models.onnx_file import dense, model, node, pooled, value
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.learning.label_space import LabelSpace
 from tests.agent.inference.models.follow import DATA
 from tests.support.program import assert_one_line
@@ -27,7 +27,7 @@ def here(tmp_path, monkeypatch):
 
 @pytest.fixture
 def onnx():
-    if not is_installed():
+    if not Kind.ONNX.is_installed:
         pytest.skip("no ONNX Runtime; 32-bit systems have no wheel of it")
 
 

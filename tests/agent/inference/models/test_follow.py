@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from flockmq_agent.inference import part as device_inference
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import Variant
@@ -77,7 +76,7 @@ async def test_unsigned_version_is_refused_by_default(tmp_path):
 
 async def test_onnx_version_is_refused_without_onnx_runtime(tmp_path, monkeypatch):
     """It must not count as failed, or other devices would hold it back."""
-    monkeypatch.setattr(device_inference, "is_installed", lambda: False)
+    monkeypatch.setattr(Kind.ONNX, "traits", Kind.ONNX.traits._replace(package="absent"))
     models = tmp_path / "models"
     onnx = Variant(kind=Kind.ONNX, content=content_of(b"an ONNX file"))
     draft = msgspec.structs.replace(good(models), variants=(onnx,))

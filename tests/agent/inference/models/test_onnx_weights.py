@@ -5,7 +5,8 @@ import pytest
 
 from bench.models.onnx_file import FLOAT, dense, model, node, number, part, value
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
-from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from tests.agent.inference.engine import tiny_models
 
@@ -40,7 +41,9 @@ def path(tmp_path):
     return tmp_path / "model.onnx"
 
 
-@pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime; 32-bit systems have no wheel")
+@pytest.mark.skipif(
+    not Kind.ONNX.is_installed, reason="no ONNX Runtime; 32-bit systems have no wheel"
+)
 def test_packed_model_runs_without_its_weights_file(path):
     whole, files = embed_weights(path, split())
     assert files == {path.with_name("model.onnx.data")}

@@ -17,7 +17,6 @@ from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.engine.tensors.outputs import result_fields
 from flockmq_agent.inference.models.cutting.stages import open_file
 from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -28,7 +27,7 @@ from tests.agent.world.floor_messages import scan, thing
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="these models are built with onnx")
-if not is_installed():
+if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
 from tests.agent.inference.engine import onnx_models

@@ -10,7 +10,6 @@ from bench.models.onnx_file import dense
 from flockmq_agent.cli.commands.doctor.device_toml import check_models
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages import package_folder
 from flockmq_agent.inference.models.packages.package import read_package, write_package
@@ -33,7 +32,7 @@ COMPILED = TFLITE + b"edgetpu-custom-op"
 
 @pytest.fixture
 def onnx():
-    if not is_installed():
+    if not Kind.ONNX.is_installed:
         pytest.skip("no ONNX Runtime; 32-bit systems have no wheel of it")
     return dense(tiny_models.WEIGHTS, tiny_models.BIAS)
 

@@ -10,7 +10,7 @@ import pytest
 
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
+from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
@@ -26,7 +26,7 @@ pytestmark = [
     pytest.mark.skipif(
         not PYTHON.exists(), reason="needs tools/check_sklearn.sh, which installs scikit-learn"
     ),
-    pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime"),
+    pytest.mark.skipif(not Kind.ONNX.is_installed, reason="no ONNX Runtime"),
 ]
 
 

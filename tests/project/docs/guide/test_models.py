@@ -12,7 +12,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.factories import call_factory
 from flockmq_agent.core.interfaces.features import INSTEAD, Features
 from flockmq_agent.device import Device
-from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
@@ -31,7 +31,7 @@ from tests.support.networks import two_machines
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="the model is built with onnx")
-pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
+pytestmark = pytest.mark.skipif(not Kind.ONNX.is_installed, reason="no ONNX Runtime")
 
 PAGE = "docs/guide/models.md"
 MODEL, _, TEXT, WINDOW = (each.text for each in blocks(PAGE) if each.language == "toml")

@@ -25,8 +25,8 @@ from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.inference.engine.inference_client import InferenceClient
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu, explain_crash, is_compiled
+from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
+from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu, explain_crash
 from flockmq_agent.inference.models.content import read_model, sha256_of
 
 if TYPE_CHECKING:
@@ -141,7 +141,7 @@ async def _try_accelerator(
 async def _try_model(client: InferenceClient, model: TrialModel, step: str) -> Finding:
     """Time a model on the accelerator, and compare it with the CPU. Raises InferenceError, ModelMissing."""
     compiled = read_model(model.compiled)
-    if not is_compiled(compiled):
+    if kind_of(compiled) is not Kind.EDGETPU:
         advice = "compile it with edgetpu_compiler (docs/features/coral.md#compile-a-model)"
         return Finding("missing", f"{model.compiled} is no file for an Edge TPU", advice)
     if model.for_cpu is None:

@@ -31,7 +31,8 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
-from flockmq_agent.inference.engine.runtimes import onnx, tflite
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes import tflite
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
 from flockmq_broker.api.runtime import is_compiled, is_synchronised
 
@@ -151,7 +152,7 @@ def _runtimes() -> Iterator[Finding]:
             "pip install ai-edge-litert (64-bit), or tflite-runtime with numpy<2 on Python 3.11"
         )
         yield Finding("warn", f"no inference: {error.reason}", advice)
-    if onnx.is_installed():
+    if Kind.ONNX.is_installed:
         yield Finding("ok", "ONNX Runtime is installed")
     else:
         yield Finding(

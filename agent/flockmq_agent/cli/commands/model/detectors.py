@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.models.manifest import Detection
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
-from flockmq_agent.inference.models.packing.builder import kind_of
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
 from flockmq_agent.sensors.camera.detection.model import ClassSelection, DetectionModel

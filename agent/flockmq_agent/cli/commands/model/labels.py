@@ -13,10 +13,11 @@ from flockmq_agent.cli.commands.model.examples import find_examples, read_exampl
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS
 from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
 from flockmq_agent.inference.learning.votes import MAKER, LabelVotes
 from flockmq_agent.inference.models.content import content_of
-from flockmq_agent.inference.models.packing.builder import REFERENCES, load
+from flockmq_agent.inference.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -97,7 +98,7 @@ def add_labels(
         raise ModelUnusable(
             "--examples is for models that give features, not for those with --format"
         )
-    kind = next(kind for kind in REFERENCES if kind in files)
+    kind = next(kind for kind in SOURCE_KINDS if kind in files)
     backend = load(files[kind], f"the {kind} file", kind, draft.usage)
     at = _output(backend, options.output)
     features = {

@@ -38,7 +38,7 @@ from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.selection import signature_text
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
 from flockmq_agent.inference.engine.runtimes.onnx_categories import (
     VALUES_MAX,
     format_categories,
@@ -47,13 +47,7 @@ from flockmq_agent.inference.engine.runtimes.onnx_categories import (
 from flockmq_agent.inference.models.cutting.stages import cut, split_compiled
 from flockmq_agent.inference.models.manifest import Draft, InvalidManifestError, manifest_of_stage
 from flockmq_agent.inference.models.packages.package import read_package, write_package
-from flockmq_agent.inference.models.packing.builder import (
-    REFERENCES,
-    check_sample,
-    kind_of,
-    load,
-    read_models,
-)
+from flockmq_agent.inference.models.packing.builder import check_sample, load, read_models
 from flockmq_agent.inference.models.packing.builder import pack as pack_files
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.inference.models.packing.open_lengths import with_length
@@ -162,7 +156,7 @@ def _with_classes(
     draft: Draft, contents: Mapping[Kind, bytes], options: DetectorOptions
 ) -> tuple[Draft, Backend]:
     """Load a version. Return it with a classifier's labels, if there are any, and the loaded model."""
-    reference = next(kind for kind in REFERENCES if kind in contents)
+    reference = next(kind for kind in SOURCE_KINDS if kind in contents)
     backend = load(contents[reference], f"the {reference} file", reference, draft.usage)
     if options.labels and not options.format:
         draft = draft.with_usage(classes=read_classes(options.labels, backend.outputs))

@@ -20,7 +20,8 @@ from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable, RecordingError
 from flockmq_agent.core.config.device_config import load as load_config
-from flockmq_agent.inference.models.packing.builder import REFERENCES, load
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS
+from flockmq_agent.inference.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -136,7 +137,7 @@ def export_inputs(path: Path, config_path: Path, out: Path) -> TrialReport:
 
 def _load(package: Package) -> Backend:
     """Load the file that a device would run on its CPU. Raises ModelUnusable."""
-    kind = next((kind for kind in REFERENCES if kind in package.paths), None)
+    kind = next((kind for kind in SOURCE_KINDS if kind in package.paths), None)
     if kind is None:
         raise ModelUnusable(f"{package.folder} has no file that runs on the CPU")
     usage = package.draft.usage

@@ -27,12 +27,11 @@ from flockmq_agent.inference.engine.edge_tpu.ownership import (
     Priority,
 )
 from flockmq_agent.inference.engine.inference_client import InferenceClient
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
 from flockmq_agent.inference.engine.runtimes.edgetpu import (
     LIBRARY,
     EdgeTpu,
     explain_crash,
-    is_compiled,
 )
 from flockmq_agent.inference.engine.tensors.compiled_order import InterfaceMismatchError
 from flockmq_broker.api.runtime import get_logger
@@ -198,7 +197,7 @@ class EdgeTpuRunner:
         self._is_checked, self._failures_in_row, self._retry_at_s = False, 0, 0.0
         if version is None or version.compiled is None:
             self._refuse(NO_FILE if self.is_available else "no Edge TPU is plugged in")
-        elif not is_compiled(version.compiled.data):
+        elif kind_of(version.compiled.data) is not Kind.EDGETPU:
             self._refuse("its file for the Edge TPU was not compiled with edgetpu_compiler")
         else:
             self._set_reason(PREPARING, logging.DEBUG)

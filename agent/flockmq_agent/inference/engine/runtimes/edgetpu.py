@@ -25,14 +25,11 @@ __all__ = [
     "EdgeTpu",
     "explain_crash",
     "find_runtime",
-    "is_compiled",
     "library_problem",
 ]
 
 LIBRARY: Final = "libedgetpu.so.1"
 LIBRARY_REMEDY: Final = "install libedgetpu1-std 16.0tf2.19.1 or later (docs/features/coral.md)"
-OPERATOR: Final = b"edgetpu-custom-op"
-"""The operator into which `edgetpu_compiler` turns the parts of a model that the accelerator runs."""
 CRASH: Final = re.compile(r"killed by (SIGSEGV|SIGBUS|SIGILL)")
 """Matches the exit of a worker whose library does not fit the runtime. After a USB error the signal is SIGABRT."""
 
@@ -50,11 +47,6 @@ class _ListedDevice(ctypes.Structure):
     """`struct edgetpu_device` of edgetpu_c.h."""
 
     _fields_ = (("type", ctypes.c_int), ("path", ctypes.c_char_p))
-
-
-def is_compiled(model: bytes) -> bool:
-    """Return whether a TFLite file was compiled for an Edge TPU."""
-    return OPERATOR in model
 
 
 def find_runtime(edge_tpu: EdgeTpu) -> Runtime:

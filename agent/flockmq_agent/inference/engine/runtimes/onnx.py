@@ -22,7 +22,6 @@ import math
 import os
 import re
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -50,7 +49,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
     from flockmq_agent.inference.engine.runtimes.onnx_categories import ColumnCategories
 
-__all__ = ["GPU", "OnnxBackend", "find_runtime", "is_installed"]
+__all__ = ["GPU", "OnnxBackend", "find_runtime"]
 
 GPU: Final = "on a GPU"
 """Suffix of the runtime's name if it uses a GPU."""
@@ -89,11 +88,6 @@ FATAL_ONLY: Final = 4
 """The runtime's log level. At lower levels it also writes each error that it raises to standard error."""
 _STATUS: Final = re.compile(r"^\[ONNXRuntimeError\] : \d+ : \w+ : ")
 _SOURCE_LINE: Final = re.compile(r"^/\S+:\d+ ")
-
-
-def is_installed() -> bool:
-    """Return whether ONNX Runtime is installed, without importing it."""
-    return find_spec("onnxruntime") is not None
 
 
 def find_runtime() -> Runtime:

@@ -8,19 +8,18 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.engine.model_kinds import Kind
-
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Runtime
+    from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 
 __all__ = ["find_runtime"]
 
 
-def find_runtime(kind: Kind, edge_tpu: EdgeTpu) -> Runtime:
+def find_runtime(kind: Kind, edge_tpu: EdgeTpu | None = None) -> Runtime:
     """Return the runtime for a kind of file. Raises RuntimeUnavailable."""
     backend = importlib.import_module(f"flockmq_agent.inference.engine.runtimes.{kind}")
     runtime: Runtime = (
-        backend.find_runtime(edge_tpu) if kind is Kind.EDGETPU else backend.find_runtime()
+        backend.find_runtime(edge_tpu) if kind.traits.has_own_worker else backend.find_runtime()
     )
     return runtime

@@ -37,6 +37,7 @@ from flockmq_agent.core.interfaces.backend import (
     quantise,
 )
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.tensors import detection_outputs
 
 if TYPE_CHECKING:
@@ -47,9 +48,6 @@ if TYPE_CHECKING:
 __all__ = ["FLEX_REMEDY", "PROBE_MODEL", "TfliteBackend", "find_module", "find_runtime", "preload"]
 
 RUNTIMES: Final = ("ai_edge_litert.interpreter", "tflite_runtime.interpreter")
-
-FILE_IDENTIFIER: Final = b"TFL3"
-FILE_IDENTIFIER_AT: Final = slice(4, 8)
 
 STREAMING_OPERATORS: Final = frozenset({"ASSIGN_VARIABLE", "LSTM", "RNN", "SVDF"})
 """Operators that store a value or compute one time step, which only makes sense if the next inference continues."""
@@ -109,7 +107,7 @@ class TfliteBackend(Backend):
     """
 
     def __init__(self, interpreter_class: Any, model: bytes, num_threads: int) -> None:
-        if model[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER:
+        if not model.startswith(Kind.TFLITE.traits.magic, Kind.TFLITE.traits.magic_at):
             raise ModelRejected("is not a TFLite file")
         self._new_interpreter = partial(
             interpreter_class, model_content=model, num_threads=num_threads

@@ -122,9 +122,9 @@ class ModelWorker:
             for descriptor in descriptors:
                 os.close(descriptor)
         self._backend = backend
-        # The loader holds the file's bytes, of which ONNX Runtime has its own copy.
-        has_no_state = request.text == Kind.ONNX and backend.state is StateKind.NONE
-        self._streaming = (lambda: backend) if has_no_state else cache(load)
+        # The loader holds the file's bytes.
+        frees_file = Kind(request.text).traits.copies_model and backend.state is StateKind.NONE
+        self._streaming = (lambda: backend) if frees_file else cache(load)
         return WorkerMessage(Verb.LOADED, request.number, len(described))
 
     def _load_and_run(self, runtime: Runtime, model: bytes, bindings: bytes) -> Backend:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable, StateKind
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
 from flockmq_agent.inference.engine.usage import AS_DECLARED
 from flockmq_agent.inference.learning.refit.layers.linear import NoLinearLayerError
 from flockmq_agent.inference.learning.refit.layers.onnx_layer import onnx_layer
@@ -24,7 +24,7 @@ __all__ = ["cpu_variants", "open_layer", "scores_output", "version_id"]
 
 def cpu_variants(draft: Draft) -> list[Variant]:
     """Return the files that a refit rewrites. Devices fit on the first."""
-    return [each for kind in (Kind.TFLITE, Kind.ONNX) if (each := draft.variant(kind))]
+    return [each for kind in SOURCE_KINDS if (each := draft.variant(kind))]
 
 
 def version_id(draft: Draft) -> str:

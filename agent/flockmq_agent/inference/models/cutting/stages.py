@@ -28,7 +28,7 @@ from flockmq_agent.core.interfaces.backend import (
     split_flattened,
     with_categories,
 )
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
 from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
@@ -46,9 +46,7 @@ from flockmq_agent.inference.models.manifest import (
     manifest_of_stage,
 )
 from flockmq_agent.inference.models.packing.builder import (
-    REFERENCES,
     difference,
-    kind_of,
     load,
     make_sample,
     tensor_of,
@@ -122,9 +120,10 @@ def open_sources(data: bytes, what: str) -> list[CuttableFile]:
         ModelUnusable: It does not load, or cannot be cut.
     """
     kind = kind_of(data)
-    if kind is Kind.EDGETPU:
+    if kind.traits.source:
         raise ModelUnusable(
-            f"{what} was compiled for an Edge TPU, so it cannot be cut; use the TFLite file that it was made from"
+            f"{what} was compiled for the {kind.traits.accelerator}, so it cannot be cut; use the "
+            f"{kind.traits.source} file that it was made from"
         )
     backend = load(data, what, kind)  # a damaged file gets the runtime's message
     for each in (*backend.inputs, *backend.outputs):
@@ -160,7 +159,7 @@ def cut(
     """
     plans = plans or [StagePlan(f"stage-{number}") for number in range(1, len(tensors) + 2)]
     _check_plans(plans, len(tensors))
-    kind, *others = (each for each in REFERENCES if each in files)
+    kind, *others = (each for each in SOURCE_KINDS if each in files)
     what, data = files[kind]
     if draft.usage.state is StateKind.KEPT or any(draft.usage.bindings):
         raise ModelUnusable(

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
-from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema, new_builder
 from flockmq_agent.inference.models.cutting.graph import Graph, Operator, TensorKey
 from flockmq_agent.inference.models.cutting.model_file import (
@@ -175,7 +175,7 @@ class TfliteFile(CuttableFile):
     def _packed(self, model: Any) -> bytes:
         weights = sum(len(buffer.data) for buffer in model.buffers if buffer.data is not None)
         builder = new_builder(weights + HEAD_BYTES)
-        builder.Finish(model.Pack(builder), file_identifier=FILE_IDENTIFIER)
+        builder.Finish(model.Pack(builder), file_identifier=Kind.TFLITE.traits.magic)
         return bytes(builder.Output())
 
 

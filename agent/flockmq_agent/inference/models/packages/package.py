@@ -18,7 +18,7 @@ from msgspec import Meta
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.contract.limits import AT_MS_MAX
 from flockmq_agent.contract.payloads.base import Sha256
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import Kind  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.inference.models.content import read_model, sha256_of
 from flockmq_agent.inference.models.manifest import (
     MANIFEST_BYTES_MAX,
@@ -37,16 +37,12 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+
 __all__ = ["PACKAGE_FILE", "Package", "check_publishable", "read_package", "write_package"]
 
 PACKAGE_FILE: Final = "package.json"
 _FileName: TypeAlias = Annotated[str, Meta(pattern=r"^[\w-][\w.-]{0,127}\Z")]
 _FileNames: TypeAlias = dict[Sha256, _FileName]
-_SUFFIXES: Final[dict[Kind, str]] = {
-    Kind.TFLITE: ".tflite",
-    Kind.EDGETPU: "_edgetpu.tflite",
-    Kind.ONNX: ".onnx",
-}
 
 _TYPED: Final = frozenset({"version", "task", "seed", "low", "high", "tolerance"})
 """Properties of a version that are set by an option of `flockmq model pack`."""
@@ -165,10 +161,10 @@ def write_package(
         ModelUnusable: The version would not be publishable; nothing is written.
         ModelMissing: The package cannot be written.
     """
-    names = {kind: f"{draft.name}{_SUFFIXES[kind]}" for kind in contents}
+    names = {kind: f"{draft.name}{kind.traits.suffix}" for kind in contents}
     delta_names = {sha256: f"from-{_base(draft, sha256)}.delta" for sha256 in deltas or {}}
     stage_names = {
-        variant.content.sha256: f"{draft.name}.{stage.name}{_SUFFIXES[variant.kind]}"
+        variant.content.sha256: f"{draft.name}.{stage.name}{variant.kind.traits.suffix}"
         for stage in draft.stages
         for variant in stage.variants
     }

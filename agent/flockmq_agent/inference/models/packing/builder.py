@@ -1,8 +1,8 @@
 """Builds a model version from its files: reads their inputs and outputs, and runs the sample.
 
 The kind of each file is detected from its bytes; shapes and quantisation are read with the installed runtime. The
-TFLite variant, or else the ONNX one, gives the sample's expected output for all variants. An ONNX variant is tried if
-ONNX Runtime is installed. An Edge TPU variant is described but not tried.
+TFLite variant, or else the ONNX one, gives the sample's expected output for all variants. Another variant is tried if
+its runtime works here. An Edge TPU variant is described but not tried.
 
 The files must be the operator's own, because they are loaded into this process: with an old runtime, a damaged one can
 crash it.
@@ -26,15 +26,9 @@ from flockmq_agent.core.interfaces.backend import (
     split_flattened,
     with_categories,
 )
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.edgetpu import is_compiled
-from flockmq_agent.inference.engine.runtimes.onnx import find_runtime as find_onnx
-from flockmq_agent.inference.engine.runtimes.tflite import (
-    FILE_IDENTIFIER,
-    FILE_IDENTIFIER_AT,
-    FLEX_REMEDY,
-    find_runtime,
-)
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind, kind_of
+from flockmq_agent.inference.engine.runtimes.registry import find_runtime
+from flockmq_agent.inference.engine.runtimes.tflite import FLEX_REMEDY
 from flockmq_agent.inference.engine.tensors.bound_inputs import FeedbackMismatchError, bind
 from flockmq_agent.inference.engine.usage import AS_DECLARED, Usage
 from flockmq_agent.inference.models.content import content_of, read_model
@@ -64,11 +58,9 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.cases import Case
 
 __all__ = [
-    "REFERENCES",
     "VersionDescription",
     "check_sample",
     "difference",
-    "kind_of",
     "load",
     "make_sample",
     "pack",
@@ -82,8 +74,6 @@ STEPS_TOLERATED: Final = 3
 SPAN_TOLERATED: Final = 0.02
 """Tolerance of a float output, as a share of the range of the expected values. The value is an estimate, not measured.
 """
-REFERENCES: Final = (Kind.TFLITE, Kind.ONNX)
-"""Variants that may give the expected output, in order of preference."""
 EDGETPU_UNTRIED: Final = (
     "not tried here, because it was compiled for an Edge TPU. A device with an Edge TPU tries the sample before it "
     "uses the file, and `flockmq model status` shows the result, so publish with --canary-share first"
@@ -115,13 +105,6 @@ class VersionDescription(NamedTuple):
     usage: Usage = AS_DECLARED
 
 
-def kind_of(data: bytes) -> Kind:
-    """Detect the kind of a model file from its bytes."""
-    if data[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER:
-        return Kind.ONNX
-    return Kind.EDGETPU if is_compiled(data) else Kind.TFLITE
-
-
 def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
     """Return the name and the bytes of each model, with external ONNX weights included.
 
@@ -141,18 +124,17 @@ def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
 
 
 def load(data: bytes, what: str, kind: Kind = Kind.TFLITE, usage: Usage = AS_DECLARED) -> Backend:
-    """Load a model for the CPU.
+    """Load a model into this process.
 
     Raises:
         ModelUnusable: There is no runtime, or the runtime cannot load the file.
     """
-    is_onnx = kind is Kind.ONNX
     try:
-        backend = (find_onnx if is_onnx else find_runtime)().load(data, 1)
+        backend = find_runtime(kind).load(data, 1)
     except InferenceError as error:
         if error.reason.endswith(FLEX_REMEDY):
             raise ModelUnusable(f"{what} {error.reason}") from None
-        as_onnx = " is not a TFLite file; as an ONNX file" if is_onnx else ""
+        as_onnx = " is not a TFLite file; as an ONNX file" if not kind.traits.magic else ""
         remedy = "`flockmq doctor` shows which runtime is installed"
         if "protobuf parsing failed" in error.reason:  # such as a pickle
             remedy = "export the model to ONNX or TFLite, as docs/guide/models.md shows"
@@ -223,7 +205,7 @@ def pack(
                 f"{name} and {files[kind][0]} are both {kind}; a version has one file of each kind"
             )
         files[kind] = (name, data)
-    reference = next((kind for kind in REFERENCES if kind in files), None)
+    reference = next((kind for kind in SOURCE_KINDS if kind in files), None)
     if reference is None:
         raise ModelUnusable(
             "none of these files runs on the CPU; add a TFLite or ONNX file, which devices use as a fallback and "
@@ -286,11 +268,11 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
     Raises:
         ModelUnusable: The variant does not load or run, its output differs from the expected one, or a case fails.
     """
-    if kind is Kind.EDGETPU:
+    if kind.traits.has_own_worker:
         return EDGETPU_UNTRIED
-    if kind is Kind.ONNX:
+    if kind.traits.package:
         try:
-            find_onnx()
+            find_runtime(kind)
         except RuntimeUnavailable as error:
             return f"not tried here: {error.reason}"
     backend = load(data, what, kind, draft.usage)

@@ -6,12 +6,13 @@ the largest deltas if there are more than a manifest allows. The result gives th
 
 from __future__ import annotations
 
+from itertools import product
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import COMPILED_KINDS, Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX, DELTAS_MAX
 from flockmq_agent.inference.models.manifest import Delta, Draft
@@ -83,22 +84,22 @@ def add_deltas(draft: Draft, tried: Iterable[DeltaAttempt]) -> tuple[Draft, dict
 
 
 def _check_compiled(draft: Draft, base: Draft) -> None:
-    """Raise ModelUnusable if a file for the Edge TPU is that of a base, although its TFLite file has changed.
+    """Raise ModelUnusable if a compiled file is that of a base, although its source has changed.
 
     A device's trial would not notice that: after fine-tuning, the sample's output hardly differs.
     """
     pairs: list[tuple[Draft | Stage, Draft | Stage]] = [(draft, base)]
     pairs += [(new, old) for new in draft.stages for old in base.stages]
-    for new, old in pairs:
-        compiled, source = new.variant(Kind.EDGETPU), new.variant(Kind.TFLITE)
+    for (new, old), kind in product(pairs, COMPILED_KINDS):
+        compiled, source = new.variant(kind), Kind(kind.traits.source)
         if (
             compiled
-            and compiled == old.variant(Kind.EDGETPU)
-            and source != old.variant(Kind.TFLITE)
+            and compiled == old.variant(kind)
+            and new.variant(source) != old.variant(source)
         ):
             raise ModelUnusable(
-                f"the file for the Edge TPU is still that of version {base.version}, but the TFLite file has changed; "
-                "compile the new one with edgetpu_compiler, and pack both"
+                f"the file for the {kind.traits.accelerator} is still that of version {base.version}, but the "
+                f"{source} file has changed; compile the new one, and pack both"
             )
 
 

@@ -30,14 +30,14 @@ __all__ = ["has_open_length", "with_length"]
 
 def has_open_length(data: bytes, kind: Kind) -> bool:
     """Return whether `with_length` would change a file."""
-    return bool(_open_shapes(data, kind))
+    return not kind.traits.source and bool(_open_shapes(data, kind))
 
 
 def with_length(
     what: str, data: bytes, kind: Kind, length: int, usage: Usage
 ) -> tuple[bytes, Usage]:
     """Return a file and its usage with a fixed length in all inputs that are not fed back. Raises ModelUnusable."""
-    if kind is Kind.EDGETPU:
+    if kind.traits.source:
         return data, usage  # the compiler has fixed its shapes
     shapes = {
         name: each for name, each in _open_shapes(data, kind).items() if name not in usage.feedback

@@ -27,7 +27,6 @@ from flockmq_agent.core.signed_documents.selection import (
     SupersededError,
     read_document,
 )
-from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import (
     InvalidManifestError,
     Manifest,
@@ -48,10 +47,10 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.history import ManifestHistory
     from flockmq_agent.core.signed_documents.selection import Document
+    from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_broker.api.security import ModelTrust, Moment
 
 __all__ = [
-    "KINDS",
     "AcceptedManifest",
     "CounterConflictError",
     "CounterNotStoredError",
@@ -60,8 +59,6 @@ __all__ = [
     "manifest_digest",
 ]
 
-KINDS: Final[tuple[Kind, ...]] = (Kind.TFLITE, Kind.ONNX)
-"""Variants that the worker can run, in order of preference."""
 UNSIGNED_ADVICE: Final = (
     "this fleet has no identities, so manifests cannot be signed; create identities (docs/guide/security.md), or set "
     "unsigned = true in [model] to accept manifests from anyone"

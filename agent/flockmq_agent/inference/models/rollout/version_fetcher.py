@@ -56,9 +56,14 @@ class VersionFetcher:
         Raises:
             RetryLaterError: They cannot be fetched or stored.
         """
-        file = await self._fetch(accepted, accepted.variant.content)
+        variants = [accepted.variant]
+        for each in accepted.manifest.variants:
+            traits = each.kind.traits
+            if traits.accelerator and not traits.has_own_worker and each.kind.is_installed:
+                variants.append(each)
+        files = {each.kind: await self._fetch(accepted, each.content) for each in variants}
         await self.fetch_labels(accepted)
-        return {accepted.variant.kind: file} | await self.fetch_compiled(accepted)
+        return files | await self.fetch_compiled(accepted)
 
     async def fetch_labels(self, accepted: AcceptedManifest) -> None:
         """Fetch the version's file of labels, if it has one. Wait until it can be fetched.

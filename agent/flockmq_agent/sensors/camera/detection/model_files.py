@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
 from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.content import read_model, sha256_of
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
@@ -22,7 +22,6 @@ from flockmq_agent.inference.models.packages.onnx_metadata import (
     with_joined_outputs,
     with_only_output,
 )
-from flockmq_agent.inference.models.packing.builder import kind_of
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import (
@@ -92,10 +91,11 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
             f"the model {options.model} in [sensor] is no ONNX or TFLite file, or damaged; export one of "
             "PyTorch (.pt) to ONNX first"
         )
-    if kind is Kind.EDGETPU:
+    if kind.traits.source:
         raise SensorError(
-            f"the model {options.model} in [sensor] does not load on a CPU, because it was compiled for an Edge TPU; "
-            "name it in edge_tpu_model, and the TFLite file that it was made from in model"
+            f"the model {options.model} in [sensor] does not load on a CPU, because it was compiled for the "
+            f"{kind.traits.accelerator}; name the {kind.traits.source} file that it was made from in model, and a "
+            "Coral's file in edge_tpu_model"
         )
     if not suits(Format(options.format), kind):
         raise SensorError(

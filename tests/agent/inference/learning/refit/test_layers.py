@@ -2,10 +2,11 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.inference.engine.model_kinds import kind_of
 from flockmq_agent.inference.engine.usage import AS_DECLARED
 from flockmq_agent.inference.learning.refit.classifier import open_layer
 from flockmq_agent.inference.learning.refit.next_version import check_layers
-from flockmq_agent.inference.models.packing.builder import kind_of, load
+from flockmq_agent.inference.models.packing.builder import load
 from tests.agent.inference.learning.refit.classifiers import (
     FEATURES,
     FILES,
