@@ -97,8 +97,6 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The device's commands. It publishes this message whenever one switches to or from its fallback."""
     cameras: Annotated[tuple[Id, ...], Meta(max_length=SENSORS_MAX)] = ()
     """The names of the readings of the device's cameras, which do not satisfy `requires` in place of scans."""
-    frame: Annotated[str, Meta(max_length=32)] = ""
-    """The frame of the device's `[floor]`; empty if it has none."""
     quiet: Tally = 0
     """The checksum of the device's own quiet readings (`fleet/readings/`)."""
     absent: Tally = 0
@@ -109,10 +107,6 @@ class Resources(Payload, frozen=True, omit_defaults=True):
         dict[Id, Annotated[str, Meta(max_length=16)]], Meta(max_length=AGENTS_MAX)
     ] = msgspec.field(default_factory=dict)
     """The state of each agent that sends heartbeats to the device: `up` or `lost`."""
-    agent_names: Annotated[dict[Id, TypedName], Meta(max_length=AGENTS_MAX)] = msgspec.field(
-        default_factory=dict
-    )
-    """The names of the agents whose ids in `agents` are derived."""
     reads: Annotated[dict[Id, Annotated[int, Meta(ge=0)]], Meta(max_length=MODELS_READ_MAX)] = (
         msgspec.field(default_factory=dict)
     )
@@ -121,3 +115,9 @@ class Resources(Payload, frozen=True, omit_defaults=True):
         dict[Id, Annotated[tuple[Id, ...], Meta(max_length=65)]], Meta(max_length=1)
     ] = msgspec.field(default_factory=dict)
     """For the device's own model: its teacher and its experts, whose classes its results may have."""
+    frame: Annotated[str, Meta(max_length=32)] = ""
+    """The frame of the device's `[floor]`; empty if it has none."""
+    agent_names: Annotated[dict[Id, TypedName], Meta(max_length=AGENTS_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    """The names of the agents whose ids in `agents` are derived."""

@@ -141,14 +141,14 @@ class TensorInfo(NamedTuple):
     """For a categorical input: one valid category per column, used to build sample inputs. None allows any value."""
     graph_name: str = ""
     """The tensor's name in the graph of a TFLite file, if `name` is another one from the file's signature."""
-    is_unscaled: bool = False
-    """Whether the file has a scale that is not applied, since the model's package declares the integers."""
     classes: tuple[str, ...] = ()
     """For an output with scores: the class names from the model's package."""
     pixels: tuple[tuple[float, ...], ...] = ()
     """For an input that takes a picture: the means and the deviations from the model's package."""
     softmax: bool = False
     """For an output: whether the package turns the file's logits into probabilities."""
+    is_unscaled: bool = False
+    """Whether the file has a scale that is not applied, since the model's package declares the integers."""
 
     @property
     def float_bytes(self) -> int:

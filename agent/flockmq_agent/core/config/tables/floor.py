@@ -114,10 +114,6 @@ class FloorConfig(ConfigTable, frozen=True):
 
     frame: Frame = DEFAULT_FRAME
     """The name of the map's coordinate system. Only detections in the same frame are fused."""
-    origin: GeoPoint | None = None
-    """Latitude and longitude of the point (0, 0), in degrees and the same on all devices. x is then east and y north,
-    and poses and agents' reports may have `lat` and `lon` in place of x and y. Raise `extent_m` for more than a
-    kilometre."""
     pose: Place | str | None = None
     """A fixed device's x, y and heading in radians; or the name of the reading in which a robot gives its pose."""
     zones: Annotated[dict[str, Points], Meta(max_length=ZONES_MAX)] = msgspec.field(
@@ -138,9 +134,6 @@ class FloorConfig(ConfigTable, frozen=True):
         default_factory=dict
     )
     """By the name of a sensor or of a scan topic. A sensor without a name is `sensor`."""
-    needs_scans: bool | None = None
-    """Whether only a living observer can show that no object is near. Otherwise a living agent can, too. By default
-    this is true with `observers`, and once the device has heard a scan. With commands it is always true."""
     plan: PlanConfig | None = None
     """A picture to draw below the map."""
     body: BodyConfig | None = None
@@ -153,6 +146,13 @@ class FloorConfig(ConfigTable, frozen=True):
     ambiguous_keys: dict[str, Literal["ignore", "read"]] = msgspec.field(default_factory=dict)
     """Settles the keys of scans and poses that had a meaning in one earlier release, as in `{ age_s = "ignore" }`.
     `ignore` takes a key for the program's own, and `read` gives it that meaning. Default: commands take the safer."""
+    origin: GeoPoint | None = None
+    """Latitude and longitude of the point (0, 0), in degrees and the same on all devices. x is then east and y north,
+    and poses and agents' reports may have `lat` and `lon` in place of x and y. Raise `extent_m` for more than a
+    kilometre."""
+    needs_scans: bool | None = None
+    """Whether only a living observer can show that no object is near. Otherwise a living agent can, too. By default
+    this is true with `observers`, and once the device has heard a scan. With commands it is always true."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point, and expect the scans of listed observers."""

@@ -59,13 +59,13 @@ class ModelConfig(ConfigTable, frozen=True):
     """Path of libedgetpu; if empty, the linker's search path is used."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
     """Keys of your own, which the callable in `features` gets as its second argument."""
-    program_readings: bool | None = None
-    """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
-    only on a device without sensors and scans; any other device reports such a reading until this key is set."""
     queue: Annotated[int, Meta(ge=1, le=100_000)] | None = None
     """Gives the model every reading in order, and lets this many wait, up to 64 MiB. Beyond that the oldest is lost.
     `deadline_ms` then skips none, but `flockmq status` reports a lasting delay. By default only the newest reading is
     used, except that a streaming model, a window with a step, and `objects` have a queue of 4,096."""
+    program_readings: bool | None = None
+    """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
+    only on a device without sensors and scans; any other device reports such a reading until this key is set."""
 
     @property
     def takes_pictures(self) -> bool:
