@@ -1,11 +1,13 @@
-"""The page shows the fleet's counters and sets."""
+"""The page shows the fleet's counters, sets and tables."""
 
 import json
 
 import pytest
 
+from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.http.page.limits import ELEMENTS_SHOWN, SHARED_MAX
 from flockmq_agent.http.page.shared_state import count_record
+from flockmq_agent.world.tables import RECORDS_SHOWN
 from flockmq_broker.topics.topic_names import count_topic, task_topic
 from tests.agent.http.page.pages import SITE
 
@@ -51,5 +53,27 @@ def test_counters_and_sets_are_shown_also_when_they_are_empty(run, tmp_path):
         for number in range(SHARED_MAX):
             here.node.publish_nowait(*share("a", f"line-{number}", 1))
         await page.locator("#shared").get_by_text("2 more are left out").wait_for()
+
+    run(story, tmp_path)
+
+
+@pytest.mark.slow
+def test_table_is_shown_with_its_first_keys_until_it_is_empty(run, tmp_path):
+    async def story(here, page):
+        feed = RecordFeed(here.node, here.world)
+
+        def put(key, payload):
+            here.node.publish_nowait(topic := f"{feed.prefix}<i>Kühe/{key}", payload, retained=True)
+            feed.follow(topic)
+
+        keys = [f"<b>{number}" for number in range(RECORDS_SHOWN + 2)]
+        await page.goto("/")
+        for key in keys:
+            put(key, b"{}")
+        listed = " · ".join([*keys[:RECORDS_SHOWN], "2 more"])
+        await page.locator("#shared li", has_text=f"<i>Kühe10 records{listed}").wait_for()
+        for key in keys:
+            put(key, b"")
+        await page.locator("#shared").wait_for(state="hidden")
 
     run(story, tmp_path)
