@@ -105,3 +105,11 @@ async def test_two_thousand_cells_reach_a_new_board():
         assert await records(fleet, "b") == [{str(key): key for key in range(2_000)}]
         world = fleet.device("b").world.snapshot()
         assert world.tables["cells"].size == 2_000
+
+
+async def test_operation_with_the_retain_flag_leaves_only_its_effect():
+    async with swarm("a") as fleet:
+        device = fleet.device("a")
+        await device.publish("local/flockmq/table/cells/k/put", b"1", qos=1, retain=True)
+        assert device.records("cells") == {"k": 1}
+        assert not list(device.node.retained_matching("local/flockmq/table/#"))
