@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.limits import OBSTACLE_TTL_S
 
 __all__ = ["record_payload", "report_payload"]
 
@@ -20,9 +21,16 @@ def report_payload(
     shared: bool,
     fields: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """Return the report of an obstacle. Without x and y, `fields` must have its latitude and longitude."""
-    own = {"kind": kind, "x_m": x_m, "y_m": y_m, "ttl_s": ttl_s, "frame": frame, "shared": shared}
-    return {**fields, **own}
+    """Return the report of an obstacle. Without x and y, `fields` must have its latitude and longitude.
+
+    Defaults are left out. They would hide a near miss among the fields, and release 0.9.0 refuses the key `shared`.
+    """
+    report = {**fields, "kind": kind, "x_m": x_m, "y_m": y_m, "frame": frame}
+    if ttl_s != OBSTACLE_TTL_S:
+        report["ttl_s"] = ttl_s
+    if shared:
+        report["shared"] = shared
+    return report
 
 
 def record_payload(record: object, ttl_s: float | None) -> object:

@@ -1,0 +1,129 @@
+"""Tables, resets and typed names in a fleet with release 0.9.0, on the way back to it, and after the next upgrade."""
+
+import asyncio
+import json
+import sys
+
+import pytest
+
+import flockmq
+from tests.support.program import started
+from tests.support.releases import environment
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+OLD_DEVICE = """
+import asyncio, json, sys, flockmq
+
+async def main():
+    async with flockmq.Device(json.loads(sys.argv[1])) as device:
+        await device.add_to_count("cows", 3)
+        print(device.port, flush=True)
+        while True:
+            world = device.world.snapshot()
+            shown = {"counts": dict(world.counts), "obstacles": len(world.obstacles)}
+            await device.publish("shown", shown, qos=1, retain=True)
+            await asyncio.sleep(0.1)
+
+asyncio.run(main())
+"""
+
+
+@pytest.fixture
+def settings(tmp_path):
+    def of(name, *neighbours):
+        links = [
+            {"name": each.node.device, "host": "127.0.0.1", "port": each.port}
+            for each in neighbours
+        ]
+        return {
+            "device": name,
+            "state": str(tmp_path / name),
+            "broker": {"port": 0},
+            "neighbour": links,
+        }
+
+    return of
+
+
+@pytest.fixture
+def old_device(tmp_path):
+    env = environment("0.9.0", tmp_path / "release")
+    return lambda config: started(
+        [sys.executable, "-P", "-c", OLD_DEVICE, json.dumps(config)], env=env, cwd=tmp_path
+    )
+
+
+def shown_by_old(device):
+    return json.loads(device.node.retained_value("shown") or '{"counts": {}, "obstacles": 0}')
+
+
+def lacking(device):
+    return [each["device"] for each in device.report()["problems"] if each["kind"] == "release"]
+
+
+async def has_cows(total, *devices):
+    def totals():
+        new = {each.world.snapshot().counts.get("cows") for each in devices}
+        return new | {shown_by_old(devices[0])["counts"].get("cows")}
+
+    await until(lambda: totals() == {total}, f"{total} on both releases")
+
+
+async def test_shared_state_crosses_release_0_9_which_has_the_same_totals(settings, old_device):
+    async with flockmq.Device(settings("a")) as a, flockmq.Device(settings("b")) as b:
+        with old_device(settings("old", a, b)):
+            await has_cows(3, a, b)
+            await asyncio.gather(a.set_count("cows", 30), b.set_count("cows", 30))
+            await a.add_to_count("cows", 1)
+            await has_cows(31, a, b)
+
+            await a.put_record("Kühe", "Liesl", {"kg": 600})
+            await a.heartbeat("Tür", timeout_s=600)
+            for device in a, b:
+                await device.report_obstacle("Boje_1", "buoy", 1, 1, shared=True, radius_m=2)
+            await until(lambda: b.records("Kühe") == {"Liesl": {"kg": 600}}, "the record")
+            await until(lambda: ("a", "Tür") in b.world.snapshot().agents(0), "the agent")
+            await until(lambda: shown_by_old(b)["obstacles"] == 2, "both reports at 0.9.0")
+            await until(lambda: len(b.world.snapshot().obstacles) == 2, "both reports at b")
+            assert [each.name for each in b.world.snapshot().distinct_obstacles()] == ["Boje_1"]
+            await until(lambda: lacking(b) == ["old"], "the note in the status")
+            await b.clear_table("Kühe")
+            await until(lambda: not a.records("Kühe"), "the removal")
+
+
+async def test_script_keeps_its_operations_at_a_device_of_release_0_9(settings, old_device):
+    def script(process):
+        with flockmq.connect(f"127.0.0.1:{int(process.stdout.readline())}", timeout=60) as fleet:
+            fleet.report_obstacle("r", "rock", 3, 1)
+            fleet.report_obstacle("s", "rock", 3, 1, ttl_s=5, frame="yard")
+            fleet.heartbeat("driver")
+            with pytest.raises(ValueError, match="is no operation"):
+                fleet.put_record("t", "k")
+
+    with old_device(settings("old")) as process:
+        await asyncio.to_thread(script, process)
+
+
+async def test_state_survives_the_way_back_to_release_0_9_and_the_next_upgrade(
+    settings, old_device
+):
+    async with flockmq.Device(settings("a")) as a:
+        await a.add_to_count("cows", 400)
+        await a.set_count("cows", 30)
+        await a.add_to_count("Kühe", 7)
+        await a.add_to_set("Vet_1", "Liesl")
+        await a.put_record("t", "k", 1)
+    async with flockmq.Device(settings("b")) as b:
+        with old_device(settings("a", b)):
+            await has_cows(33, b)
+            await until(lambda: lacking(b) == ["a"], "the note in the status")
+        async with flockmq.Device(settings("a", b)) as a:
+            await a.add_to_count("cows", 1)
+            expected = {"cows": 34, "Kühe": 7}
+            for device in a, b:
+                await until(lambda d=device: d.world.snapshot().counts == expected, "the totals")
+                assert device.world.snapshot().tasks == {"Vet_1": {"Liesl"}}
+                assert device.records("t") == {"k": 1}
+            await until(lambda: not lacking(a) + lacking(b), "the end of the note")
