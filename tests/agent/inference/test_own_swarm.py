@@ -8,6 +8,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.inference.part import InferencePart
 from flockmq_agent.sensors.part import SensorsPart
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
@@ -200,3 +201,14 @@ async def test_python_features_without_a_sensor_get_the_readings_of_programs(wor
         pi.send({"x": 9})
         assert await is_fed(pi, 9)
         assert not list(pi.device._parts.require(SensorsPart).problems())
+
+
+@pytest.mark.slow
+async def test_status_names_a_misspelt_field_behind_a_default(workbench):
+    async with workbench.device(f'{MODEL}inputs.x = "min(sensor/+/battery/percnt, 100)"') as pi:
+        assert not await pi.publish(workbench.version(kinds.linear([[1]])))
+        pi.send({"percent": 5}, sensor="battery")
+        part = pi.device._parts.require(InferencePart)
+        await until(
+            lambda: any("has no percnt" in each.why for each in part.problems()), "the note"
+        )

@@ -248,6 +248,8 @@ class RulesPart(Part):
                 problem
                 or f"{rule.path} is unknown until this new board has caught up with a neighbour"
             )
+        elif unused := rule.path.explain_unused(self._world.snapshot()):
+            problem = problem or unused
         elif not values or (rule.is_looked_up and not self._has_value(rule)):
             problem = problem or self._explain_missing(rule)
         elif rule.path.kind == "inference":

@@ -34,7 +34,12 @@ from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.messages import CLASSES, Inference
 from flockmq_agent.contract.typed_names import NAME_WORDS, id_for, read_name
 from flockmq_agent.world.tables import TableQuery
-from flockmq_agent.world.values.aggregates import FUNCTIONS, RunningStatistics, Statistics
+from flockmq_agent.world.values.aggregates import (
+    FUNCTIONS,
+    RunningStatistics,
+    Statistics,
+    number_in,
+)
 from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.fleet_values import FLEET_FORMS, fleet_value, join_path, split_path
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
@@ -259,6 +264,36 @@ class ValuePath(NamedTuple):
             value = value_at(message, self.field)
             if value is not None:
                 yield PathMatch(device, name, value, None if made_ns is None else now_ns - made_ns)
+
+    def explain_unused(self, world: Snapshot) -> str:
+        """Explain why a function takes nothing of the messages or records that exist; empty if it does, or none exist.
+
+        A default or a 0 would otherwise hide a misspelt field.
+        """
+        if not self.function or not self.field:
+            return ""
+        if self.kind == "table":
+            table, key, _ = query = self.table_query
+            # A count of the records with a field, such as the claimed ones, may well be 0.
+            if key != "+" or self.function == "count" or table not in world.tables:
+                return ""
+            has_numbers = world.table_values.get(query, Statistics()).sum is not None
+            return (
+                ""
+                if has_numbers
+                else f"no record of the table {table} has a number as {self.field}"
+            )
+        why = ""
+        # A wildcard also matches many messages with other fields.
+        for each in self._entries(world) if self.combines_messages and self.name != "+" else ():
+            value, source = each.value(self.field), f"{each.device}/{each.name}"
+            if value is None:
+                why = why or f"{source} {missing_field_text(self.field, each.message)}"
+            elif self.function != "count" and number_in(value) is None:
+                why = why or f"{self.field} of {source} is no number"
+            else:
+                return ""
+        return why
 
     @property
     def _is_zero_if_empty(self) -> bool:

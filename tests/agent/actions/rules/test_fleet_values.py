@@ -183,3 +183,27 @@ async def test_new_board_takes_nothing_for_unwritten_before_it_has_caught_up(
         await fleet.heal()
         await asyncio.sleep(20)
         assert (b"ON" in [each.payload for each in orders]) != is_written
+
+
+@pytest.mark.parametrize(
+    ("when", "problem"),
+    [
+        ("min(sensor/+/battery/percnt, 100)", "a/battery has no percnt; it has percent, unit"),
+        ("min(sensor/+/battery/unit, 100)", "unit of a/battery is no number"),
+        ("count(sensor/+/battery/percnt)", "a/battery has no percnt; it has percent, unit"),
+        ("sum(table/t/+/kgs)", "no record of the table t has a number as kgs"),
+        ("min(sensor/+/battery/percent, 100)", ""),
+        ("min(sensor/+/absent/percent, 100)", ""),
+        ("count(table/t/+/claimed)", ""),
+        ("sum(table/empty/+/kg)", ""),
+    ],
+)
+async def test_default_does_not_hide_a_misspelt_field(when, problem):
+    async with LocalFleet() as fleet:
+        a = await fleet.add_device(
+            {"device": "a", "rule": [{"name": "r", "when": when, "below": -1}]}
+        )
+        await a.publish("flock/v1/home/sensor/a/battery", {"percent": 5, "unit": "%"})
+        await a.put_record("t", "k", {"kg": 5})
+        await asyncio.sleep(15)
+        assert a.report()["rules"]["r"]["problem"] == problem
