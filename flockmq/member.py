@@ -9,7 +9,7 @@ import asyncio
 import logging
 import os
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -25,15 +25,17 @@ from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.contract.typed_names import READING_NAME_KEY
+from flockmq_agent.contract.typed_readings import typed_reading, with_name
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
-from flockmq_broker.api.errors import CallFailed
+from flockmq_broker.api.errors import CallFailed, NotBelieved
 from flockmq_broker.api.mqtt import NOT_AUTHORIZED
 from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour, ask_ports
+from flockmq_broker.api.runtime import payload_bytes
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import (
     OPERATION_SERVICE,
@@ -152,8 +154,13 @@ class FleetClient:
         return await self._models.infer(model, values, deadline_ms=deadline_ms)
 
     async def publish(self, topic: str, payload: Payload, qos: QoS, *, retain: bool) -> None:
-        """See `Node.publish`."""
+        """See `Node.publish`. No device copies another node's reading to its derived id, so this one does."""
         await self.node.publish(topic, payload, qos=qos, retain=retain)
+        if typed := typed_reading(topic):
+            with suppress(NotBelieved):  # the message itself is plain MQTT, which needs no right
+                await self.node.publish(
+                    typed.topic, with_name(payload_bytes(payload), typed.name), qos=qos
+                )
         if self._confirming is None:
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 

@@ -283,7 +283,7 @@ class SensorsPart(Part, ReadsClientTopics):
         is_number = isinstance(alert.value, int | float)
         if is_number and (alert.device, alert.state) == (self._device, "on"):
             for sensor in self._forgetting:
-                sensor.keep_field(alert.name, alert.field)
+                sensor.keep_field(alert.shown_name, alert.field)
 
     def _owner_of(self, reading: str, sensor: str) -> str:
         """Record that `sensor` produces a reading name, and return the sensor that owns the name.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.decision.deadlines import Deadline, NamedSources
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ class Requires:
             f"the scan of {name}",
             max((each.scanned_ns for each in usable), default=-math.inf),
         )
-        if name not in self._scanning and (reading := self._world.reading(device, sensor)):
+        if name not in self._scanning and (reading := self._world.reading(device, id_for(sensor))):
             if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
                 return Deadline.missing(flaw)
             at_ns, evidence = (

@@ -210,9 +210,9 @@ class HomeAssistantPart(Part):
     def _alerts(self) -> dict[str, list[str]]:
         """Return for each rule the values whose alert is on."""
         active: dict[str, list[str]] = {rule: [] for rule in self._rules}
-        for (rule, device, name), alert in sorted(self._world.snapshot().alerts.items()):
+        for (rule, device, _), alert in sorted(self._world.snapshot().alerts.items()):
             if rule in active and alert.message.state == "on" and len(active[rule]) < DETAILED_MAX:
-                active[rule].append(f"{device}/{name}")
+                active[rule].append(f"{device}/{alert.message.shown_name}")
         return active
 
     def _picture_entities(self) -> dict[str, dict[str, Any]]:
@@ -256,7 +256,7 @@ class HomeAssistantPart(Part):
         is_blind = resources is not None and bool(silent_sensors(resources.message.sensors))
         seen = sorted(key for key in obstacles if key[0] == self._here.device)
         details = [
-            {"id": key[1], "kind": event.kind, "approach": event.approach}
+            {"id": obstacles[key].name, "kind": event.kind, "approach": event.approach}
             for key in seen[:DETAILED_MAX]
             for event in (obstacles[key].event,)
         ]

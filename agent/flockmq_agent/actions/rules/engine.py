@@ -116,7 +116,7 @@ class _WatchedValue:
     def __init__(self, now_ns: int) -> None:
         self.value: Any = None
         self.name = ""
-        """The name of the reading or count as it was typed, if that is no id."""
+        """The name of the reading, count or set as it was typed, if that is no id."""
         self.clock = 0
         """The hybrid clock of the value's message, which identifies it; 0 if it has none."""
         self.is_dismissed = False
@@ -572,6 +572,8 @@ class RuleEngine:
         for rule, key, value in values:
             if value is not None:
                 self._record_value(rule, key, value, now_ns)
+                if rule.path.kind in {"count", "set"} and not rule.path.function:
+                    self._watched[key].name = unless_id(rule.path.name)
             elif key in self._watched:
                 self._watched[key].value = None
                 self._set_condition(key, self._watched[key], holds=None, at_ns=now_ns)

@@ -202,7 +202,7 @@ class Rule:
     def commands(self, alert: Alert) -> list[RuleCommand]:
         """Return the commands that the rule publishes with an alert."""
         values: dict[str, Value] = {
-            "rule": self.name, "device": alert.device, "name": alert.typed_name or alert.name,
+            "rule": self.name, "device": alert.device, "name": alert.shown_name,
             "state": alert.state, "value": alert.value, "id": alert.id,
         }  # fmt: skip
         commands: list[RuleCommand] = []

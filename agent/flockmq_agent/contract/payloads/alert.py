@@ -60,7 +60,12 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     done: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
     """A description of what the rule published."""
     typed_name: TypedName = ""
-    """The name of the reading or count as it was typed, if `name` is an id that is derived from it."""
+    """The name of the reading, count or set as it was typed, if `name` is an id that is derived from it."""
+
+    @property
+    def shown_name(self) -> str:
+        """The name under which people know the value."""
+        return self.typed_name or self.name
 
 
 def alert_number(alert_id: str) -> int:

@@ -174,7 +174,8 @@ class Observation(NamedTuple):
 
     Report them at least twice per `ttl_ms`, or they expire on the other devices."""
     name: str = SENSOR_NAME
-    """Names the reading in its topic, `flock/v1/{site}/sensor/{device}/{name}`; `[a-z0-9-]{1,32}`."""
+    """Names the reading in its topic, `flock/v1/{site}/sensor/{device}/{name}`: up to 64 characters without
+    `/`, `+` and `#`."""
     counts: tuple[tuple[str, int], ...] = ()
     """Increments for the fleet's counters, `flock/v1/{site}/count/{device}/{name}`, as (name, number). A negative
     number counts down. The same name may occur twice."""

@@ -125,7 +125,7 @@ def _duration_s(alert: Alert, heard_s: float) -> float:
 
 def _alert(alert: Alert, for_s: float) -> ProblemFinding:
     value = alert.value if isinstance(alert.value, str) else repr(alert.value).lower()
-    what = f"{alert.rule}: {alert.name} {alert.field}".rstrip() + f" is {value}"
+    what = f"{alert.rule}: {alert.shown_name} {alert.field}".rstrip() + f" is {value}"
     if alert.limit:
         what += f", {alert.limit}"
     webhook = {"waiting": "its webhook does not answer yet", "done": "its webhook was called"}

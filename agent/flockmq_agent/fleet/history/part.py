@@ -100,7 +100,10 @@ class HistoryPart(Part):
         """Record a newly arrived reading or model result. Messages replayed after a start are old and are skipped."""
         if self.recorder is not None and outcome is Outcome.APPLIED and not message.rebuild:
             ids = contract.parse(message.topic)
-            self.recorder.take(kind, ids["device"], ids["name"], message.payload)
+            key = ids["device"], ids["name"]
+            if kind == "sensor":
+                key = self._world.readings.shown_key(key)
+            self.recorder.take(kind, *key, message.payload)
 
     def _on_report(self, reported: ReportEvent) -> None:
         """Update the journal and the recorder with each report."""

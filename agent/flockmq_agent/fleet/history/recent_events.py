@@ -198,7 +198,7 @@ class EventJournal:
             alert, known = heard.message, before.alerts.get(key)
             if (known.message.state if known is not None else "off") == alert.state:
                 continue
-            what = f"{alert.name} of {alert.device} is {alert.value}"
+            what = f"{alert.shown_name} of {alert.device} is {alert.value}"
             if alert.state == "on":
                 self.add("alert", "bad", f"{alert.rule}: {what}")
             else:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.messages import PayloadInvalid, read_fields
 from flockmq_agent.contract.payloads.counted import Hourly
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CountEvent
@@ -141,11 +142,11 @@ class HourlyCountsPart(Part):
             self._read(message.topic[len(self._readings) :], message.payload)
 
     def _read(self, reading: str, payload: bytes) -> None:
-        """Add the new sightings in a reading to the counts that use it."""
+        """Add the new sightings in a reading to the counts that use it. `reading` is the id in its topic."""
         wanted = [
             (name, path)
             for name, path in self._paths.items()
-            if path.kind == "sensor" and path.name in {"+", reading}
+            if path.kind == "sensor" and (path.name == "+" or id_for(path.name) == reading)
         ]
         try:
             fields = read_fields(payload) if wanted else None
@@ -158,7 +159,7 @@ class HourlyCountsPart(Part):
             value = value_at(fields, path.field)
             if value is None:
                 if path.name != "+" and self._problems[name]:
-                    self._problems[name] = f"{reading} {missing_field_text(path.field, fields)}"
+                    self._problems[name] = f"{path.name} {missing_field_text(path.field, fields)}"
                 continue
             try:
                 self._take(name, self._new(name, reading, numbers_of(value)))

@@ -44,8 +44,8 @@ class FloorInterest:
             self._sampled.append(
                 topic_names.inference_topic(site=site, device=device, name=config.model.name)
             )
-        if pose := config.floor.pose_reading if config.floor else "":
-            self._sampled.append(topic_names.sensor_topic(site=site, device=device, name=pose))
+        if pose := config.floor.pose_topic(site, device) if config.floor else "":
+            self._sampled.append(pose)
         self._slack_m = slack_m(is_robot=bool(pose))
         self._news: dict[str, ReportNews] = {}
         self._zones: dict[str, list[tuple[Box, Polygon]]] = {}

@@ -103,7 +103,8 @@ class LocalAgents:
                 yield ProblemFinding(
                     "agent", f"the agent {name} is lost",
                     f"it has sent no heartbeat for more than {agent.timeout_s:g} s, and no goodbye",
-                    f"start it; if it will not return, publish an empty message on local/flockmq/agent/{name}/goodbye",
+                    f"start it; if it will not return, publish an empty message on local/flockmq/agent/{name}/goodbye "
+                    "at its device",
                     about=key,
                 )  # fmt: skip
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq_agent.contract.messages import Resources
-    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_broker.api.topics import Delivered
@@ -82,7 +82,7 @@ class ReadingsPart(Part):
         self._here, self._world, config = context.here, context.world, context.config
         self._emit = context.parts.emit
         self._replica = ReadingsReplica(context.world, time.monotonic_ns())
-        self._typed = TypedReadings(context.here)
+        self._typed = TypedReadings(context.here, context.world)
         self._file = ReadingsFile(Path(config.state), context.here, self._replica)
         self._trusts_copies = config.tls is None or config.tls.tags != "signed"
         self._exchange = ReadingsExchange(
@@ -100,6 +100,9 @@ class ReadingsPart(Part):
 
     def subscribes(self) -> tuple[str]:
         return (self._typed.prefix,)
+
+    def current(self, topic_filter: str) -> CurrentValues:
+        return self._typed.current(topic_filter)
 
     async def start(self) -> None:
         self._file.restore()

@@ -1,53 +1,44 @@
-"""Copies the readings that this device's programs publish under a name such as `Temp_1` to the topic of its derived id.
-
-Such a topic is outside the contract, so the message itself travels as plain MQTT, and its subscribers get it as ever.
-The copy is a reading like any other, also for earlier releases. It has the name in one further field.
-"""
+"""Makes a message on a topic such as `sensor/pi/Temp_1` a reading (`contract/typed_readings.py`)."""
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import orjson
-
-from flockmq_agent.contract.typed_names import READING_NAME_KEY, id_for, read_name
+from flockmq_agent.contract.typed_readings import typed_reading, with_name, without_name
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.topics import sensor_topic
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["TypedReadings"]
 
 
-def _with_name(payload: bytes, name: str) -> bytes:
-    """Return a reading with its name as the first field. What is no JSON object stays, for the world to judge."""
-    text = payload.lstrip()
-    if not text.startswith(b"{"):
-        return payload
-    fields = text[1:].lstrip()
-    first = orjson.dumps({READING_NAME_KEY: name})[:-1]
-    return first + (fields if fields.startswith(b"}") else b"," + fields)
-
-
 class TypedReadings:
-    """The readings with typed names of one device."""
+    """The readings with typed names, as the programs of one device publish and subscribe to them."""
 
-    def __init__(self, here: LocalDevice) -> None:
-        self._here = here
+    def __init__(self, here: LocalDevice, world: World) -> None:
+        self._here, self._world = here, world
         self.prefix = f"flock/v1/{here.site}/sensor/{here.device}/"
 
     def on_other(self, message: Delivered, _: object) -> None:
         """Handle a message outside the contract. Only a new one that was published at this device is a reading."""
         here, topic = self._here, message.topic
         is_own = message.origin == here.device and not (message.rebuild or message.via)
-        name = read_name(topic.removeprefix(self.prefix)) if topic.startswith(self.prefix) else ""
-        if is_own and name:
-            copy = sensor_topic(site=here.site, device=here.device, name=id_for(name))
+        if is_own and topic.startswith(self.prefix) and (typed := typed_reading(topic)):
             with suppress(Refused):  # as for any reading while the mesh is full
                 here.node.publish_nowait(
-                    copy, _with_name(message.payload, name), qos=message.qos,
+                    typed.topic, with_name(message.payload, typed.name), qos=message.qos,
                     properties=message.properties, since_ns=message.made_ns,
                 )  # fmt: skip
+
+    def current(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
+        """Yield the newest reading for a new subscriber of its typed topic, unless it gets a retained one."""
+        if (typed := typed_reading(topic)) and not self._here.node.retained_value(topic):
+            for _, payload, qos in self._world.newest(typed.topic, time.monotonic_ns()):
+                yield topic, without_name(payload, typed.name), qos

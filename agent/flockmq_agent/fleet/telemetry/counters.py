@@ -183,7 +183,7 @@ class FleetCounters:
         """Publish this device's changed counters, and repair the shares whose retained message is incomplete."""
         here = self._here
         for name, added in list(self._pending.items()):
-            if self._publish_share(name, added):
+            if self._publish_share(id_for(name), added, name):
                 del self._pending[name]
         for (device, name), known in list(self._world.counts.unsettled.items()):
             if device != here.device:
@@ -253,11 +253,11 @@ class FleetCounters:
             shares[device] = self._world.counts.share((device, counter)).join(own.share)
         return shares
 
-    def _publish_share(self, counter: str, added: Sums) -> bool:
+    def _publish_share(self, counter: str, added: Sums, name: str = "") -> bool:
         """Publish this device's joined share plus `added`. Return whether the node has accepted the message."""
         if counter in self._deleted:
             return False
-        message, own = self._next_share(counter, _Change(added))
+        message, own = self._next_share(counter, _Change(added), name)
         if not self._here.publish(self._topic(counter), message):
             return False
         self._own[counter] = own

@@ -151,3 +151,43 @@ async def test_script_with_an_identity_operates_under_its_own_name(tmp_path):
         await asyncio.to_thread(script, device.node.link_port)
         obstacles = device.world.snapshot().obstacles.values()
         assert [each.event.reported_by for each in obstacles] == ["r1", "desk"]
+
+
+@pytest.mark.slow
+async def test_script_uses_tables_and_typed_names_and_status_shows_them(tmp_path, call):
+    def script(port):
+        with flockmq.connect(f"127.0.0.1:{port}") as fleet:
+            fleet.put_record("old", "k")
+            fleet.clear_table("old")
+            for number in range(11):
+                fleet.put_record("[b]Kühe", f"DE {number:02}", {"kg": number}, ttl_s=600)
+            fleet.remove_record("[b]Kühe", "DE 00")
+            fleet.set_count("Kühe", 30)
+            fleet.report_obstacle("Tür", "gate", lat=48, lon=11, shared=True, width_m=2)
+            fleet.publish("flock/v1/home/sensor/r1/Temp_1", {"c": 21})
+            with pytest.raises(ValueError, match="no place for ttl_s"):
+                fleet.put_record("t", "k", 4, ttl_s=5)
+        with flockmq.connect(f"127.0.0.1:{port}") as fleet:
+            return fleet.records("old"), fleet.records("[b]Kühe")
+
+    rule = {"name": "r", "when": "count/Kühe", "above": 9}
+    async with device_at(tmp_path, floor={"origin": [48, 11]}, rule=[rule]) as device:
+        cleared, cows = await asyncio.to_thread(script, device.port)
+        assert (cleared, len(cows), cows["DE 10"]) == ({}, 10, {"kg": 10, "ttl_s": 600})
+        assert device.readings["r1", "Temp_1"] == {"c": 21}
+        (gate,) = device.world.snapshot().obstacles.values()
+        assert (gate.name, gate.event.further_fields["width_m"]) == ("Tür", 2)
+        await until(lambda: device.world.snapshot().alerts, "the alert")
+        _, printed, _ = await asyncio.to_thread(
+            call, "status", "--world", "--port", str(device.port)
+        )
+    for line in (
+        "Kühe, total: 30",
+        "alert r: fleet/Kühe is 30",
+        "table [b]Kühe: 10 records\n",
+        '  DE 01: {"kg":1,"ttl_s":600}\n',
+        "  2 more on flock/v1/home/table/[b]Kühe/+\n",
+        "Temp_1",
+    ):
+        assert line in printed
+    assert "table old" not in printed

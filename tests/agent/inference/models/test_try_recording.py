@@ -12,6 +12,7 @@ from flockmq_agent.cli.commands.messages.recording import HEADER
 from flockmq_agent.cli.commands.model import comparison
 from flockmq_agent.cli.commands.model.comparison import Comparison
 from flockmq_agent.cli.commands.model.recorded_device import Decision, Moment
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.device import Device
 from flockmq_agent.inference.models.packing.builder import load
 from tests.agent.inference.models.follow import DENSE, OTHER, good
@@ -225,3 +226,22 @@ def test_sets_registers_and_settings_of_a_recording_reach_the_inputs(desk):
     )
     rows = [each["inputs"]["x"][0] for each in desk.runs()]
     assert rows == [[0, 0, 4, 2], [0, 1, 4, 2], [0, 1, 4, 3]]
+
+
+def test_functions_take_the_records_of_a_recording(desk):
+    desk.configure('inputs.x = ["count(table/t/+)", "max(table/t/+/m, -1)"]')
+    first, second = (f"flock/v1/{SITE}/table/t/{key}" for key in ("1,2", "Tür"))
+    desk.record((0, first, '{"m": 4}'), (10, second, '{"m": 7}'), (20, second, ""))
+    run_cli("model", "try", "recording", "--out", "rows", cwd=desk.folder)
+    rows = [json.loads(each) for each in (desk.folder / "rows").read_text().splitlines()]
+    assert [each["inputs"]["x"] for each in rows] == [[1, 4], [2, 7], [1, 4]]
+
+
+def test_pose_may_have_a_typed_name(desk):
+    desk.configure(NEAREST)
+    file = desk.folder / "device.toml"
+    file.write_text(file.read_text().replace('"pose"', '"GPS_1"'))
+    fields = '{"_name": "GPS_1", "x_m": 1, "y_m": 0, "heading_rad": 0}'
+    own = 0, f"flock/v1/{SITE}/sensor/robot/{id_for('GPS_1')}", fields
+    desk.record(at(0, pose(0, 0)), own, at(0, scan(thing(1, 5, 0))))
+    assert desk.runs()[0]["inputs"]["x"][0][0] == 4

@@ -31,7 +31,7 @@ from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.fleet_frames import frames_with_agents
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
-from flockmq_broker.api.node import LOGICAL_BITS
+from flockmq_broker.api.node import LOGICAL_BITS, is_record_topic
 from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import Delivered, classify, parse, topic_names
 
@@ -68,6 +68,13 @@ class Moment(NamedTuple):
     """The decision of each version."""
     at_ms: int = 0
     """The recording's time, in milliseconds since 1970."""
+
+
+class _Record(NamedTuple):
+    """A `StoredRecord`."""
+
+    payload: bytes
+    version: tuple[int, int, str]
 
 
 class RecordedDevice:
@@ -197,8 +204,12 @@ class RecordedDevice:
         return runs or (self._uses_floor and world.floors() is not self._floors)
 
     def _take_register(self, message: Delivered) -> None:
-        """Keep a retained value that the model reads, or a setting. A recording does not show the retain flag."""
+        """Keep a record, a setting, or a retained value that the model reads. Recordings lack the retain flag."""
         world, topic = self._world, message.topic
+        if is_record_topic(topic) and topic.startswith(f"flock/v1/{world.site}/"):
+            *_, table, key = topic.split("/")
+            record = _Record(message.payload, (0, message.clock, ""))
+            world.tables.set(table, key, record if message.payload else None)
         if topic in world.retained.topics:
             world.retained.set(topic, message.payload)
         elif classify(topic).name in {"setting", "device-setting"}:
@@ -213,13 +224,8 @@ class RecordedDevice:
 
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
-        floor, world = self._floor_config, self._world
-        if not floor.pose_reading:
-            return
-        topic = topic_names.sensor_topic(
-            site=world.site, device=world.device, name=floor.pose_reading
-        )
-        if message.topic == topic:
+        world = self._world
+        if message.topic == self._floor_config.pose_topic(world.site, world.device):
             self._poses.add_payload(message.payload, self._now_ns)
             world.own_pose = self._poses.own
 

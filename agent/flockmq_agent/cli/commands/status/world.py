@@ -86,7 +86,7 @@ def render(view: WorldView, console: Console) -> None:
     render_objects(view, console)
     for alert in view.alerts:
         if alert.state == "on":
-            about = f"{alert.device}/{alert.name} is {msgspec.json.encode(alert.value).decode()}"
+            about = f"{alert.device}/{alert.typed_name or alert.name} is {msgspec.json.encode(alert.value).decode()}"
             console.print(f"[red]alert {escaped(alert.rule)}:[/red] {escaped(about)}")
     for name, count in view.counts.items():
         console.print(f"{escaped(name)}, total: {count}")

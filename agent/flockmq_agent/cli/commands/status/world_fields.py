@@ -127,6 +127,7 @@ class AlertView(msgspec.Struct, frozen=True):
     name: str
     state: str = ""
     value: Any = None
+    typed_name: str = ""
 
 
 class HourlyView(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from flockmq_agent.contract.payloads.command import TOPIC_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, Kind
 from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.contract.typed_names import normal_text, read_name
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
 from flockmq_agent.world.values.floor_values import FAR_M
 from flockmq_agent.world.values.paths import ValuePathError, parse_path
@@ -188,7 +189,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
             self,
             topic=self.topic.replace(DEVICE, device),
             input=self.input.replace(DEVICE, device) if isinstance(self.input, str) else self.input,
-            requires=tuple(name.replace(DEVICE, device) for name in self.requires),
+            requires=tuple(normal_text(name).replace(DEVICE, device) for name in self.requires),
             min=min(results, default=None) if self.min is None else self.min,
             max=max(results, default=None) if self.max is None else self.max,
             pause=self.pause and self.pause.for_device(device),
@@ -362,8 +363,9 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
         yield f"min is {command.min:g}, which is above max, {command.max:g}; exchange them"
     yield from _template_problems(command.template)
     for name in command.requires:
-        if name.count("/") > 1 or not all(map(is_id, name.split("/"))):
-            yield f'requires has "{name[:80]}"; write "device" or "device/sensor", each {ID_WORDS}'
+        device, slash, sensor = name.partition("/")
+        if not is_id(device) or (slash and not read_name(sensor)):
+            yield f'requires has "{name[:80]}"; write "device" or "device/sensor", with a device of {ID_WORDS}'
 
 
 def _guard_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:

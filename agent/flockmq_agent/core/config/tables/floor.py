@@ -22,11 +22,11 @@ from flockmq_agent.contract.payloads.floor import (
     Frame,
     Kind,
 )
-from flockmq_agent.contract.typed_names import read_name
+from flockmq_agent.contract.typed_names import id_for, normal_text, read_name
 from flockmq_agent.core.config.tables.sensors import SENSOR_NAME_PATTERN, SENSOR_NAME_WORDS
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
 from flockmq_agent.world.floor.geometry import flaw_of, opened
-from flockmq_broker.api.topics import is_id
+from flockmq_broker.api.topics import is_id, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -170,7 +170,12 @@ class FloorConfig(ConfigTable, frozen=True):
     @property
     def pose_reading(self) -> str:
         """The name of the reading with the pose; empty if the device has no pose, or a fixed one."""
-        return self.pose.rpartition("/")[2] if isinstance(self.pose, str) else ""
+        return normal_text(self.pose.rpartition("/")[2]) if isinstance(self.pose, str) else ""
+
+    def pose_topic(self, site: str, device: str) -> str:
+        """Return the topic of that reading; empty if there is none."""
+        name = self.pose_reading
+        return name and topic_names.sensor_topic(site=site, device=device, name=id_for(name))
 
 
 def floor_problem(floor: FloorConfig | None, device: str) -> str:
@@ -183,7 +188,7 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
     if floor.frame == OWN_FRAME:
         yield f'frame in [floor] is "{OWN_FRAME}", which means: relative to an observer; rename it'
     if isinstance(floor.pose, str):
-        name, path = floor.pose_reading, floor.pose.replace("{device}", device)
+        name, path = floor.pose_reading, normal_text(floor.pose).replace("{device}", device)
         if not read_name(name) or path not in {name, f"sensor/{device}/{name}"}:
             yield f'pose in [floor] is "{floor.pose[:64]}"; name one of its readings, or write [x, y, heading]'
     elif floor.pose is not None:

@@ -1,0 +1,55 @@
+"""Converts between a reading under a name such as `Temp_1`, and its copy under the derived id.
+
+The topic with the name is outside the contract, so a message on it travels as plain MQTT, and its subscribers get it as
+ever. The copy is a reading like any other, also for earlier releases. It has the name in one further field. This module
+does no I/O.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+import orjson
+
+from flockmq_agent.contract.typed_names import READING_NAME_KEY, id_for, read_name
+from flockmq_broker.api.topics import is_id
+
+__all__ = ["TypedReading", "typed_reading", "with_name", "without_name"]
+
+_TOPIC: Final = re.compile(r"(flock/v1/[a-z0-9-]{1,32}/sensor/[a-z0-9-]{1,32}/)([^/]+)")
+
+
+class TypedReading(NamedTuple):
+    """A reading whose name is no id."""
+
+    name: str
+    topic: str
+    """The topic of its copy."""
+
+
+def typed_reading(topic: str) -> TypedReading | None:
+    """Return the reading on a topic; None if it is not the topic of a reading, or has an id already."""
+    if (found := _TOPIC.fullmatch(topic)) is None or is_id(found[2]):
+        return None
+    name = read_name(found[2])
+    return TypedReading(name, found[1] + id_for(name)) if name else None
+
+
+def with_name(payload: bytes, name: str) -> bytes:
+    """Return a reading with its name as the first field. What is no JSON object stays, for the world to judge."""
+    text = payload.lstrip()
+    if not text.startswith(b"{"):
+        return payload
+    fields = text[1:].lstrip()
+    return _opening(name) + (fields if fields.startswith(b"}") else b"," + fields)
+
+
+def without_name(payload: bytes, name: str) -> bytes:
+    """Return a copy without the field that `with_name` has added."""
+    fields = payload.removeprefix(_opening(name))
+    return payload if fields == payload else b"{" + fields.removeprefix(b",")
+
+
+def _opening(name: str) -> bytes:
+    return orjson.dumps({READING_NAME_KEY: name})[:-1]
