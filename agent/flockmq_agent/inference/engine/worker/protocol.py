@@ -160,7 +160,7 @@ def unpack_loaded(packed: bytes) -> LoadedModel:
 def _read_tensor(raw: Any) -> TensorInfo:
     """Decode a tensor. Raises ValueError, TypeError."""
     shape, dtype, scale, zero_point, name, free, labels, categories, graph_name = raw[:9]
-    is_unscaled, *_of_package = raw[9:]
+    *_of_package, is_unscaled = raw[9:]
     tensor = TensorInfo(
         tuple(shape),
         dtype,
@@ -171,7 +171,7 @@ def _read_tensor(raw: Any) -> TensorInfo:
         tuple(labels),
         tuple(categories),
         graph_name,
-        bool(is_unscaled),
+        is_unscaled=bool(is_unscaled),
     )
     whole = all(isinstance(size, int) and size > 0 for size in shape)
     known = all(isinstance(text, str) for text in (dtype, name, graph_name, *labels))
