@@ -257,6 +257,27 @@ def test_title_rows_above_a_table_are_skipped(title, table):
     assert labels_of(f"{title}\n{table}").names == labels_of(table).names == {0: "Dog", 1: "label"}
 
 
+@pytest.mark.parametrize(
+    "title", ["Garden birds", "Garden birds,\n,", "Exported,2026-12-30\nby,Anna"]
+)
+@pytest.mark.parametrize(
+    "table", ["id,species\n0,Jay\n1,Tit", "id,species\n1,Jay\n2,Tit", "Vogel;Nr\nJay;0\nTit;1"]
+)
+def test_title_is_skipped_above_any_heading_of_numbered_rows(title, table):
+    names = labels_of(f"{title}\n{table}").names
+    assert (names, [*names.values()]) == (labels_of(table).names, ["Jay", "Tit"])
+
+
+def test_rule_below_the_heading_of_a_markdown_table_is_no_class():
+    table = "| id | name |\n|---|:---|\n| 0 | Jay |\n| 1 | Tit |\n"
+    assert labels_of(table).names == {0: "Jay", 1: "Tit"}
+
+
+def test_line_that_no_table_could_have_is_refused():
+    with pytest.raises(ValueError, match="too long"):
+        labels_of("cat\n" + "dog " * 40_000)
+
+
 @pytest.mark.parametrize("title", ["Name,Sounds", "Exported,2026-12-30\nby,Anna"])
 def test_title_may_have_several_cells(title):
     assert labels_of(f"{title}\ncode,name\nd,Dog\nc,Cat").names == {0: "Dog", 1: "Cat"}

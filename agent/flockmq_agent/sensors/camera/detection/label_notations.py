@@ -47,9 +47,9 @@ _NUMBER_LAST: Final = re.compile(
 )
 """A name and a number, as in a table: `person,0`."""
 _WRAPPERS: Final = re.compile(
-    r"\A(\s*(//|#).*\n|sep=.?[ \t]*\r?\n)+|^[ \t]*```.*$\n?", re.MULTILINE
+    r"\A(\s*(//|#).*\n|sep=.?[ \t]*\r?\n)+|^[ \t]*(```.*|\|[ :|]*---[-:| \r]*)$\n?", re.MULTILINE
 )
-"""Wrappers that exports and chat programs put around a list: leading comments, Excel's `sep=;`, Markdown fences."""
+"""What exports and chat programs add to a list: leading comments, Excel's `sep=;`, Markdown's fences and rules."""
 _LABEL_MAP: Final = re.compile(r"\A(\s*#.*\n)*\s*item\s*\{")
 _NAMELESS: Final = re.compile(r"^\d+[;,|\t]+$", re.MULTILINE)
 """A row of a table whose column of names is empty."""

@@ -46,8 +46,9 @@ TITLE_LINES_MAX: Final = 10
 def without_title(lines: list[str]) -> list[str]:
     """Return the lines from the start of a table, or all lines if there is no title above one.
 
-    A heading with two known columns is the surest start, and one with a column `name` the last resort. A class may be
-    called `label`, so any other heading, or the row of class 0, counts only below lines that cannot be such rows.
+    The surest start is a heading with two known columns, or the line above the first numbered row. A heading with a
+    column `name` is the last resort. A class may be called `label`, so any other heading, or the row of class 0, counts
+    only below lines that cannot be such rows.
     """
     known = {*NAME_HEADINGS, *NUMBER_HEADINGS, *OTHER_HEADINGS} - {""}
     starts = []
@@ -62,7 +63,8 @@ def without_title(lines: list[str]) -> list[str]:
                 map(str.isdecimal, keys)
             )
             has_title = all(_filled(each) < 2 for each in rows[:at])
-            if is_heading and sum(key in known for key in keys) > 1:
+            is_above_numbers = _filled(row) > 1 and _begins_counting(rows[: at + 1], below)
+            if is_above_numbers or (is_heading and sum(key in known for key in keys) > 1):
                 starts.append((0, at))
             elif has_title and (
                 (is_heading and _filled(row) > 1) or _counts_from_zero([row, *below])
@@ -98,7 +100,12 @@ def in_table(lines: list[str]) -> dict[int, str]:
 
 
 def _cells(line: str, separator: str, *, skips_spaces: bool) -> list[str]:
-    return next(csv.reader([line], delimiter=separator, skipinitialspace=skips_spaces))
+    try:
+        return next(csv.reader([line], delimiter=separator, skipinitialspace=skips_spaces))
+    except csv.Error:
+        raise ValueError(
+            f"the line {line[:40]!r} is too long; write one name on each line"
+        ) from None
 
 
 def _key(heading: str) -> str:
@@ -109,6 +116,22 @@ def _counts_from_zero(rows: list[list[str]]) -> bool:
     """Return whether the first or the last column has a number in each row, and begins with 0."""
     columns = ([row[at].strip() for row in rows] for at in (0, -1))
     return any(each[0] == "0" and all(map(str.isdecimal, each)) for each in columns)
+
+
+def _begins_counting(above: list[list[str]], below: list[list[str]]) -> bool:
+    """Return whether the first or the last column counts the rows `below` from 0 or 1, and has no number `above`."""
+    for at in (0, -1):
+        column = [row[at].strip() for row in below]
+        is_counted = any(
+            column == [str(first + each) for each in range(len(below))] for first in (0, 1)
+        )
+        if (
+            is_counted
+            and len(below) > 1
+            and not any(row[at].strip().isdecimal() for row in above if row)
+        ):
+            return True
+    return False
 
 
 def _filled(row: list[str]) -> int:
