@@ -90,6 +90,17 @@ def test_manuals_file_keeps_the_ports_of_a_new_device(new_file):
         ports_of(new_file)
 
 
+def test_advice_works_if_the_manuals_file_is_named_in_an_appended_table(new_file):
+    manual = (ROOT / "docs" / "features" / "amqtt.md").read_text()
+    new_file.with_name("amqtt.yaml").write_text(re.search(r"(?s)```yaml\n(.*?)```", manual)[1])
+    text = new_file.read_text() + '[amqtt]\nconfig_file = "amqtt.yaml"\n'
+    new_file.write_text(text)
+    with pytest.raises(ConfigError, match=r"\[amqtt\] twice, remove the first"):
+        ports_of(new_file)
+    new_file.write_text(text.replace("[amqtt]\nport = 1883\nguarded = true\n", ""))
+    assert ports_of(new_file) == (1884, 1883)
+
+
 @pytest.fixture
 def taken():
     with socket.create_server(("127.0.0.1", 0)) as other:

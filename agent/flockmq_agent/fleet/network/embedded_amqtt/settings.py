@@ -158,7 +158,11 @@ def _check_listeners(settings: Settings, config: Config) -> None:
         where = settings.key(name)
         if port in taken:
             is_swapped = (port, config.broker.port) == (STANDARD_PORT, STANDARD_PORT)
-            remedy = f"write port = {PORT} in [broker]" if is_swapped else "change one"
+            remedy = "change one"
+            if (
+                is_swapped
+            ):  # a second [amqtt] also voids the generated [broker]: see `default_ports.py`
+                remedy = f"write port = {PORT} in [broker], and if the file has [amqtt] twice, remove the first"
             raise ConfigError(f"{where} and {taken[port]} are both {port}; {remedy}")
         if name in settings.public and not settings.broker.listeners[name].ssl:
             raise ConfigError(
