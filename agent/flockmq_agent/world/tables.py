@@ -32,10 +32,6 @@ class StoredRecord(Protocol):
     def payload(self) -> bytes:
         """The encoded record."""
 
-    @property
-    def version(self) -> tuple[int, int, str]:
-        """The order among the writes of one key."""
-
 
 class TableSummary(NamedTuple):
     """What a snapshot has of a table."""

@@ -105,8 +105,10 @@ class SharedTables:
         with suppress(Refused):  # the next slice tries again
             for _ in range(min(SLICE_RECORDS, len(clearing.left))):
                 key, record = next(reversed(clearing.left.items()))
-                entry = self._node.retained_entry(topic := self._topic(clearing.table, key))
-                if entry is not None and entry.payload and entry.version <= record.version:
+                # Versions prove no new write, since a device that learns the time corrects them without a message.
+                is_same = self._tables.records(clearing.table).get(key) is record
+                topic = self._topic(clearing.table, key)
+                if is_same and self._node.retained_value(topic) == record.payload:
                     self._write(topic, b"")
                 clearing.left.popitem()
 
