@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar
 
 from sim.devices.disk import Disk
 from sim.devices.machines import Process
-from sim.devices.tcp import PORT
+from sim.devices.releases import PRESENT
+from sim.devices.tcp import LATENCY_S, PORT
 from sim.lives.agents import AgentClient
 from sim.lives.clocks import ClockRecord, WrongTime
 from sim.lives.programs import DOOR_RULE, OrderReader, Turnstile
@@ -164,8 +165,8 @@ class Board:
         }
 
     def _stores(self, write: Write) -> bool:
-        """Return whether a write outlasts the process. Only their origin stores readings."""
-        return write.key.kind != "reading" or (
+        """Return whether a write outlasts the process. Only their origin stores readings and obstacles."""
+        return write.key.kind not in {"reading", "obstacle"} or (
             write.device == self.name and not self.has_old_release
         )
 
@@ -192,7 +193,8 @@ class Board:
         history.note_fetched_again(self.name, self.holdings, view, now_s)
         # Stored readings wait until the device has noticed the right time, so their absence shows no deletion.
         may_wait = self.clock_error_s or self.clock.unstored_error_s(now_s)
-        history.observe(self.holdings, view, now_s, self.name if may_wait else "")
+        waiting_origin, is_present = self.name if may_wait else "", self.release.name == PRESENT
+        history.observe(self.holdings, view, now_s, waiting_origin, knows_resets=is_present)
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):
                 self.holdings.setdefault(removal, now_s)
@@ -211,7 +213,15 @@ class Board:
 
     async def connect_agent(self, *operations: tuple[str, bytes]) -> AgentClient:
         """Start an agent, and return once it has sent its operations."""
-        client = AgentClient(operations)
+        return await self._connect(AgentClient(operations))
+
+    async def connect_held_agent(self, *operations: tuple[str, bytes]) -> AgentClient:
+        """Start an agent, and return once its operations have arrived. The device reads them at their `release`."""
+        client = await self._connect(AgentClient(operations, is_held=True))
+        await asyncio.sleep(max(LATENCY_S))
+        return client
+
+    async def _connect(self, client: AgentClient) -> AgentClient:
         await self.process.spawn(self._fleet.network.connect(self.machine.address, lambda: client))
         await client.has_sent.wait()
         return client

@@ -1,7 +1,7 @@
-"""The record of a board's wrong clocks, and the errors in the ages of its readings that the stated limits allow.
+"""The record of a board's wrong clocks, and the errors in ages and lifetimes that the stated limits allow.
 
-Each method returns the largest error of one limit, in seconds. Its arguments are when the reading was made, and when
-the board that shows it has fetched it: None for the origin, which has it from its own disk.
+Each method for ages returns the largest error of one limit, in seconds. Its arguments are when the reading was made,
+and when the board that shows it has fetched it: None for the origin, which has it from its own disk.
 """
 
 from __future__ import annotations
@@ -47,6 +47,12 @@ class ClockRecord:
         """Return the error of the time that the disk may still have, since the clock has only just been set."""
         last = self.correction
         return last.size_s if last and now_s - last.at_s <= STEP_UNSTORED_S else 0
+
+    def lifetime_error_s(self, made_s: float) -> float:
+        """Return by how much the power cuts since a write can have moved the end of its lifetime on this board."""
+        return sum(
+            each.size_s for each in self.boots_ahead + self.power_cuts if made_s <= each.at_s
+        )
 
     def excess_s(self, made_s: float, fetched_s: float | None) -> float:
         """Return by how much a boot with a clock that was ahead leaves a copy too old, once the clock is right."""

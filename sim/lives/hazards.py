@@ -13,7 +13,8 @@ from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from sim.lives.fleet import DAY_S
 from sim.lives.small_tables import READINGS_MAX, TOMBSTONES_MAX
-from sim.lives.steps import CHECK, Step
+from sim.lives.state_steps import StateStep
+from sim.lives.steps import CHECK
 from sim.lives.view import Key, topic_of
 from sim.randomness import stream
 
@@ -60,7 +61,7 @@ def with_hazards(steps: list[str], seed: int) -> list[str]:
     return steps
 
 
-class Hazard(Step):
+class Hazard(StateStep):
     """One hazard."""
 
     # Full tables.
@@ -151,6 +152,7 @@ class Hazard(Step):
             [self.send_order, self._retain, self._count, self._reading], 3
         ):
             await write(board)
+        await self._change_state(board, 3)
 
     # Configuration.
 

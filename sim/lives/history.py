@@ -8,16 +8,21 @@ from __future__ import annotations
 
 from collections import defaultdict
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from math import inf
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from sim.lives.small_tables import READINGS_MAX
+from sim.lives.view import SET_COUNTERS
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
-    from sim.lives.agents import SetOperation
+    from sim.lives.agents import SetOperation, SharedReport
     from sim.lives.view import Key, View
 
 __all__ = ["History", "Holdings", "Write"]
+
+EXPIRY_ERROR_S: Final = 3.0
+"""By how much the end of a lifetime may differ between devices: they check it once a second, and it travels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +40,22 @@ class Write:
     clock_error_s: float = 0
     """By how much the device's clock was ahead."""
     seen: frozenset[int] = frozenset()
-    """The `order` of the earlier writes that the device is known to have had; only for retained values."""
+    """The `order` of the earlier writes that the device is known to have had; only for `STAMPED_KINDS`."""
+    ttl_s: float = inf
+    """The lifetime of a record or an obstacle."""
 
     @property
     def dated_s(self) -> float:
         """When it was written, by the device's clock."""
         return self.at_s + self.clock_error_s
+
+    def may_be_absent(self, now_s: float) -> bool:
+        """Return whether this is a deletion, or its lifetime may have ended."""
+        return self.value is None or now_s > self.at_s + self.ttl_s - EXPIRY_ERROR_S
+
+    def is_overdue(self, now_s: float) -> bool:
+        """Return whether its lifetime must have ended."""
+        return now_s > self.at_s + self.ttl_s + EXPIRY_ERROR_S
 
     def __str__(self) -> str:
         return f"{'the deletion' if self.value is None else self.value} from {self.device}"
@@ -60,6 +75,8 @@ class History:
         """The messages that are not retained, by their number."""
         self.set_operations: dict[Key, list[SetOperation]] = defaultdict(list)
         """By element, oldest first."""
+        self.shared_reports: dict[str, list[SharedReport]] = defaultdict(list)
+        """By obstacle, oldest first."""
         self.mass_deletions: list[tuple[float, set[Write]]] = []
         """When more topics were deleted than a map holds tombstones, and what all disks and backups had then."""
         self.evicted: set[Write] = set()
@@ -70,6 +87,11 @@ class History:
         """The alerts at the last check, unless a split or the loss of a disk has followed."""
         self.settled_s = 0.0
 
+    @property
+    def has_obstacles(self) -> bool:
+        """Whether an agent has reported an obstacle."""
+        return any(each.kind == "obstacle" for each in self.writes)
+
     def write_of(self, key: Key, value: object) -> Write | None:
         """Return the newest write of a value."""
         return next(
@@ -79,7 +101,7 @@ class History:
     def surely_held(self, key: Key, holdings: Holdings) -> list[Write]:
         """Return the writes that a disk has for certain. Several deletions of a topic look the same."""
         writes = self.writes.get(key, [])
-        is_ambiguous = sum(each.value is None for each in writes) > 1
+        is_ambiguous = sum(each.value is None or each.ttl_s < inf for each in writes) > 1
         return [
             each
             for each in writes
@@ -129,13 +151,23 @@ class History:
                     holdings[shown] = now_s
 
     def observe(
-        self, holdings: Holdings, view: View, now_s: float, waiting_origin: str = ""
+        self,
+        holdings: Holdings,
+        view: View,
+        now_s: float,
+        waiting_origin: str = "",
+        *,
+        knows_resets: bool = True,
     ) -> None:
         """Add what a device shows to its holdings. If it has ceased to show a value, it has the next deletion.
 
-        That does not follow for the readings of `waiting_origin`, which are stored but may wait for the time.
+        That does not follow for the readings of `waiting_origin`, which are stored but may wait for the time. The end
+        of a lifetime counts as a deletion. A release that knows no resets may overshoot for a moment, so its total of
+        a counter that is set proves nothing.
         """
         for key, writes in self.writes.items():
+            if not knows_resets and key.name.startswith(SET_COUNTERS):
+                continue
             if key in view:
                 shown = self.write_of(key, view[key])
             elif key.kind == "reading" and (
@@ -148,7 +180,7 @@ class History:
                 shown = None
             else:
                 had = [each.order for each in writes if each in holdings and each.value is not None]
-                deletions = (each for each in writes if each.value is None)
-                shown = next((each for each in deletions if had and each.order > max(had)), None)
+                deletions = (each for each in writes if each.may_be_absent(now_s))
+                shown = next((each for each in deletions if had and each.order >= max(had)), None)
             if shown is not None:
                 holdings.setdefault(shown, now_s)

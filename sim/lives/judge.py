@@ -7,13 +7,14 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
-from sim.lives.agents import allowed_presence
+from sim.lives.agents import allowed_places, allowed_presence
 from sim.lives.fleet import DAY_S
 from sim.lives.programs import is_open
 from sim.lives.view import (
     Key,
     alerts,
     disagreements,
+    placed_obstacles,
     reading_ages_s,
     topic_of,
     value_warnings,
@@ -95,12 +96,14 @@ class Judge:
             if not wrong:  # the largest group with the present release is taken to be right
                 for boards in sorted(sides.values(), key=_number_up_to_date)[:-1]:
                     yield Finding("differs", key, boards, shown)
-            yield from self._missing_alarm(key, sides.values(), shown)
+            if key.kind != "obstacle":  # the guarantees promise an alarm only for lasting values
+                yield from self._missing_alarm(key, sides.values(), shown)
         if all_agree:
             yield from self._false_alarms()
         yield from self._wrong_warnings()
         yield from self._wrong_alerts()
         yield from self._wrong_elements()
+        yield from self._wrong_objects()
         yield from self._wrong_ages()
         yield from self._missing_orders()
 
@@ -114,20 +117,24 @@ class Judge:
         """Return what is wrong with showing a value; empty if it may be shown."""
         if key.kind in {"state", "zones", "reading"} and key.origin in self._fleet.retired:
             return "" if value is None else "of-retired"
+        if key.kind == "obstacle" and key.origin in self._fleet.retired and self._fleet.tags:
+            return "" if value is None else "of-revoked"
         if key not in self._history.writes:
             return ""
         shown, revoked = self._history.write_of(key, value), self._fleet.office.revoked_s
         if shown is None and value is not None:
             return "invented"
+        now_s, writes = self._fleet.ledger.now(), self._history.writes[key]
+        if shown is not None and shown.is_overdue(now_s):
+            return "overdue"
+        if value is None:
+            shown = next((each for each in reversed(writes) if each.may_be_absent(now_s)), None)
         if shown is not None and shown.operator in revoked and key.kind != "hall":
             return "of-revoked"
         if owed is None or (shown is not None and shown.order >= owed.order):
             return ""
         # A revoked operator's document is void, and has displaced those before it. A hall stays until its successor.
-        is_void = any(
-            each.operator in revoked and each.order >= owed.order
-            for each in self._history.writes[key]
-        )
+        is_void = any(each.operator in revoked and each.order >= owed.order for each in writes)
         if is_void and (key.kind != "hall" or (shown is not None and shown.at_s > owed.at_s)):
             return ""
         return "back" if owed.value is None else "lost"
@@ -157,8 +164,10 @@ class Judge:
             problems = board.read(value_warnings)
             if problems and not has_cause:
                 yield Finding("false", Key("status", board.name), [board], problems[0])
-            for key in (each for each in self._history.writes if each.kind == "retained"):
-                if self._needs_warning(board, key) and not _is_named(key.name, problems):
+            records = (each for each in self._views[board] if each.kind == "record")
+            values = (each for each in self._history.writes if each.kind == "retained")
+            for key in (*values, *records):
+                if self._needs_warning(board, key) and not _is_named(topic_of(key), problems):
                     text = f"the status of {board.name} omits the stamp from the future"
                     yield Finding("unreported", key, [board], text)
 
@@ -209,6 +218,27 @@ class Judge:
                 if (element in view) not in allowed_presence(operations, view):
                     verdict, verb = ("back", "has") if element in view else ("lost", "lacks")
                     yield Finding(verdict, element, [board], f"{board.name} {verb} it")
+
+    def _wrong_objects(self) -> Iterator[Finding]:
+        """Compare the objects of each board with the reports that it shows, and with boards that show the same."""
+        placed_by: dict[frozenset[object], list[int]] = {}
+        for board, view in self._views.items():
+            if board.release.name != PRESENT or not self._history.has_obstacles:
+                continue
+            shown = frozenset(each for key, each in view.items() if key.kind == "obstacle")
+            choices, unshared = list[set[object]](), set(shown)
+            for reports in self._history.shared_reports.values():
+                choices.append(allowed_places(reports, shown))
+                unshared -= {each.write.value for each in reports}
+            choices = [*filter(None, choices), *({each} for each in unshared)]
+            for where, numbers in board.read(placed_obstacles).items():
+                key, text = Key("object", where), f"{board.name} has {numbers}"
+                if len(numbers) != len(choices) or any(
+                    each.isdisjoint(numbers) for each in choices
+                ):
+                    yield Finding("misplaced", key, [board], f"{text}; expected {choices}")
+                elif numbers != (others := placed_by.setdefault(shown, numbers)):
+                    yield Finding("differs", key, [board], f"{text}, and others {others}")
 
     def _wrong_ages(self) -> Iterator[Finding]:
         for board, view in self._views.items():

@@ -15,7 +15,7 @@ from sim.devices.releases import PRESENT
 from sim.lives.clocks import ClockRecord
 from sim.lives.fleet import TEN_DAYS_S
 from sim.lives.judge import AGE_ERROR_S
-from sim.lives.view import status_incarnations, whole_view, written_values
+from sim.lives.view import Key, status_incarnations, whole_view, written_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,6 +35,8 @@ STAMP_ERROR_S: Final = 1.0
 """By how much a stamp may differ from its device's clock, which the device reads once a second."""
 UNCORRECTED_LAG_S: Final = 0.5
 """The largest lag that a device leaves in its stamps when it learns the time."""
+INCARNATIONS_AHEAD_S: Final = 300.0
+"""The "minutes after its last start" within which a new or restored disk may draw a lower incarnation."""
 
 
 class _WriteCase(NamedTuple):
@@ -128,6 +130,17 @@ class _WriteCase(NamedTuple):
             stamp_s = write.at_s - UNCORRECTED_LAG_S * (write.clock_error_s < 0)
         return stamp_s < latest_s and older.order not in write.seen
 
+    def is_outranked_by_lost_disk(self) -> bool:
+        """Return whether the shown report is from a lost disk, whose successor has started early and then again."""
+        write, shown, origin = self.write, self.shown, self._origin
+        starts = origin.clock.starts_behind
+        lag_s = max((each.size_s for each in starts if each.at_s <= write.at_s), default=0)
+        return (
+            shown is not None
+            and shown.at_s <= origin.lost_state_s <= write.at_s < origin.started_s
+            and origin.lost_state_s - lag_s < shown.at_s + INCARNATIONS_AHEAD_S
+        )
+
     # The ages of readings. The errors of several limits add up.
 
     def was_fetched_with_clock_ahead(self) -> bool:
@@ -209,7 +222,7 @@ class _Case(NamedTuple):
             for each in writes
             if each.at_s <= revoked_s.get(each.device, -inf) <= each.dated_s
         ]
-        if key.kind == "retained":
+        if key.kind in {"retained", "record"}:
             return any(
                 each.key == key and each.order <= value.order and each.device == value.device
                 for value, lacking in ((write, boards), (shown, set(fleet.running) - set(boards)))
@@ -224,6 +237,50 @@ class _Case(NamedTuple):
         return any(each.device == owner for each in postdated) and any(
             each.joined_s >= revoked_s[owner] for each in (boards if write else fleet.running)
         )
+
+    def is_obstacle_of_former_board(self) -> bool:
+        """Return whether a report that has not ended is from a revoked board, whose name another one has taken."""
+        fleet, key = self.fleet, self.finding.key
+        revoked_s = fleet.office.revoked_s.get(key.origin, -inf)
+        meant = self.finding.write, self.finding.shown
+        return (
+            key.origin not in fleet.retired
+            and all(each.at_s <= revoked_s for each in meant if each)
+            and any(each.at_s <= revoked_s for each in self._lasting(key))
+        )
+
+    def is_shortened_and_absent(self) -> bool:
+        """Return whether an earlier report has a lifetime that has not ended, and no board can remove the obstacle.
+
+        Only its origin does that, and only with the present release.
+        """
+        shown = self.finding.shown
+        return (
+            shown is not None
+            and not any(each.release.name == PRESENT for each in self._running(shown.device))
+            and any(each.order < shown.order for each in self._lasting(shown.key))
+        )
+
+    def is_lifetime_misdated(self) -> bool:
+        """Return whether boards show a write or nothing, and a wrong clock at a power cut may have moved its end."""
+        fleet, key, now_s = self.fleet, self.finding.key, self.fleet.ledger.now()
+        if key.kind == "topic":
+            key = Key("record", key.name.removeprefix("table/"))
+        storing = fleet.all_boards if key.kind == "record" else self._named(key.origin)
+        shown = {each.read(written_values).get(key) for each in fleet.running}
+        return any(
+            write.may_be_absent(now_s + error_s) and not write.is_overdue(now_s - error_s)
+            for write in fleet.history.writes.get(key, [])
+            if write.value is not None and shown <= {write.value, None}
+            if self.finding.write in {write, None}
+            for board in storing
+            if (error_s := board.clock.lifetime_error_s(write.at_s))
+        )
+
+    def _lasting(self, key: Key) -> list[Write]:
+        """Return the values of a key whose lifetime need not have ended."""
+        now_s, writes = self.fleet.ledger.now(), self.fleet.history.writes.get(key, [])
+        return [each for each in writes if each.value is not None and not each.is_overdue(now_s)]
 
     def is_defect(self) -> bool:
         return all(self.finding.key in each.dropped_keys for each in self.finding.boards)
@@ -316,7 +373,7 @@ def _checks(kinds: str, verdicts: str) -> frozenset[str]:
     return frozenset(f"{kind}-{each}" for kind in kinds.split() for each in verdicts.split())
 
 
-_RETAINED: Final = "retained count set setting hall model state zones topic"
+_RETAINED: Final = "retained record count total set setting hall model state zones topic"
 _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]] = {
     "a message is older than a new board's first link": (
         _checks("order", "lost"),
@@ -343,16 +400,20 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
         _WriteCase.is_unsigned_copy,
     ),
     "all is signed, and a tombstone was evicted": (
-        _checks("retained", "back"),
+        _checks("retained record", "back"),
         _WriteCase.was_evicted_while_signed,
     ),
     "a clock was ahead when it wrote a retained value": (
-        _checks("retained", "lost back"),
+        _checks("retained record total", "lost back"),
         _WriteCase.follows_clock_ahead,
     ),
     "a clock was behind, and its write kept that time": (
-        _checks("retained", "lost back"),
+        _checks("retained record total", "lost back"),
         _WriteCase.is_misdated,
+    ),
+    "a lost disk's report of an obstacle has the higher version": (
+        _checks("obstacle", "lost back overdue"),
+        _WriteCase.is_outranked_by_lost_disk,
     ),
     "a clock that was behind has dated a stored reading": (
         _checks("reading", "too-young"),
@@ -390,8 +451,22 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
         _Case.is_full_and_absent,
     ),
     "all is signed, and a revoked device's clock was ahead": (
-        _checks("retained", "lost back") | _checks("count set", "lost") | {"topic-differs"},
+        _checks("retained record", "lost back") | _checks("count set", "lost") | {"topic-differs"},
         _Case.is_dated_after_revocation,
+    ),
+    "a new board has the name of an obstacle's revoked origin": (
+        _checks("obstacle", "lost back overdue differs"),
+        _Case.is_obstacle_of_former_board,
+    ),
+    "an obstacle's shortened lifetime has ended while its origin is away": (
+        _checks("obstacle", "overdue"),
+        _Case.is_shortened_and_absent,
+    ),
+    "a wrong clock has measured a power cut during a lifetime": (
+        _checks("record obstacle", "lost overdue")
+        | {"record-unreported"}
+        | _checks("topic", "differs unreported"),
+        _Case.is_lifetime_misdated,
     ),
     "the step `defect` makes a board drop the value": (
         _checks("retained reading model", "lost"),

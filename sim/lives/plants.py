@@ -12,10 +12,15 @@ from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.fleet.agreement.part import AgreementPart
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
+from flockmq_agent.fleet.operations.obstacles import ReportedObstacles
+from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.operations.sets import SharedSets
+from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.fleet.telemetry.counters import FleetCounters
+from flockmq_agent.world import counts
+from flockmq_agent.world.floor import shared_obstacles
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
@@ -28,7 +33,10 @@ from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from sim.faults.plants import PlantedBug, returns
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from flockmq_agent.fleet.readings.replica import Reading
+    from flockmq_agent.world.crdt.shares import Share
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 
 __all__ = ["PLANTS"]
@@ -78,6 +86,25 @@ def _adds_if_absent(original: Any) -> Any:
             original(self, name, element)
 
     return bug
+
+
+def _removes_if_present(original: Any) -> Any:
+    def bug(self: SharedTables, table: str, key: str) -> None:
+        if key in self._tables.records(table):
+            original(self, table, key)
+
+    return bug
+
+
+def _ignores_resets(_: Any) -> Any:
+    def bug(shares: Mapping[str, Share]) -> int:
+        return sum(ups - downs for ups, downs in (each.sums for each in shares.values()))
+
+    return bug
+
+
+def _takes_oldest(_: Any) -> Any:
+    return lambda reports: min(reports, key=lambda each: each.event.at_ms)
 
 
 PLANTS: Final = {
@@ -164,5 +191,25 @@ PLANTS: Final = {
     "no-set-repair": PlantedBug(
         "a set's replica is lost when its device writes on a new disk",
         "detour", SharedSets, "repair", returns(None),
+    ),
+    "absent-record-not-removed": PlantedBug(
+        "the removal of a record that its device lacks has no effect, so an older put wins",
+        "contest", SharedTables, "remove", _removes_if_present, seed=176,
+    ),
+    "expired-record-stays": PlantedBug(
+        "a record stays in its table after its lifetime",
+        "put,put,put,weeks", RecordFeed, "_on_event", returns(None),
+    ),
+    "set-adds-difference": PlantedBug(
+        "a counter's set only adds the difference, so concurrent ones overshoot",
+        "contest,contest,contest", counts, "total_of", _ignores_resets, seed=1,
+    ),
+    "oldest-report-places": PlantedBug(
+        "a shared obstacle stays on the map where its oldest report has put it",
+        "contest,contest,contest", shared_obstacles, "newest_report", _takes_oldest, seed=7,
+    ),
+    "obstacles-not-resumed": PlantedBug(
+        "a restarted device does not take over its obstacles, so their removal has no effect",
+        "report,report,restart,restart,withdraw,withdraw", ReportedObstacles, "resume", returns(None), seed=1,
     ),
 }  # fmt: skip

@@ -17,7 +17,8 @@ from sim.lives.fleet import DAY_S, Fleet, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard, with_hazards
 from sim.lives.plants import PLANTS
 from sim.lives.small_tables import small_tables
-from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, OPERATIONS, WRITES, Step, draw_steps
+from sim.lives.state_steps import STATE_OPERATIONS, StateStep, with_state_operations
+from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, OPERATIONS, WRITES, draw_steps
 from sim.lives.view import KINDS
 from sim.randomness import stream
 
@@ -96,9 +97,10 @@ def steps_of(options: Options) -> list[str]:
         steps = [draw_episode(options.seed, options.releases.split(",")), *draw_steps(options.seed)]
         if options.releases == PRESENT:
             steps = with_hazards(steps, options.seed)
-        steps.insert(1, f"{CHECK}.0")  # later writes would hide what the episode has shown
-        return steps
-    known = [*EPISODES, *MIXED_EPISODES, *WRITES, *OPERATIONS, *EVENTS, *HAZARDS, CHECK]
+        # The first check follows the episode at once, since later writes would hide what it has shown.
+        return [steps[0], f"{CHECK}.0", *with_state_operations(steps[1:], options.seed)]
+    operations = *OPERATIONS, *STATE_OPERATIONS
+    known = [*EPISODES, *MIXED_EPISODES, *WRITES, *operations, *EVENTS, *HAZARDS, CHECK]
     named = chosen(options.faults, known, "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
 
@@ -122,7 +124,7 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
         elif name.startswith(tuple(HAZARDS)):
             await Hazard(fleet, seed, name).run()
         elif not name.startswith(CHECK):
-            await Step(fleet, seed, name).run()
+            await StateStep(fleet, seed, name).run()
         elif findings := await check(fleet, seed, name, kinds):
             break
     else:

@@ -11,6 +11,7 @@ from sim.lives.fleet import DAY_S
 from sim.lives.hazards import HAZARDS
 from sim.lives.limits import LIMITS
 from sim.lives.simulation import simulate
+from sim.lives.state_steps import STATE_OPERATIONS
 from sim.lives.steps import EVENTS, OPERATIONS, WRITES
 from sim.lives.view import KINDS
 from sim.runs.report import VIOLATIONS_SHOWN
@@ -23,10 +24,12 @@ if TYPE_CHECKING:
 
 __all__ = ["LIVES"]
 
-SHRINK_RUNS_MAX: Final = 30
+SHRINK_RUNS_MAX: Final = 40
 """Enough to try each kind of step of a life, and then some single steps."""
 MUST_HAPPEN: Final = [
-    kind for kind in (*EPISODES, *WRITES, *OPERATIONS, *EVENTS, *HAZARDS) if kind != "upgrade"
+    kind
+    for kind in (*EPISODES, *WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS, *HAZARDS)
+    if kind != "upgrade"
 ]
 """An upgrade needs several releases."""
 
@@ -37,7 +40,7 @@ def _smaller(result: Result) -> Iterator[Options]:
     checks = judged if judged in KINDS else "none"
     kinds = (
         [each for each in steps if each.startswith(f"{kind}.")]
-        for kind in (*WRITES, *OPERATIONS, *EVENTS)
+        for kind in (*WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS)
     )
     for left_out in [
         *(each for each in kinds if len(each) > 1),

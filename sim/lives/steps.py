@@ -9,6 +9,7 @@ import asyncio
 import json
 import shutil
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from flockmq_agent.contract.errors import AgentError
@@ -23,6 +24,7 @@ from sim.lives.view import (
     AGENT_BASE,
     AGENT_COUNTER,
     COUNT_BASE,
+    STAMPED_KINDS,
     Key,
     status_incarnations,
     topic_of,
@@ -33,6 +35,7 @@ from sim.randomness import stream
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from sim.lives.agents import AgentClient
     from sim.lives.board import Board, Image
     from sim.lives.fleet import Fleet
 
@@ -295,15 +298,21 @@ class Step:
     async def _operate(
         self, board: Board, write: Write, *operations: tuple[str, bytes], dies: bool = False
     ) -> str:
-        """Send operations, and note whether they are acknowledged. Return how the device has died, if it `dies`."""
-        client, death = await board.connect_agent(*operations), ""
+        client = await board.connect_agent(*operations)
+        return await self._await_outcome(board, client, [write], dies=dies)
+
+    async def _await_outcome(
+        self, board: Board, client: AgentClient, writes: list[Write], *, dies: bool
+    ) -> str:
+        """Note whether an agent's operations are acknowledged. Return how the device has died, if it `dies`."""
+        death = ""
         if dies:
             await asyncio.sleep(self._agents.choice(DEATH_S))
         else:
             async with asyncio.timeout(ACKNOWLEDGED_S):
                 await client.is_acknowledged.wait()
         if client.is_acknowledged.is_set():
-            board.holdings[write] = 0
+            board.holdings |= dict.fromkeys(writes, 0)
         else:
             self._fleet.ledger.counts["unacknowledged"] += 1
         if dies:
@@ -483,9 +492,13 @@ class Step:
             ):
                 await write(board)
             if board.release.name == PRESENT:
-                for operation in self._agents.sample([self._add, self._insert, self._erase], 2):
-                    await operation(board)
+                await self._act_alone(board)
             await self._fleet.wait(self._pick([0.3, 1.5, 1.5, 1.5, 18]))
+
+    async def _act_alone(self, board: Board) -> None:
+        """Let the agents of a board work before its first link."""
+        for operation in self._agents.sample([self._add, self._insert, self._erase], 2):
+            await operation(board)
 
     async def _start(self, board: Board) -> None:
         self._tell(f"{board} starts")
@@ -508,6 +521,8 @@ class Step:
         value: int | None,
         counter: int | None = None,
         operator: str = "",
+        *,
+        ttl_s: float = inf,
     ) -> Write:
         writes = self._fleet.history.writes[key]
         order = len(writes) if counter is None else counter
@@ -521,18 +536,21 @@ class Step:
                 operator,
                 board.clock_error_s,
                 self._seen(board, key),
+                ttl_s,
             )
         )
-        if board.clock_error_s < 0 and board.can_notice_lag:
+        # The time of a counter's `set` stands in its payload, so no device corrects it.
+        if board.clock_error_s < 0 and board.can_notice_lag and key.kind != "total":
             board.undated.append(writes[-1])
         elif board.clock_error_s < 0:
             self._fleet.history.misdated.add(writes[-1])
         signed = f", by {operator} with counter {counter}" if operator else ""
-        self._tell(f"{key} = {value} at {board.name}{signed}")
+        lifetime = f", for {ttl_s} s" if ttl_s < inf else ""
+        self._tell(f"{key} = {value} at {board.name}{signed}{lifetime}")
         return writes[-1]
 
     def _seen(self, board: Board, key: Key) -> frozenset[int]:
-        if key.kind != "retained" or not board.is_running:
+        if key.kind not in STAMPED_KINDS or not board.is_running:
             return frozenset()
         history, holdings = self._fleet.history, dict(board.holdings)
         history.observe(holdings, board.read(written_values), self._fleet.ledger.now())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
@@ -19,13 +20,20 @@ __all__ = [
     "AGENT_COUNTER",
     "COUNT_BASE",
     "KINDS",
+    "OBSTACLE_NAMES",
+    "OBSTACLE_SPACING_M",
     "PREFIX",
+    "SET_COUNTERS",
+    "SET_PLACES",
+    "SET_UNIT",
     "SITE",
+    "STAMPED_KINDS",
     "Key",
     "View",
     "alerts",
     "disagreements",
     "origins_reported_missing",
+    "placed_obstacles",
     "reading_ages_s",
     "status_incarnations",
     "topic_of",
@@ -40,7 +48,11 @@ KINDS: Final = (
     "retained",
     "order",
     "count",
+    "total",
     "set",
+    "record",
+    "obstacle",
+    "object",
     "reading",
     "setting",
     "hall",
@@ -52,11 +64,22 @@ KINDS: Final = (
     "status",
 )
 """The kinds of keys."""
+STAMPED_KINDS: Final = "retained", "record", "total"
+"""The kinds of which any device may write a key, and the newest write wins."""
 COUNT_BASE: Final = 4
 """The n-th count adds COUNT_BASE ** n. So the n-th digit of the total tells how often it was counted."""
 AGENT_COUNTER: Final = "stock"
 AGENT_BASE: Final = -4
 """The base of the counters whose names begin with AGENT_COUNTER. Every second addition subtracts."""
+SET_COUNTERS: Final = "score-", "Score_"
+"""How the names of the counters begin that agents also set. They have AGENT_BASE, too."""
+SET_PLACES: Final = 15
+"""The additions that share such a counter. A device refuses an amount above a billion."""
+SET_UNIT: Final = 4**16
+"""The total of a `set` is its number times this, which leaves the digits of all additions at 0."""
+OBSTACLE_NAMES: Final = "rock-1", "Buoy_1"
+OBSTACLE_SPACING_M: Final = 10
+"""The x of a report is its number times this. So no two are close enough to be taken for one object."""
 
 
 class Key(NamedTuple):
@@ -70,7 +93,7 @@ class Key(NamedTuple):
 
     @property
     def origin(self) -> str:
-        """The device that a reading, an alert, a state or zones belong to."""
+        """The device of a reading, an obstacle, an alert, a state or zones; or the table, counter or set."""
         return self.name.partition("/")[0]
 
 
@@ -83,6 +106,7 @@ def topic_of(key: Key) -> str:
         "retained": "",
         "topic": f"{PREFIX}/",
         "reading": f"{PREFIX}/sensor/",
+        "record": f"{PREFIX}/table/",
         "model": f"{PREFIX}/model/",
     }
     return prefixes[key.kind] + key.name if key.kind in prefixes else ""
@@ -100,20 +124,53 @@ def written_values(device: Device) -> View:
     if (hall := getattr(world.floor("map"), "hall", None)) and hall.shelves:
         view[Key("hall", "map")] = round(hall.shelves[0].height_m * 100)
         view[Key("hall", "is confirmed")] = hall.is_confirmed
-    for name, total in world.counts.items():
-        base = AGENT_BASE if name.startswith(AGENT_COUNTER) else COUNT_BASE
-        for place, times in enumerate(_digits(total, base)):
-            if times:
-                view[Key("count", f"{name}/{place}")] = times
     for name, elements in world.tasks.items():
         view |= {Key("set", f"{name}/{element}"): 1 for element in elements}
+    has_names = hasattr(world, "tables")  # releases up to 0.9.0 have neither
+    for name, total in world.counts.items():
+        view.update(_parts_of_total(name if has_names else _typed(name), total))
+    for (origin, obstacle), seen in world.obstacles.items():
+        name = seen.name if has_names else _typed(obstacle)
+        view[Key("obstacle", f"{origin}/{name}")] = _number_at(seen.event.x_m)
+    if has_names:
+        for table in world.tables:
+            for key, record in device.records(table).items():
+                view[Key("record", f"{table}/{key}")] = record["number"]
+    else:
+        for topic, payload, _ in device.node.retained_matching(f"{PREFIX}/table/#"):
+            view[Key("record", topic.split("/", 4)[4])] = json.loads(payload)["number"]
     return view
 
 
-def _digits(total: int, base: int) -> Iterator[int]:
-    for _ in range(total.bit_length() + 1):
-        yield (digit := total % abs(base))
-        total = (total - digit) // base
+def _typed(shown: str) -> str:
+    """Return a life's name, such as `Buoy_1`, for the id that an earlier release shows in its place."""
+    found = re.fullmatch(r"([a-z]+)-(\d+)-[a-z2-7]{12}", shown)
+    return f"{found[1].capitalize()}_{found[2]}" if found else shown
+
+
+def _parts_of_total(name: str, total: int) -> Iterator[tuple[Key, int]]:
+    """Yield how often a total has each addition, and the number of its `set`."""
+    is_settable = name.startswith(SET_COUNTERS)
+    base = AGENT_BASE if is_settable or name.startswith(AGENT_COUNTER) else COUNT_BASE
+    for place in range(SET_PLACES + 1 if is_settable else total.bit_length() + 1):
+        if times := total % abs(base):
+            yield Key("count", f"{name}/{place}"), times
+        total = (total - times) // base
+    if is_settable and total:
+        yield Key("total", f"{name}/set"), total
+
+
+def _number_at(x_m: float | None) -> int:
+    return round((x_m or 0) / OBSTACLE_SPACING_M)
+
+
+def placed_obstacles(device: Device) -> dict[str, list[int]]:
+    """Return the numbers of the reports that place the objects in the list of obstacles, and those on the map."""
+    world = device.world.snapshot()
+    return {
+        "list": sorted(_number_at(each.event.x_m) for each in world.distinct_obstacles()),
+        "map": sorted(_number_at(each.x_m) for each in world.objects.values()),
+    }
 
 
 def whole_view(device: Device) -> View:
@@ -122,7 +179,8 @@ def whole_view(device: Device) -> View:
     view |= {Key("state", name): state for name, state in world.states(time.monotonic_ns()).items()}
     view |= {Key("zones", name): tuple(each.zones) for (name, _), each in world.layouts.items()}
     for topic, payload, _ in device.node.retained_matching(f"{PREFIX}/#"):
-        if not topic.startswith(f"{PREFIX}/link/"):  # round-trip times never come to rest
+        # Round-trip times never come to rest. Obstacles are not retained, and each release encodes them anew.
+        if not topic.startswith((f"{PREFIX}/link/", f"{PREFIX}/obstacle/")):
             view[Key("topic", topic.removeprefix(f"{PREFIX}/"))] = payload
     return view
 

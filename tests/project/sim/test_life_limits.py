@@ -4,12 +4,14 @@ The boards of these fleets never start. A test writes down what has happened to 
 """
 
 from functools import wraps
+from math import inf
 from types import SimpleNamespace
 
 import pytest
 
 from sim.devices.releases import PRESENT, release
 from sim.lives import judge, limits
+from sim.lives.agents import SharedReport
 from sim.lives.clocks import WrongTime
 from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.history import Write
@@ -19,6 +21,7 @@ from sim.lives.view import Key
 pytestmark = pytest.mark.interpreted
 
 DOOR, MODE = Key("reading", "a/door"), Key("retained", "kept/mode")
+ROCK, CELL = Key("obstacle", "a/rock"), Key("record", "cells/a")
 NOW_S = 100 * DAY_S
 EARLIER_RELEASE = SimpleNamespace(name="0.7.0")
 
@@ -31,6 +34,7 @@ class Scene:
         self.a, self.b, self.c = (fleet.add(n, release(PRESENT), is_leaf=False) for n in "abc")
         self.views = {each: {} for each in fleet.boards}
         self.ages_s = {each: {} for each in fleet.boards}
+        self.placed = {}
         self.warnings, self.starts, self.alerts = [], {}, {}
         for each in fleet.boards:
             each.is_running, each.joined_s, each.read = True, 0, self._reader(each)
@@ -43,6 +47,7 @@ class Scene:
             "written_values": self.views[board],
             "reading_ages_s": self.ages_s[board],
             "alerts": self.alerts,
+            "placed_obstacles": self.placed,
             "value_warnings": self.warnings,
             "status_incarnations": self.starts,
             "disagreements": [f"they differ on {DOOR.name} and 9 more"] * self._differ(),
@@ -52,9 +57,11 @@ class Scene:
         first, *others = (self.views[each] for each in self.fleet.running)
         return any(each != first for each in others)
 
-    def write(self, board, key, value, *, ago_s, error_s=0, seen=()):
+    def write(self, board, key, value, *, ago_s, error_s=0, seen=(), ttl_s=inf):
         writes, orders = self.history.writes[key], frozenset(each.order for each in seen)
-        write = Write(key, value, len(writes), board.name, NOW_S - ago_s, "", error_s, orders)
+        write = Write(
+            key, value, len(writes), board.name, NOW_S - ago_s, "", error_s, orders, ttl_s
+        )
         writes.append(write)
         board.holdings[write] = 0
         return write
@@ -366,3 +373,87 @@ def test_reading_counts_as_fetched_again_only_after_another_one_was_shown(s):
     for now_s in NOW_S - 10, NOW_S:
         s.history.note_fetched_again("b", s.b.holdings, {DOOR: 1}, now_s)
     assert s.b.holdings[first] == NOW_S - 10
+
+
+@scene
+def test_record_is_shown_for_its_lifetime_and_then_takes_the_older_one_along(s):
+    older = s.write(s.a, CELL, 1, ago_s=200)
+    record = s.write(s.b, CELL, 2, ago_s=100, ttl_s=104)
+    assert s.violations() == {"record-lost"}
+    s.show(record)
+    s.fleet.skip_days(8 / DAY_S)
+    assert s.violations() == {"record-overdue"}
+    s.show(older)
+    assert s.violations() == {"record-lost"}
+    for view in s.views.values():
+        view.clear()
+    assert not s.violations()
+
+
+@scene
+def test_power_cut_shortens_a_lifetime_by_at_most_the_error_of_the_clock(s):
+    s.write(s.a, ROCK, 1, ago_s=100, ttl_s=3_600)
+    s.b.clock.boots_ahead.append(WrongTime(NOW_S - 50, DAY_S))
+    s.a.clock.boots_ahead += [WrongTime(NOW_S - 150, DAY_S), WrongTime(NOW_S - 50, 600)]
+    assert s.violations() == {"obstacle-lost"}
+    s.a.clock.boots_ahead.append(WrongTime(NOW_S - 40, DAY_S))
+    assert not s.violations()
+
+
+@scene
+def test_power_cut_prolongs_a_lifetime_by_at_most_the_error_of_the_clock(s):
+    s.show(s.write(s.a, CELL, 1, ago_s=1_000, ttl_s=40), s.b)
+    s.b.clock.power_cuts.append(WrongTime(NOW_S - 990, 600))
+    assert s.violations() == {"record-overdue"}
+    s.b.clock.power_cuts.append(WrongTime(NOW_S - 980, 600))
+    assert not s.violations()
+
+
+@scene
+def test_shortened_lifetime_is_exceeded_only_while_the_origin_is_away_and_the_longer_one_lasts(s):
+    s.write(s.a, ROCK, 1, ago_s=100, ttl_s=200)
+    s.show(s.write(s.a, ROCK, 2, ago_s=90, ttl_s=5))
+    assert s.violations() == {"obstacle-overdue"}
+    s.a.is_running = False
+    assert not s.violations()
+    s.fleet.skip_days(104 / DAY_S)
+    assert s.violations() == {"obstacle-overdue"}
+
+
+@scene
+def test_report_of_a_lost_disk_wins_only_after_an_early_start_and_a_further_one(s):
+    s.show(s.write(s.a, ROCK, 1, ago_s=1_000, ttl_s=3_600))
+    s.write(s.a, ROCK, 2, ago_s=90, ttl_s=3_600)
+    s.a.lost_state_s, s.a.started_s = NOW_S - 100, NOW_S - 80
+    assert s.violations() == {"obstacle-lost"}
+    s.a.clock.starts_behind.append(WrongTime(NOW_S - 100, DAY_S))
+    assert not s.violations()
+    s.a.started_s = NOW_S - 100
+    assert s.violations() == {"obstacle-lost"}
+
+
+@scene
+def test_boards_may_differ_only_on_the_obstacles_from_before_a_revocation(s):
+    s.fleet.office.revoked_s["a"] = NOW_S - 50
+    s.show(s.write(s.a, ROCK, 1, ago_s=100, ttl_s=3_600), s.b)
+    assert not s.violations()
+    s.show(s.write(s.a, ROCK, 2, ago_s=40, ttl_s=3_600), s.b)
+    assert s.violations() == {"obstacle-lost"}
+
+
+@scene
+def test_shared_obstacle_is_one_object_at_the_last_report_unless_an_unseen_one_is_postdated(s):
+    def violations(*, error_s=0, observed=()):
+        s.history.writes.clear()
+        first = s.write(s.a, ROCK, 1, ago_s=100, error_s=error_s)
+        second = s.write(s.b, Key("obstacle", "b/rock"), 2, ago_s=90)
+        s.history.shared_reports["rock"] = [SharedReport(first, ()), SharedReport(second, observed)]
+        s.show(first)
+        s.show(second)
+        return s.violations()
+
+    for numbers, wrong in ([2], set()), ([1, 2], {"object-misplaced"}), ([1], {"object-misplaced"}):
+        s.placed["map"] = numbers
+        assert violations() == wrong
+    assert not violations(error_s=600)
+    assert violations(error_s=600, observed={1}) == {"object-misplaced"}

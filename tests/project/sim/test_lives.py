@@ -18,6 +18,7 @@ from sim.lives.hazards import HAZARDS, Hazard
 from sim.lives.judge import Judge
 from sim.lives.limits import limit_of
 from sim.lives.simulation import Options, simulate
+from sim.lives.state_steps import STATE_OPERATIONS
 from sim.lives.steps import Step
 from sim.lives.view import PREFIX, alerts
 from tests.support.paths import ROOT
@@ -173,6 +174,17 @@ def test_earlier_release_shows_the_operations_of_agents_and_returns_a_lost_repli
         assert not [each for each in Judge(fleet).findings() if each.key.kind in {"count", "set"}]
 
     run_fleet(story, 1, [release(PRESENT), release("0.7.0")], tags="mac")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("history")
+@pytest.mark.parametrize("releases", [PRESENT, f"0.9.0,{PRESENT}"])
+def test_all_agree_on_tables_totals_and_obstacles(releases):
+    steps = ",".join([*STATE_OPERATIONS, "contest", "contest", "restart", *STATE_OPERATIONS])
+    result = simulate(Options(1, 4, steps, releases))
+    assert all(result.counts[each] for each in STATE_OPERATIONS)
+    assert not result.violations
 
 
 @pytest.mark.slow

@@ -40,6 +40,11 @@ FOUND_BY = {
     "no-removals": "set-back",
     "no-new-dot": "set-lost",
     "no-set-repair": "set-lost",
+    "absent-record-not-removed": "record-back",
+    "expired-record-stays": "record-overdue",
+    "set-adds-difference": "total-invented",
+    "oldest-report-places": "object-misplaced",
+    "obstacles-not-resumed": "obstacle-back",
 }
 """By each bug of lives: a check that fails with it."""
 SLOW = {"compacted-not-loaded", "no-superseded-counts", "no-will-replicas", "no-document-repair"}
