@@ -118,6 +118,7 @@ class Network(Links):
         )
         mesh.set_wall_clock(self.wall_ms(device), self.now_ns, synchronised=device.synchronised)
         mesh.set_medium(self.media.get(name, UNKNOWN), self.now_ns)
+        mesh.set_fleet_size(len(self.devices))
         self.note(f"boot {name}")
         self.turn(name)
 

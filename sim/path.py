@@ -22,6 +22,8 @@ __all__ = ["Path", "PathConditions"]
 
 CAPACITY_BYTES: Final = 1 << 20
 """Capacity of a healthy path, estimated as two Linux socket buffers at their default maximum."""
+RETRANSMIT_MS: Final = 200
+"""Linux's least retransmission time-out."""
 
 
 @dataclass(slots=True)
@@ -38,6 +40,9 @@ class PathConditions:
     duplicate: float = 0.0
     reorder: float = 0.0
     """The probability that a frame is sent outside the queue, so that others may overtake it."""
+    retransmit: float = 0.0
+    """The probability that a frame's packet is lost below TCP. It is repeated after a time-out that doubles each time,
+    and later frames wait behind it."""
     bytes_per_s: int = 0
     """The bandwidth; 0 for no limit. Frames queue for it, as far as the capacity goes."""
 
@@ -114,6 +119,9 @@ class Path:
         delay_ms = conditions.latency_min_ms
         if more_ms:
             delay_ms += self.random.expovariate(1.0 / more_ms)
+        timeout_ms = RETRANSMIT_MS
+        while conditions.retransmit and self.random.random() < conditions.retransmit:
+            delay_ms, timeout_ms = delay_ms + timeout_ms, 2 * timeout_ms
         return int(delay_ms * MS)
 
     def add(self, frame: bytes, at_ns: int) -> None:

@@ -73,7 +73,7 @@ def _omits_deletions(original: Any) -> Any:
 
 
 def _publishes_later(_: Any) -> Any:
-    def bug(self: LocalDevice, topic: str, payload: bytes) -> int:
+    def bug(self: LocalDevice, topic: str, payload: bytes, **_: bool) -> int:
         asyncio.get_running_loop().call_later(0.1, self.node.publish_nowait, topic, payload)
         return self.node.clock()
 

@@ -77,6 +77,9 @@ AGENTS_MAX: Final = 32
 """Maximum agents that send heartbeats to one device. Each takes up to 40 bytes in every `resources` message."""
 AGENT_TIMEOUT_S: Final = 5.0
 """Default silence after which an agent is lost. It suits a heartbeat every second or two."""
+DEFERRED_REPORT_MS: Final = 2_500
+"""How long an unchanged report of an obstacle at QoS 0 may wait. It is half of the time for which a report shows that
+its agent is alive."""
 AGENT_TIMEOUT_S_MAX: Final = 86_400
 OPERATION_S: Final = 10.0
 """How long a Python program's operation waits for a full mesh, as an MQTT client's message does."""

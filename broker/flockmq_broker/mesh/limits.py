@@ -465,6 +465,9 @@ VALUE_PAUSE_MS: Final = 60_000
 measured."""
 VALUE_PAUSE_MAX_MS: Final = 3_600_000
 """Maximum back-off. The device that has the value may be off for days."""
+FLOODED_DEVICES_MAX: Final = 8
+"""Up to this many devices, all events of obstacles take every link, and every link announces. A tree needs about 200 ms
+to get around a link that has fallen silent. Floods grow with devices times links, so only small fleets flood."""
 IHAVE_DELAY_MS: Final = 80
 """Announcements (IHAVE) are collected for this long. That saves frames, and often the neighbour announces the bundle
 first. iroh: 5 ms. An estimate, not measured."""

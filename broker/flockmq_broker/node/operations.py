@@ -3,6 +3,10 @@
 An operation that has changed nothing is never a success. Its publish raises `Rejected`, which an MQTT 5 client gets as
 a reason code with a reason string. Other clients cannot be told that way, so each refusal is also published on
 `REFUSED_TOPIC`.
+
+No effect of an operation causes a sync by itself, so those at QoS 0 reach the disk with the store's periodic sync. An
+operation that is acknowledged has all effects so far synced first, since it may rest on them: a repeated addition, for
+example, changes nothing if one at QoS 0 had its id.
 """
 
 from __future__ import annotations
@@ -23,8 +27,8 @@ if TYPE_CHECKING:
 
 __all__ = ["ApplyOperation", "Operations"]
 
-ApplyOperation: TypeAlias = "Callable[[str, bytes], Future[None] | None]"
-"""Takes topic and payload. Returns a future if the operation goes on in later turns."""
+ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], Future[None] | None]"
+"""Takes topic, payload, and whether it is acknowledged. Returns a future if the operation goes on in later turns."""
 
 ECHOED_MAX: Final = 1_024
 """Maximum length of the topic and of the payload in a refusal. Usual operations come back whole."""
@@ -40,9 +44,22 @@ class Operations:
         """See `Node.serve_operations`."""
         self.unfinished: Future[None] | None = None
         """The end of the last operation, if that goes on in later turns."""
+        self.request_sync: Callable[[], None] = lambda: None
+        """Makes this turn's acknowledgements wait for a sync."""
+        self._has_unsynced = False
 
-    def apply(self, topic: str, payload: bytes) -> None:
-        """Apply an operation.
+    def note_unsynced(self) -> None:
+        """Note that an operation has had an effect in this turn."""
+        self._has_unsynced = True
+
+    def secure(self) -> None:
+        """Make this turn's acknowledgements wait until the effects of all operations are synced."""
+        if self._has_unsynced:
+            self._has_unsynced = False
+            self.request_sync()
+
+    def apply(self, topic: str, payload: bytes, *, is_awaited: bool) -> None:
+        """Apply an operation. One that `is_awaited` gets an acknowledgement.
 
         Raises:
             Rejected: The operation has changed nothing. That has been reported.
@@ -50,10 +67,14 @@ class Operations:
         """
         self.unfinished = None
         try:
-            self.unfinished = self.agent(topic, payload)
+            self.unfinished = self.agent(topic, payload, is_awaited)
         except Rejected as rejection:
             self.report(topic, payload, rejection)
             raise
+        if is_awaited:
+            self.secure()
+            if self.unfinished is not None:  # this callback precedes that of the acknowledgement
+                self.unfinished.add_done_callback(lambda _: self.secure())
 
     def report(self, topic: str, payload: bytes, rejection: Rejected) -> None:
         """Publish that an operation was refused."""
@@ -66,7 +87,7 @@ class Operations:
         with suppress(Refused):  # raising it would make the client repeat the operation
             self._publish(REFUSED_TOPIC, msgspec.json.encode(refusal))
 
-    def _refuse_without_agent(self, topic: str, _: bytes) -> None:
+    def _refuse_without_agent(self, topic: str, *_: object) -> None:
         rejection = Rejected(
             f"{topic:.100} has no effect, since this node has no agent",
             "send it to a device of `flockmq run`",

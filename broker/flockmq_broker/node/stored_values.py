@@ -8,6 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.clients.sessions.router import Router
 
@@ -24,10 +26,13 @@ class StoredValues:
         mesh: The node's mesh.
         router: Has the delivery log and the journal of the sessions.
         values: The values that were stored with the delivery log.
+        on_set: Called after each change, to see to its sync.
     """
 
-    def __init__(self, mesh: Mesh, router: Router, values: dict[str, bytes]) -> None:
-        self._mesh, self._router, self._restored = mesh, router, values
+    def __init__(
+        self, mesh: Mesh, router: Router, values: dict[str, bytes], on_set: Callable[[], None]
+    ) -> None:
+        self._mesh, self._router, self._restored, self._on_set = mesh, router, values, on_set
 
     def restored(self, prefix: str) -> dict[str, bytes]:
         """Return the values from before this start whose names begin with a prefix, by the rest of their names."""
@@ -41,6 +46,6 @@ class StoredValues:
     def set(self, name: str, value: bytes | None) -> None:
         """Store a value, or delete it, before anything of this turn is sent to a neighbour or acknowledged."""
         self._router.log.entries.set_value(_PREFIX + name, value)
-        self._router.journal.binding = True
+        self._on_set()
         self._mesh.store_before_sending()
         self._router.ingress.request_flush()

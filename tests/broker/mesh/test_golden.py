@@ -37,7 +37,7 @@ FIELDS = {
         "medium",
         "positions",
     ),
-    32: ("number", "root", "hops", "use", "awaited", "distance_ms"),
+    32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
     2: ("stamp", "spent_bytes", "granted_bytes"),
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries", "graves"),
     7: ("ranges", "hops"),

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 from flockmq_broker.mesh.ticks import TICK_NS
 from flockmq_broker.mesh.wire.expiry import with_expiry
-from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
 from flockmq_broker.node.tick import BUSY_TURNS, HELD_MAX, seconds_to_tick
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
@@ -23,6 +23,7 @@ SCAN = b'{"frame":"map","ttl_ms":2500,"period_ms":100}'
 UNREAD = "flock/v1/home/sensor/a/unread"
 OBSTACLE = "flock/v1/home/obstacle/a/person"
 TRACKED = b'{"ttl_ms":2000,"tracked":true}'
+UNTRACKED = b'{"ttl_ms":2000}'
 KINDS = {
     OBSTACLE: TRACKED,
     "flock/v1/home/sensor/a/door": b"1",
@@ -108,12 +109,39 @@ async def test_relayed_heartbeats_share_a_frame_at_the_tick(busy):
 
 @pytest.mark.parametrize(
     ("topic", "payload"),
-    [("order", b"1"), (OBSTACLE, b'{"ttl_ms":2000}'), ("flock/v1/home/landmark/pallet", b"{}")],
+    [("order", b"1"), ("flock/v1/home/landmark/pallet", b"{}")],
 )
 async def test_other_messages_never_wait_and_follow_their_commit(busy, topic, payload):
     await relay(busy, UNREAD)
     await relay(busy, topic, payload, qos=1)
     assert busy.steps[:3] == [UNREAD, "commit", topic]
+
+
+@pytest.mark.parametrize("is_update", [False, True])
+async def test_untracked_obstacle_wakes_a_model_before_the_commit(busy, is_update):
+    busy.b.subscribe(wake_in(busy.steps), waits_for_disk=False, takes_samples=True)
+    busy.a.set_fleet_size(FLOODED_DEVICES_MAX + 1)
+    busy.a.publish_effect(OBSTACLE, UNTRACKED, retained=False, is_update=is_update)
+    await asyncio.sleep(0.005)
+    assert busy.steps[:3] == ["model", "commit", OBSTACLE]
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_own_agents_obstacle_wakes_a_model_before_the_commit(row, qos):
+    def apply(*_):
+        row.b.publish_effect(OBSTACLE.replace("/a/", "/b/"), UNTRACKED, retained=False)
+
+    row.b.serve_operations(apply)
+    row.b.subscribe(
+        wake_in(row.steps), prefixes=("flock/",), waits_for_disk=False, takes_samples=True
+    )
+    row.b.client_publish("local/flockmq/obstacle/person/report", b"{}", qos, retained=False)
+    await asyncio.sleep(0.005)
+    assert row.steps[:2] == ["model", "commit"]
+
+
+def wake_in(steps):
+    return lambda _: asyncio.get_running_loop().call_soon(steps.append, "model")
 
 
 @pytest.mark.parametrize("properties", [b"", with_expiry(2)], ids=["lasting", "expiring"])

@@ -277,7 +277,7 @@ def test_reply_goes_only_to_the_device_that_its_topic_names(topic, to):
 @pytest.mark.interpreted
 def test_operation_on_a_local_topic_is_applied():
     (_, local), applied = publisher(), {}
-    local.operations.agent = applied.__setitem__
+    local.operations.agent = lambda topic, payload, _: applied.update({topic: payload})
     for topic in "local/other", "local/flockmq/agent/driver/heartbeat":
         local.publish(topic, b"3", 0, retained=False)
     assert applied == {"local/flockmq/agent/driver/heartbeat": b"3"}
@@ -293,3 +293,13 @@ def test_claim_of_another_device_drops_the_waiting_commands_but_its_release_does
     local.leases.on_claim = lambda *_: None
     local._on_claim("speed", "b", safest)
     assert dropped == topics
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("kind", "is_first"), [("inference", True), ("sensor", False)])
+def test_own_clients_get_a_result_before_the_mesh(kind, is_first):
+    (sessions, local), steps = publisher(), []
+    sessions.router.writes = SimpleNamespace(write_early=lambda: steps.append("clients"))
+    local.request_send = lambda: steps.append("mesh")
+    local.publish(f"flock/v1/s/{kind}/a/drive", b"{}", 0, retained=False)
+    assert steps == ["clients"] * is_first + ["mesh"]

@@ -48,10 +48,11 @@ class LocalDevice:
             return False
         return True
 
-    def publish_effect(self, topic: str, payload: bytes) -> int:
+    def publish_effect(self, topic: str, payload: bytes, *, is_update: bool = False) -> int:
         """Publish the effect of an agent's operation, and return its clock.
 
-        It counts as the client's own message: it is synced before the acknowledgement, and waits for slow neighbours.
+        It counts as the client's own message: it is synced before an acknowledgement, and waits for slow neighbours.
+        See `Node.publish_effect` for `is_update`.
 
         Raises:
             OperationRefused: The value should be retained, and there is no room for it.
@@ -62,7 +63,7 @@ class LocalDevice:
             raise OperationRefused(
                 "the fleet's retained values fill their quota", "delete unused counters and sets"
             )
-        return self.node.client_publish(topic, payload, 1, retained=retained)
+        return self.node.publish_effect(topic, payload, retained=retained, is_update=is_update)
 
     def publish_local(self, topic: str, report: dict[str, Any]) -> None:
         """Publish a retained JSON object on one of this device's `local/` topics."""

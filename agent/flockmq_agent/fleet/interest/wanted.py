@@ -108,7 +108,10 @@ class Surroundings:
         if box is None:
             return False
         if observer.device != self._world.device:
-            return self._reads(frame, box.widened(slack), kinds_of(observer))
+            kinds = kinds_of(observer)
+            return not _is_bare_pose(sensor, kinds) and self._reads(
+                frame, box.widened(slack), kinds
+            )
         known = self._places.get((observer.device, sensor))
         return not (
             known and known.frame == frame and known.box and known.box.widened(slack).holds(box)
@@ -146,7 +149,8 @@ class Surroundings:
             if device == world.device or each.topic in wanted.wishes:
                 continue
             box = each.box and each.box.widened(self._slack_m(device))
-            if box is None or not self._reads(each.frame, box, each.kinds):
+            is_bare = _is_bare_pose(sensor, each.kinds)
+            if box is None or is_bare or not self._reads(each.frame, box, each.kinds):
                 wanted.distant.add(each.topic)
             elif sensor != POSE_REPORT and _touches(deciding, each.frame, box):
                 wanted.wishes[each.topic] = device
@@ -229,6 +233,11 @@ class Surroundings:
             if pose is not None:
                 range_m = max(need.where.limited(REACH_M).range_m, least_m)
                 yield _Area(frame, Box.around([pose[:2]]), range_m + MARGIN_M + self._ahead_m())
+
+
+def _is_bare_pose(sensor: str, kinds: frozenset[str]) -> bool:
+    """Return whether a report is the pose of a robot without a body. It puts no object on any floor."""
+    return sensor == POSE_REPORT and not kinds
 
 
 def _touches(areas: Iterable[_Area], frame: str, box: Box) -> bool:

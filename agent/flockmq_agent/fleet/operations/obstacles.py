@@ -6,12 +6,18 @@ that of any earlier event. Events have `reported_by`, so that a restarted device
 A world keeps an obstacle until the latest expiry among its events. So if an agent shortens a lifetime, the event
 states the shorter one as `shortened_ms`, and the device publishes a removal when that ends, or at its next start.
 
+A report that changes nothing, and that nobody waits to have acknowledged, is *deferred*: only the last of several is
+published, with the rest of its lifetime, well before the previous event expires. So the obstacle ends when it would
+have. If the device fails meanwhile, that report is lost like any message at QoS 0, and the obstacle ends sooner.
+
 A removed obstacle gives up its place in the limit, since a full world evicts removals first. Releases up to 0.9.0 evict
 the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
 """
 
 from __future__ import annotations
 
+import asyncio
+import math
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -20,7 +26,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.geodetic import Origin
-from flockmq_agent.contract.limits import BOOT_BITS, REPORTED_OBSTACLES_MAX
+from flockmq_agent.contract.limits import BOOT_BITS, DEFERRED_REPORT_MS, REPORTED_OBSTACLES_MAX
 from flockmq_agent.contract.messages import Obstacle, encode
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.contract.releases import Feature
@@ -40,6 +46,10 @@ __all__ = ["ReportedObstacles"]
 
 _MS: Final = 1_000_000
 _QUOTA: Final = CLASS_QUOTAS["obstacle"]
+RENEWAL_MARGIN_MS: Final = 1_000
+"""The least lifetime that is left when a deferred report is published: twice what a tree takes around a silent link."""
+TOGETHER_MS: Final = 500
+"""Deferred reports that are due within this time are published together, or with a move, and so share a packet."""
 
 
 class _Reported(NamedTuple):
@@ -52,6 +62,14 @@ class _Reported(NamedTuple):
     """When the lifetimes of all events of the obstacle have ended."""
     cost: int
     """The memory that the event takes in every world."""
+    report: Obstacle | None = None
+    """The event as the agent has reported it; None if that was before this start."""
+    renewal_ns: int = 0
+    """Until when a report that changes nothing may be deferred."""
+
+    def is_unchanged_by(self, event: Obstacle) -> bool:
+        """Return whether a report differs from the last published one only in its time."""
+        return self.report is not None and replace(self.report, at_ms=event.at_ms) == event
 
 
 class ReportedObstacles:
@@ -64,9 +82,15 @@ class ReportedObstacles:
         """By the id in the topic."""
         self._forgotten_version = 0
         """The highest version of a removal that has given up its place. Other devices may still have it."""
+        self._deferred: dict[str, tuple[Obstacle, int]] = {}
+        """By the id of a reported obstacle: its last report, if that is not published yet, and when it was made."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ns = 0
 
-    def report(self, report: ReportObstacle, by: str) -> bool:
+    def report(self, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
         """Publish an obstacle for a program on the device `by`, and return whether it is new to the fleet.
+
+        A report that `is_awaited` gets an acknowledgement, and is never deferred.
 
         Raises:
             OperationRefused: The id is somebody else's, the obstacle has no place on a floor, or a limit is reached.
@@ -78,14 +102,23 @@ class ReportedObstacles:
             self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
         )
         z_m, score = report.fields.get("z_m", report.fields.get("z")), report.fields.get("score")
+        follows_other = newest is not None and newest.device != self._here.device
         event = Obstacle(
             kind=report.kind, state="present", approach="", distance_m=0.0, version=0,
-            at_ms=0 if newest is None else newest.event.at_ms + (newest.device != self._here.device),
+            at_ms=max(self._here.now_ms(), newest.event.at_ms + follows_other if newest else 0),
             ttl_ms=report.ttl_ms, x_m=x_m, y_m=y_m, z_m=_if_within(z_m, -1e8, 1e8), frame=frame,
             score=_if_within(score, 0, 1), reported_by=by, typed_name=unless_id(report.name),
             has_fleet_id=report.is_shared, further_fields=dict(report.fields),
         )  # fmt: skip
-        self._publish(obstacle, event, known)
+        now_ns = time.monotonic_ns()
+        may_wait = not (is_awaited or follows_other)
+        if may_wait and known and now_ns < known.renewal_ns and known.is_unchanged_by(event):
+            self._deferred[obstacle] = event, now_ns
+            self._wake_by(known.renewal_ns)
+        else:
+            self._publish(obstacle, event, known)
+            if known is not None:  # a new obstacle waits for nothing
+                self._join_packet(now_ns)
         return newest is None and (known is None or known.event.state == "gone")
 
     def remove(self, name: str, by: str) -> None:
@@ -139,12 +172,57 @@ class ReportedObstacles:
     def expire(self) -> None:
         """Forget the obstacles that all worlds have forgotten, and remove those whose shortened lifetime has ended."""
         now_ns = time.monotonic_ns()
+        self._publish_deferred(now_ns)  # those that a full mesh has refused
         for obstacle, known in list(self._reported.items()):
+            if obstacle in self._deferred:
+                continue
             if known.kept_until_ns <= now_ns:
                 del self._reported[obstacle]
             elif known.ends_ns <= now_ns and known.event.state == "present":
                 with suppress(Refused):  # the next call tries again
                     self._publish_removal(obstacle, known)
+
+    def stop(self) -> None:
+        """Publish all deferred reports."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._publish_deferred(math.inf)
+
+    def _join_packet(self, now_ns: int) -> None:
+        """Publish the deferred reports that are due soon, since an event is about to be sent anyway."""
+        if self._timer is not None and self._timer_ns <= now_ns + TOGETHER_MS * _MS:
+            self._timer.cancel()
+            self._on_timer()
+
+    def _wake_by(self, due_ns: int) -> None:
+        if self._timer is not None:
+            if self._timer_ns <= due_ns:
+                return
+            self._timer.cancel()
+        self._timer_ns, delay_s = due_ns, (due_ns - time.monotonic_ns()) / 1e9
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer, until_ns = None, time.monotonic_ns() + TOGETHER_MS * _MS
+        if self._here.node.has_stopped:
+            return
+        self._publish_deferred(until_ns)
+        later = [
+            due for each in self._deferred if (due := self._reported[each].renewal_ns) > until_ns
+        ]
+        if later:
+            self._wake_by(min(later))
+
+    def _publish_deferred(self, until_ns: float) -> None:
+        """Publish the deferred reports that are due by then, each with the rest of its lifetime."""
+        for obstacle, (event, made_ns) in list(self._deferred.items()):
+            if (known := self._reported[obstacle]).renewal_ns > until_ns:
+                continue
+            waited_ms = (time.monotonic_ns() - made_ns) // _MS
+            with suppress(Refused, OperationRefused):  # `expire` tries again
+                if waited_ms < event.ttl_ms:
+                    self._publish(obstacle, event, known, waited_ms)
+                self._deferred.pop(obstacle, None)
 
     def _known(self, obstacle: str, by: str) -> _Reported | None:
         """Return what was last reported of an obstacle. Raises OperationRefused if `by` may not change it."""
@@ -164,27 +242,38 @@ class ReportedObstacles:
         return known
 
     def _publish_removal(self, obstacle: str, known: _Reported) -> None:
-        removal = replace(known.event, state="gone", ttl_ms=1, shortened_ms=0, further_fields={})
+        at_ms = max(self._here.now_ms(), known.event.at_ms if known.event.has_fleet_id else 0)
+        removal = replace(
+            known.event, state="gone", at_ms=at_ms, ttl_ms=1, shortened_ms=0, further_fields={}
+        )
         self._publish(obstacle, removal, known)
 
-    def _publish(self, obstacle: str, event: Obstacle, known: _Reported | None) -> None:
-        """Publish an event with the next version. Its `at_ms` and `ttl_ms` are the least that it may have."""
+    def _publish(
+        self, obstacle: str, report: Obstacle, known: _Reported | None, waited_ms: int = 0
+    ) -> None:
+        """Publish a report with the next version, and with at least the rest of its lifetime."""
+        event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
         here, topic, now_ns = self._here, self._topic(obstacle), time.monotonic_ns()
         version = max(here.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
         ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
+        renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS
         own = known and (known.event, known.kept_until_ns)
         for earlier, until_ns in filter(None, (own, self._world.obstacle_event(topic))):
             version, kept_until_ns = max(version, earlier.version + 1), max(kept_until_ns, until_ns)
         if (ttl_ms := min((kept_until_ns - now_ns) // _MS, TTL_MS_MAX)) > event.ttl_ms:
             shortened_ms = event.ttl_ms if event.state == "present" else 0
             event = replace(event, ttl_ms=ttl_ms, shortened_ms=shortened_ms)
-        at_ms = max(here.now_ms(), event.at_ms if event.has_fleet_id else 0)
-        payload = encode(event := replace(event, version=version, at_ms=at_ms))
+        payload = encode(event := replace(event, version=version))
         cost = _QUOTA.cost(payload)
         if event.state == "present" and (known is None or cost > known.cost):
             self._make_room(obstacle, cost)
-        here.publish_effect(topic, payload)
-        self._reported[obstacle] = _Reported(event, ends_ns, kept_until_ns, cost)
+        shown = known.event if known and now_ns < known.ends_ns else None
+        is_update = shown is not None and (shown.state, shown.kind) == ("present", event.kind)
+        here.publish_effect(topic, payload, is_update=is_update)
+        self._deferred.pop(obstacle, None)
+        self._reported[obstacle] = _Reported(
+            event, ends_ns, kept_until_ns, cost, report, renewal_ns
+        )
 
     def _make_room(self, obstacle: str, cost: int) -> None:
         """Forget removed obstacles until an event fits the limits. Raises OperationRefused."""
@@ -214,6 +303,11 @@ class ReportedObstacles:
 def _end_of(event: Obstacle, published_ns: int) -> int:
     """Return when the lifetime ends that an agent has given its report."""
     return published_ns + (event.shortened_ms or event.ttl_ms) * _MS
+
+
+def _deferral_ms(ttl_ms: int) -> int:
+    """Return for how long after an event with this lifetime unchanged reports may wait. It may be negative."""
+    return min(DEFERRED_REPORT_MS, ttl_ms // 2, ttl_ms - RENEWAL_MARGIN_MS)
 
 
 def _if_within(value: object, least: float, most: float) -> float | None:

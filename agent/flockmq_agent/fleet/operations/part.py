@@ -97,12 +97,12 @@ class OperationsPart(Part):
         self._node, self._world, self._emit = node, world, context.parts.emit
         self._is_secured = context.tls is not None
         self._counters = context.parts.require(TelemetryPart).counters
-        self._applied_ids = AppliedIds(node.stored_values)
+        self._applied_ids = AppliedIds(node.operation_values)
         self._sets = SharedSets(here, world)
         self.records = RecordFeed(node, world, self._on_record_ended)
         self._tables = SharedTables(node, world.tables, self.records)
         self._obstacles = ReportedObstacles(here, world, context.config.floor or FloorConfig())
-        self._agents = LocalAgents(node.stored_values, self._announce_soon)
+        self._agents = LocalAgents(node.operation_values, self._announce_soon)
         self._must_announce = False
         """Whether other devices may lack the states of the agents."""
         self._refusals: dict[str, ProblemFinding] = {}
@@ -128,7 +128,7 @@ class OperationsPart(Part):
             await self._node.committed()
         while True:
             try:
-                unfinished = self._apply(operation, by or self._node.device)
+                unfinished = self._apply(operation, by or self._node.device, is_awaited=True)
                 break
             except Refused:
                 if time.monotonic() > deadline_s:
@@ -138,7 +138,7 @@ class OperationsPart(Part):
             await asyncio.wait([unfinished])
             if unfinished.cancelled():
                 raise StoreFailed("the device has stopped before the operation has ended")
-        await self._node.committed()
+        await self._node.effects_stored()
 
     def subscribes(self) -> tuple[str]:
         return (self.records.prefix,)
@@ -155,6 +155,9 @@ class OperationsPart(Part):
     def runs(self) -> PartTasks:
         return {"operations": self._keep_checking, "clearing tables": self._tables.keep_clearing}
 
+    async def stop(self) -> None:
+        self._obstacles.stop()
+
     def resources(self, resources: Resources) -> Resources:
         self._must_announce = False
         agents = self._agents
@@ -167,7 +170,9 @@ class OperationsPart(Part):
         yield from self._refusals.values()
         yield from older_device_problems(self._world)
 
-    def _apply(self, operation: Operation, by: str) -> asyncio.Future[None] | None:
+    def _apply(
+        self, operation: Operation, by: str, *, is_awaited: bool
+    ) -> asyncio.Future[None] | None:
         """Apply an operation wholly, or raise OperationRefused or Refused and change nothing.
 
         Return a future if it goes on in later turns.
@@ -176,7 +181,7 @@ class OperationsPart(Part):
             raise Refused("the device is loading its state; publish when it has started")
         match operation:
             case ReportObstacle():
-                if self._obstacles.report(operation, by):
+                if self._obstacles.report(operation, by, is_awaited=is_awaited):
                     self._emit(CountEvent([(OBSTACLES_COUNT, 1)]))
             case RemoveObstacle(name):
                 self._obstacles.remove(name, by)
@@ -209,8 +214,13 @@ class OperationsPart(Part):
             self._applied_ids.add(name, key)
         self._emit(CountEvent([(name, amount)], is_published=True))
 
-    def _on_message(self, topic: str, payload: bytes) -> asyncio.Future[None] | None:
-        return self._apply(read_operation(topic, payload), self._node.device)
+    def _on_message(
+        self,
+        topic: str,
+        payload: bytes,
+        is_awaited: bool,  # noqa: FBT001 - the node passes it by position
+    ) -> asyncio.Future[None] | None:
+        return self._apply(read_operation(topic, payload), self._node.device, is_awaited=is_awaited)
 
     async def _on_call(self, request: Request) -> object:
         """Serve a program that uses `flockmq.connect`. Without identities, the name of its node proves nothing."""

@@ -113,7 +113,7 @@ class SharedTables:
                 clearing.left.popitem()
 
     def _write(self, topic: str, record: bytes, properties: bytes = b"") -> None:
-        self._node.client_publish(topic, record, 1, retained=True, properties=properties)
+        self._node.publish_effect(topic, record, retained=True, properties=properties)
         self._feed.follow(topic)
 
     def _topic(self, table: str, key: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.leaves.detours import candidates_for, is_redundant, near_names
 from flockmq_broker.mesh.leaves.link_role import (
     ALL_LANES,
     ORDINARY,
@@ -55,6 +56,8 @@ class Attachments:
         self._state, self._tree, self._muting = state, tree, muting
         self._awaited = AwaitedLanes(muting.readers)
         self.medium = UNKNOWN
+        self.is_large = False
+        """Whether the fleet is large enough to have redundant links."""
         self.uplinks: list[Peer] = []
         """This device's uplinks, one for each backbone, that into the backbone with most neighbours first."""
         self.needs_review = False
@@ -62,6 +65,7 @@ class Attachments:
         self.overdue_watchers: list[Callable[[], None]] = []
         """Called when an uplink becomes overdue."""
         self._has_spares = False
+        self._lifeline: Peer | None = None
 
     def on_record(self, peer: Peer, record: Attachment, now_ns: int) -> None:
         """Note a neighbour's record, unless a later one has overtaken it.
@@ -77,10 +81,14 @@ class Attachments:
                 self.review(now_ns)
 
     def on_ping_sent(self, peer: Peer, now_ns: int) -> None:
-        """Expect an answer to a ping."""
+        """Let a leaf take a regular ping for a probe."""
+        if self.medium == WIRELESS:
+            self._expect_answer(peer, now_ns)
+
+    def _expect_answer(self, peer: Peer, now_ns: int) -> None:
         role = peer.role
         role.probed_ns = now_ns
-        if role.asked_ns is None and self.medium == WIRELESS:
+        if role.asked_ns is None:
             role.asked_ns, self._state.timers_changed = now_ns, True
 
     def on_pong(self, peer: Peer) -> None:
@@ -124,7 +132,9 @@ class Attachments:
             self.needs_review = True
 
     def next_ns(self) -> int | None:
-        """Return when `handle_timer` may find an uplink quiet or overdue; None if neither can happen."""
+        """Return when `handle_timer` may find a link quiet or overdue; None if neither can happen."""
+        if self._lifeline is not None:
+            return self._due_ns(self._lifeline)
         due = [at_ns for peer in self.uplinks if (at_ns := self._due_ns(peer)) is not None]
         return min(due) if due else None
 
@@ -133,13 +143,14 @@ class Attachments:
         role = peer.role
         if role.asked_ns is not None:
             return None if role.is_overdue else role.asked_ns + ANSWER_MS * MS + (peer.rtt_ns or 0)
-        if role.sent.use == UPLINK and self._has_spares:
+        if (role.sent.use == UPLINK and self._has_spares) or peer is self._lifeline:
             return next_tick_ns(peer.last_received_ns + QUIET_MS * MS)
         return None
 
     def handle_timer(self, now_ns: int) -> None:
-        """Probe the uplinks that are quiet, and mark the links whose probes are overdue."""
-        for peer in self._state.peers.values() if self.medium == WIRELESS else ():
+        """Probe the uplinks and the lifeline if they are quiet, and mark the links whose probes are overdue."""
+        lifelines = () if self._lifeline is None else (self._lifeline,)
+        for peer in self._state.peers.values() if self.medium == WIRELESS else lifelines:
             if (at_ns := self._due_ns(peer)) is None or now_ns < at_ns:
                 continue
             if peer.role.asked_ns is None:
@@ -153,7 +164,7 @@ class Attachments:
 
     def _ping(self, peer: Peer, now_ns: int) -> None:
         peer.send_ping(now_ns)
-        self.on_ping_sent(peer, now_ns)
+        self._expect_answer(peer, now_ns)
 
     def _probe_spares(self, now_ns: int) -> None:
         """Count the spares as overdue until they answer, since the whole radio may have stalled.
@@ -179,10 +190,15 @@ class Attachments:
         spares = list(plan.uses.values()).count(SPARE)
         awaited = ALL_LANES if len(everyone) > 1 + spares else self._awaited.lanes
         self.uplinks, self._has_spares, self._state.timers_changed = plan.uplinks, spares > 0, True
+        self._lifeline = plan.lifeline
+        ordinary = [p for p in peers if not (p.name in plan.uses or p.role.received.use)]
+        near = near_names(self._state.device, ordinary) if self.is_large else []
         changed = []
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)
-            _tell(peer, plan, use, awaited if use == UPLINK else 0)
+            detours = candidates_for(peer.name, near)
+            _tell(peer, plan, use, awaited if use == UPLINK else 0, detours)
+            role.is_redundant = is_redundant(role)
             if plan.distance_ms is not None and role.received.distance_ms is not None:
                 role.keeps_withheld = peer.window.is_paced
             if (agreed := max(use, role.received.use)) != role.use:
@@ -206,14 +222,14 @@ class Attachments:
                 self.probe(now_ns)
 
 
-def _tell(peer: Peer, plan: Plan, use: int, awaited: int) -> None:
+def _tell(peer: Peer, plan: Plan, use: int, awaited: int, detours: tuple[str, ...]) -> None:
     """Update the record for a neighbour. A mere change of distance is frequent, and waits for the next PONG."""
     sent, root = peer.role.sent, plan.roots.get(peer.name, "")
-    before = (sent.root, sent.hops, sent.use, sent.awaited, sent.distance_ms is None)
-    is_news = before != (root, plan.hops, use, awaited, plan.distance_ms is None)
+    before = (sent.root, sent.hops, sent.use, sent.awaited, sent.distance_ms is None, sent.detours)
+    is_news = before != (root, plan.hops, use, awaited, plan.distance_ms is None, detours)
     if is_news or sent.distance_ms != plan.distance_ms:
         peer.role.sent = Attachment(
-            sent.number + 1, root, plan.hops, use, awaited, plan.distance_ms
+            sent.number + 1, root, plan.hops, use, awaited, plan.distance_ms, detours
         )
     if is_news:
         peer.send(peer.role.sent)

@@ -54,6 +54,7 @@ class LinkRole:
         "asked_ns",
         "burst_pings",
         "is_overdue",
+        "is_redundant",
         "keeps_withheld",
         "medium",
         "probed_ns",
@@ -82,7 +83,9 @@ class LinkRole:
         self.asked_ns: int | None = None
         """Since when a probe is unanswered. Any frame is an answer."""
         self.is_overdue = False
-        """Whether the link must answer before it is fit to be an uplink."""
+        """Whether the link must answer before it is fit to be an uplink, or a part of a backbone."""
+        self.is_redundant = False
+        """Whether the link leaves the announcements of reliable bundles to others: see `detours.py`."""
 
     def is_within_backbone(self) -> bool:
         """Return whether both ends are wired devices of one backbone."""

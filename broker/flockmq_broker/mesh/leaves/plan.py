@@ -6,6 +6,10 @@ Wired devices that reach each other over short links form a *backbone*. It is na
 which they find by distance vector (RIP, RFC 2453). Each device tells its neighbours its *distance*, the round trip to
 that root. The sum of two devices' distances is an upper bound of the round trip between them over the backbone.
 
+A backbone may hang on one link, as that of two hubs does. If that *lifeline* falls silent, no other link announces what
+is missing, since all ways around it rest. So its end that is further from the root probes it like an uplink, and leaves
+the backbone while it is overdue. The leaves then see two backbones, and relay between them.
+
 All round trips are the least of the last 20 s, so that a queue or a retransmission changes no role. A link stays
 ordinary until it is measured, and if its neighbour names no distance.
 """
@@ -20,7 +24,7 @@ from flockmq_broker.mesh.wire.control import DISTANCE_MS_MAX
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
 
-__all__ = ["SHORT_MS", "Plan", "plan_wired", "plan_wireless"]
+__all__ = ["DETOUR_MS", "SHORT_MS", "Plan", "plan_wired", "plan_wireless"]
 
 DETOUR_MS: Final = 20
 """How much a resting link may add to a round trip. One way, that is a tenth of the time between two scans."""
@@ -41,18 +45,26 @@ class Plan:
         self.uses: dict[str, int] = {}
         """By neighbour: UPLINK or SPARE."""
         self.uplinks: list[Peer] = []
+        self.lifeline: Peer | None = None
+        """A wired device's only link towards its root, if leaves rely on that backbone here."""
 
 
 def plan_wired(device: str, peers: list[Peer]) -> Plan:
     """Find a wired device's root, and offer that backbone to all neighbours."""
-    best = (device, 0, 0)
+    best, wired = (device, 0, 0), []
     for peer in _measured(peers):
         offer = peer.role.received
-        if offer.hops + 1 < HOPS_MAX and offer.root != device and _rtt_ms(peer) <= SHORT_MS:
+        is_fit = _rtt_ms(peer) <= SHORT_MS and not peer.role.is_overdue
+        if is_fit and offer.hops + 1 < HOPS_MAX and offer.root != device:
             best = min(best, (offer.root, offer.hops + 1, _distance_over_ms(peer)))
+            wired.append(peer)
     plan = Plan()
     root, plan.hops, plan.distance_ms = best
     plan.roots = {peer.name: root for peer in peers}
+    # A neighbour that is no further from the root than this device does not depend on it (RFC 5286).
+    ways = [p for p in wired if p.role.received.root == root and p.role.received.hops <= plan.hops]
+    if len(ways) == 1 and any(peer.role.received.use for peer in peers):
+        plan.lifeline = ways[0]
     return plan
 
 

@@ -18,7 +18,7 @@ from flockmq_broker.mesh.wire.bundle import (
     TELEMETRY_PRIORITY,
     URGENT_PRIORITY,
 )
-from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.mesh.wire.narrow import NARROW, is_narrow, mark_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,7 +57,7 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
     header = stored.header
     priority = header.lane >> 1
     if priority == URGENT_PRIORITY:
-        return is_narrow(header)
+        return mark_of(header) == NARROW
     if priority == TELEMETRY_PRIORITY:
         return not is_narrow(header)
     if priority != NORMAL_PRIORITY or not header.lane & KEPT or not stored.messages:

@@ -1,4 +1,4 @@
-"""Buffers the recent best-effort bundles that an idle link did not carry, to resend them if that link takes over."""
+"""Buffers the recent bundles that idle links did not carry, to send them if such a link is needed after all."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.frame import RESENT
 
-__all__ = ["Withheld"]
+__all__ = ["Withheld", "as_resent"]
 
 WITHHELD_MS: Final = 700
 """A leaf replaces a silent uplink within 400 ms. The rest is for one retransmission on the spare."""
@@ -18,7 +18,7 @@ WITHHELD_BYTES_MAX: Final = 128 * 1024
 
 
 class Withheld:
-    """The bundles that one link would have carried lately, had it not been a spare or lazy."""
+    """The bundles that a link would have carried lately, had it not been a spare or lazy."""
 
     __slots__ = ("_bundles", "_size_bytes")
 
@@ -36,7 +36,7 @@ class Withheld:
             self._size_bytes -= bundles.popleft()[1].weight_bytes
 
     def take(self, origin: str | None, now_ns: int) -> list[EncodedBundle]:
-        """Remove the bundles of one origin, or of all. Return the recent ones in their order, marked as resent."""
+        """Remove the bundles of one origin, or of all. Return the recent ones in their order."""
         bundles, recent = self._bundles, []
         self._bundles = deque()
         for until_ns, stored in bundles:
@@ -45,11 +45,11 @@ class Withheld:
                 continue
             self._size_bytes -= stored.weight_bytes
             if until_ns >= now_ns:
-                recent.append(_as_resent(stored))
+                recent.append(stored)
         return recent
 
 
-def _as_resent(stored: EncodedBundle) -> EncodedBundle:
+def as_resent(stored: EncodedBundle) -> EncodedBundle:
     """Return a copy marked as resent. An unmarked duplicate would prune the link that has just taken over."""
     copy = EncodedBundle(stored.header, stored.head, stored.body, stored.expires_ns, RESENT)
     copy.is_hidden, copy.is_untimed = stored.is_hidden, stored.is_untimed

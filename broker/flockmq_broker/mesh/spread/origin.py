@@ -45,7 +45,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC, counted_stamp, uncounted_stamp
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.mesh.wire.narrow import narrow_stamp, wide_stamp
+from flockmq_broker.mesh.wire.narrow import WIDE, marked_stamp
 from flockmq_broker.mesh.wire.pieces import (
     PIECES_TOPIC,
     cut_piece,
@@ -86,8 +86,8 @@ class _OpenBundle:
         "clock",
         "delivered",
         "is_counted",
-        "is_narrow",
         "lifetime_ms",
+        "mark",
         "may_sync_later",
         "messages",
         "opened_ns",
@@ -109,7 +109,9 @@ class _OpenBundle:
         """The messages to deliver to local subscribers."""
         self.is_counted = True
         """Whether the bundle's messages count as published ones; see `wire/counting.py`."""
-        self.is_narrow = self.may_sync_later = False
+        self.mark = WIDE
+        """See `wire/narrow.py`."""
+        self.may_sync_later = False
         self.turn = 0
         """The turn in which the bundle was published, if it waits behind a large message."""
 
@@ -204,7 +206,7 @@ class BundleBuilder:
         size: int,
         made_ns: int = 0,
         *,
-        is_narrow: bool = False,
+        mark: int = WIDE,
         may_sync_later: bool = False,
     ) -> None:
         """Add a message of about `size` bytes to its lane's open bundle. `made_ns` is when its lifetime began.
@@ -232,14 +234,14 @@ class BundleBuilder:
             or bundle.size + size > BUNDLE_BYTES_MAX
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
-            or is_narrow is not bundle.is_narrow
+            or mark != bundle.mark
             or is_counted is not bundle.is_counted
             or ((bundle.opened_ns or made_ns) and not _may_join(bundle, lane, lifetime_ms, made_ns))
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
             bundle = self.open[lane] = _OpenBundle()
-            bundle.is_counted, bundle.is_narrow = is_counted, is_narrow
+            bundle.is_counted, bundle.mark = is_counted, mark
             bundle.opened_ns, bundle.may_sync_later = made_ns, may_sync_later
         elif not may_sync_later:
             bundle.may_sync_later = False
@@ -384,7 +386,7 @@ class BundleBuilder:
         lifetime_ms = bundle.lifetime_ms
         clock = max(messages[-1].clock, bundle.clock)
         if lifetime_ms:
-            clock = narrow_stamp(clock) if bundle.is_narrow else wide_stamp(clock)
+            clock = marked_stamp(clock, bundle.mark)
         header = Header(
             self.device,
             lane,

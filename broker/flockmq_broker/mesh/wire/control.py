@@ -58,6 +58,7 @@ from flockmq_broker.mesh.wire.frame import (
 )
 
 __all__ = [
+    "DETOURS_MAX",
     "DISTANCE_MS_MAX",
     "Ack",
     "Attachment",
@@ -108,6 +109,8 @@ TotalRow = tuple[
 EntryRow = tuple[str, bytes, int, int, int, str]
 """topic, payload (empty for a deletion), qos, rank, clock, origin."""
 
+DETOURS_MAX: Final = 8
+"""The candidates that one end of a link names. Fewer only leave fewer links redundant. An estimate."""
 DISTANCE_MS_MAX: Final = 0xFFFF
 """The greatest distance that an ATTACHMENT can name, far above a link's time-out."""
 _SUMS: Final = struct.Struct(">16Q")
@@ -150,6 +153,11 @@ class Attachment(msgspec.Struct, array_like=True, frozen=True):
     """A bit for each lane whose bundles must not wait for a shared frame."""
     distance_ms: Annotated[int, msgspec.Meta(ge=0, le=DISTANCE_MS_MAX)] | None = None
     """The round trip between the sender and the root; None if it has none. Release 0.7.0 does not say."""
+    detours: Annotated[
+        tuple[Annotated[str, msgspec.Meta(max_length=ORIGIN_BYTES_MAX)], ...],
+        msgspec.Meta(max_length=DETOURS_MAX),
+    ] = ()
+    """The sender's neighbours that may be detours of this link (`leaves/detours.py`). Missing up to release 0.9.0."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):

@@ -3,6 +3,9 @@
 A *narrow* urgent bundle follows its origin's tree instead of being flooded. A narrow best-effort bundle is withheld
 from the neighbours that have muted its topics (`interest/`). The header has no spare field, so its stamp carries the
 mark. The integrity tag thus covers the mark, and earlier releases pass it on without heeding it.
+
+A narrow urgent bundle may also wait for a tick, since a track report has brought its news already. An *update* has no
+such report, so it is narrow, but never waits. Releases up to 0.9.0 do not know its mark, and flood it.
 """
 
 from __future__ import annotations
@@ -12,23 +15,31 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["is_narrow", "narrow_stamp", "wide_stamp"]
+__all__ = ["NARROW", "UPDATE", "WIDE", "is_narrow", "mark_of", "marked_stamp"]
 
-_COUNTER_MASK: Final = 0xFFFF
-_MARK: Final = 0x7FFF
+WIDE: Final = 0
+NARROW: Final = 0x7FFF
 """The highest counter that is neither a will's nor a large value's."""
+UPDATE: Final = 0x7FFE
+_COUNTER_MASK: Final = 0xFFFF
+_EITHER_MASK: Final = 0xFFFE
+"""Leaves UPDATE of both marks."""
 
 
-def narrow_stamp(clock: int) -> int:
-    """Return the header's stamp for a narrow bundle. A counter that is beyond the mark leaves the bundle unmarked."""
-    return clock | _MARK if clock & _COUNTER_MASK <= _MARK else clock
-
-
-def wide_stamp(clock: int) -> int:
-    """Return `clock`, or the stamp after it if its counter happens to be the mark."""
-    return clock + 1 if clock & _COUNTER_MASK == _MARK else clock
+def marked_stamp(clock: int, mark: int) -> int:
+    """Return the header's stamp for a bundle that expires. A counter that is beyond the mark leaves the bundle wide."""
+    counter = clock & _COUNTER_MASK
+    if mark and counter <= mark:
+        return clock - counter + mark
+    return (clock | NARROW) + 1 if counter & _EITHER_MASK == UPDATE else clock
 
 
 def is_narrow(header: Header) -> bool:
-    """Return whether a bundle is narrow. Only bundles that expire can be."""
-    return header.lifetime_ms > 0 and header.clock & _COUNTER_MASK == _MARK
+    """Return whether a bundle has either mark. Only bundles that expire can."""
+    return header.lifetime_ms > 0 and header.clock & _EITHER_MASK == UPDATE
+
+
+def mark_of(header: Header) -> int:
+    """Return WIDE, NARROW or UPDATE."""
+    counter = header.clock & _COUNTER_MASK
+    return counter if header.lifetime_ms and counter & _EITHER_MASK == UPDATE else WIDE

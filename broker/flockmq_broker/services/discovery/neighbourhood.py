@@ -5,8 +5,8 @@ seeds and mDNS; the topology (`links/topology.py`), which chooses names; and the
 topology two further facts: a device is *away* once it was dialled without success for AWAY_S, and *on the mesh* if one
 of its messages was delivered within ON_MESH_S.
 
-A fleet of up to FLOODED_DEVICES_MAX devices has airtime to spare. There, only a device whose file says that it is
-wireless may become a leaf.
+A fleet of up to FLOODED_DEVICES_MAX devices spends airtime on the quickest ways. There, only a device whose file says
+that it is wireless may become a leaf.
 
 Seeds are asked for their names (`introduction.py`). In a `nearest` topology, devices without a link are also asked, one
 after another, to measure their round trips; links measure their own. Errors are shown in the report, and everything is
@@ -25,7 +25,7 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.events import DeliveryEvent, Event
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
-from flockmq_broker.node.publisher import FLOODED_DEVICES_MAX
+from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource

@@ -112,8 +112,8 @@ class Commits:
         """The changes that are being written."""
         self._needs_sync = False
         """Whether the turn that is being written needs a sync before it is acknowledged."""
-        self._has_unsynced_own = False
-        """Whether own bundles were committed since the last turn that needed a sync."""
+        self._has_unsynced_own = self._is_sync_requested = False
+        """Whether own bundles were committed since the last turn that needed a sync, and see `request_sync`."""
         self._is_syncing = False
         """Whether a sync runs or is scheduled."""
         self._scheduled: asyncio.Handle | None = None
@@ -159,6 +159,10 @@ class Commits:
         self.on_synced: Callable[[float], None] | None = None
         """Called with the duration of each sync, in seconds."""
 
+    def request_sync(self) -> None:
+        """Let the next commit need a sync, even if it stores nothing: its acknowledgements rest on earlier ones."""
+        self._is_sync_requested = True
+
     def commit(
         self,
         changes: MeshChanges | None,
@@ -185,9 +189,10 @@ class Commits:
             (has_own and not may_sync_later)
             or (sessions is not None and sessions.binding)
             or is_awaited
+            or self._is_sync_requested
         )
         if binding:
-            self._has_unsynced_own = False
+            self._has_unsynced_own = self._is_sync_requested = False
         # After a failed commit, clients are still waiting for the acknowledgements of earlier turns.
         self._needs_sync = (binding or was_unstored) and self._durability is Durability.POWER
         if self._next_waiters:

@@ -10,6 +10,7 @@ from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.fleet.interest.wanted import Surroundings
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.ground import Need, Sector
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
 from tests.agent.world.floor_messages import pose, scan, thing
@@ -84,3 +85,19 @@ def test_moving_robot_wants_observers_further_away_whichever_way_it_drives(headi
         own = own.followed_by(own.at_ns + 2 * 10**8, (*place, heading))
     world.own_pose = own
     assert "tracks/soon/door" in wanted(world, watched={"range_m": 1})
+
+
+@pytest.mark.parametrize("has_body", [False, True])
+def test_samples_suffice_of_a_near_robot_without_a_body(has_body):
+    world = hall()
+    world.floor_state.needs.add(Need("", Sector(4, 360), frozenset()))
+    surroundings = Surroundings(world, [])
+    world.apply(pose(1, 0, device="other"), NOW_NS)
+    assert any("other" in each for each in surroundings.wanted(NOW_NS).distant)
+    body = [thing(1, 1, 0, kind="robot")] * has_body
+    world.apply(
+        scan(*body, device="other", sensor=POSE_REPORT, covers=None, pose=(1, 0, 0)), NOW_NS + 1
+    )
+    report = world.floor_state.reports["other", POSE_REPORT]
+    assert surroundings.is_outdated(report, POSE_REPORT) is has_body
+    assert any("other" in each for each in surroundings.wanted(NOW_NS).distant) is not has_body

@@ -40,12 +40,14 @@ class OneDevice:
     def __init__(self, disk=None, incarnation=1, *, is_secured=False):
         self.world, self.disk = World(SITE, "a"), Disk(disk or {})
         self.published, self.events, self.added, self.announced = [], [], [], []
+        self.are_updates = []
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
-            device="a", incarnation=incarnation, has_restored=True, has_stopped=False, stored_values=self.disk,
+            device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
             recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None,
-            committed=self._committed, serve_operations=lambda serve: setattr(self, "on_message", serve),
+            committed=self._committed, effects_stored=self._committed,
+            serve_operations=lambda serve: setattr(self, "_serve", serve),
         )  # fmt: skip
         here = SimpleNamespace(
             device="a",
@@ -79,6 +81,10 @@ class OneDevice:
         """Perform what `message_for` makes of the arguments."""
         await self.part.perform(message_for(*operation), by)
 
+    def on_message(self, topic, payload, *, is_awaited=False):
+        """Apply a client's operation, by default at QoS 0."""
+        return self._serve(topic, payload, is_awaited)
+
     def deliver(self, message):
         """Apply a message to the world, and tell the part."""
         self._retained[message.topic] = message.payload
@@ -105,11 +111,12 @@ class OneDevice:
         self.commits += 1
         self.node.has_restored = True
 
-    def _publish(self, topic, payload):
+    def _publish(self, topic, payload, *, is_update=False):
         if self.is_full:
             raise Refused("the mesh is full")
         message = delivered("a", clock(next(_CLOCKS)), topic, payload, made_ns=time.monotonic_ns())
         self.published.append(message)
+        self.are_updates.append(is_update)
         asyncio.get_running_loop().call_soon(self.deliver, message)
         return message.clock
 

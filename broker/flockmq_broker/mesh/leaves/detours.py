@@ -1,0 +1,50 @@
+"""Finds the links of a large fleet that need not announce reliable bundles, because other links repair a tree as fast.
+
+A *detour* of a link is a common neighbour of its ends, with a smaller id than both and a short link to each. A link
+with two detours is *redundant*. Each end names its candidates, so both decide alike and need no map of the mesh.
+
+Order the links by their greater id, and then by their smaller one. A detour's links come before the link itself, so by
+induction two links that are not redundant cross each cut that a redundant one does. In any graph, the devices behind a
+silent link or device therefore still hear of what they miss promptly. A complete graph of n devices keeps 2n - 3 such
+links, and a graph without triangles keeps all. If several links fail at once, announcements of heartbeats and digests
+remain, which cross all links.
+
+Source of the idea: Toussaint, The Relative Neighbourhood Graph of a Finite Planar Set (1980).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.leaves.plan import DETOUR_MS
+from flockmq_broker.mesh.wire.control import DETOURS_MAX
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.leaves.link_role import LinkRole
+    from flockmq_broker.mesh.peer.peer import Peer
+
+__all__ = ["candidates_for", "is_redundant", "near_names"]
+
+DETOURS_NEEDED: Final = 2
+"""One detour may be the way that has failed."""
+
+
+def near_names(device: str, peers: list[Peer]) -> list[str]:
+    """Return the sorted ids below this device's of those `peers` whose links are short."""
+    return sorted([peer.name for peer in peers if peer.name < device and _is_short(peer)])
+
+
+def candidates_for(name: str, near: list[str]) -> tuple[str, ...]:
+    """Return those `near_names` that may be detours of the link to a neighbour; none if they are too few to matter."""
+    names = [each for each in near[:DETOURS_MAX] if each < name]
+    return tuple(names) if len(names) >= DETOURS_NEEDED else ()
+
+
+def is_redundant(role: LinkRole) -> bool:
+    """Return whether both ends of a link have named enough of the same candidates."""
+    return len(set(role.sent.detours).intersection(role.received.detours)) >= DETOURS_NEEDED
+
+
+def _is_short(peer: Peer) -> bool:
+    rtt_ms = peer.role.rtt_ms
+    return peer.window.is_paced and rtt_ms is not None and rtt_ms <= DETOUR_MS
