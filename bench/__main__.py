@@ -45,6 +45,7 @@ NAMES: Final = (
     "mqtt5",
     "amqtt",
     "swarm",
+    "rovers",
     "tags",
     "attacks",
     "infer",
@@ -72,7 +73,7 @@ SPECIAL_OPTIONS: Final = {
     "data": (*REPLAYS, "shift"),
     "out": ("floor", "warehouse"),
     "seed": ("floor", "shift"),
-    "seconds": ("shift", "warehouse", "board"),
+    "seconds": ("shift", "warehouse", "board", "rovers"),
 }
 """By option: the benchmarks that take it."""
 SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
@@ -132,7 +133,9 @@ def main() -> int:
     )
     parser.add_argument("--seed", type=int, help="for floor and shift: decides noise; default 0")
     parser.add_argument(
-        "--seconds", type=float, help="for shift, warehouse and board: the length of each row"
+        "--seconds",
+        type=float,
+        help="for shift, warehouse, board and rovers: the length of each row",
     )
     comparing = parser.add_argument_group("comparison with another checkout")
     comparing.add_argument(

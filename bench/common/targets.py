@@ -1,6 +1,6 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `swarm` and `amqtt`, and the times of `models`, are goals;
+Those of `radio`, `warehouse`, `board`, `swarm`, `rovers` and `amqtt`, and the times of `models`, are goals;
 `docs/benchmarks.md` has their figures. All others guard a property against regressions: nothing is lost, a cost is
 bounded, or one load does not disturb another.
 Plain speed is guarded only as a ratio to a peer. `--against` shows whether a change has cost any.
@@ -67,6 +67,20 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "an agent's obstacle to the result at the neighbour's agent: median", 5
         ),
         "p99_ms": RatioTarget("the same, 99th percentile", 12),
+        "p50_vs_hand_written": RatioTarget("that median over the hand-written program's", 2.5),
+    },
+    "rovers": {
+        "packets_5_s": RatioTarget("packets a second among five rovers", 470),
+        "loss_5_p99_ms": RatioTarget("their obstacles at 10 % loss: 99th percentile", 40),
+        "packets_10_s": RatioTarget("packets a second among ten rovers", 1_300),
+        "kb_10_s": RatioTarget("their kB a second", 250),
+        "airtime_10": RatioTarget("their share of the channel", 0.42),
+        "cpu_10_percent": RatioTarget("CPU time of one of their devices, in % of a core", 10),
+        "loss_10_moved_p99_ms": RatioTarget("a moved obstacle at 10 % loss: 99th percentile", 250),
+        "loss_10_new_p99_ms": RatioTarget("the same for a new obstacle", 80),
+        "silent_gap_ms": RatioTarget("longest delay while a link is silent", 500),
+        "silent_hubs_gap_ms": RatioTarget("the same for the link between two hubs", 500),
+        "airtime_20_hubs": RatioTarget("share of the channel for twenty rovers with two hubs", 0.5),
     },
     "mosquitto": {
         "one_client_vs_best_syncing": RatioTarget(

@@ -16,7 +16,7 @@ from typing import Final
 
 from bench.common.processes import program
 
-__all__ = ["CAMERA_ADDRESS", "ROBOT_ADDRESS", "create", "enter", "missing"]
+__all__ = ["CAMERA_ADDRESS", "ROBOT_ADDRESS", "create", "enter", "enter_new", "missing"]
 
 CAMERA_ADDRESS: Final = "192.0.2.1"
 ROBOT_ADDRESS: Final = "192.0.2.2"
@@ -49,13 +49,19 @@ def missing() -> str | None:
 
 def create(address: str) -> tuple[str, int]:
     """Move this thread into a new namespace. Return its path for `enter`, and the descriptor of its interface."""
-    _check(_LIBC.unshare(_CLONE_NEWNET))
-    namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    path = enter_new()
     tap = os.open(_TUN, os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tap, _TUNSETIFF, struct.pack("16sH22x", b"wlan0", _TAP_WITHOUT_HEADER))
     commands = _SETUP.format(address=address)
     subprocess.run([str(program("ip")), "-batch", "-"], input=commands, text=True, check=True)
-    return f"/proc/{os.getpid()}/fd/{namespace}", tap
+    return path, tap
+
+
+def enter_new() -> str:
+    """Move this thread into a new namespace without interfaces, and return its path for `enter`."""
+    _check(_LIBC.unshare(_CLONE_NEWNET))
+    namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    return f"/proc/{os.getpid()}/fd/{namespace}"
 
 
 def enter(path: str) -> None:

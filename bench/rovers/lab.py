@@ -1,0 +1,132 @@
+"""Machines on one bridge, each in an unnamed network namespace. The packets between them can be captured and dropped.
+
+The namespaces have no connection to the host's network, and end with the last process in them. The process that makes
+a lab leaves the host's network for good. Needs root, iproute2 and nftables.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import subprocess
+import time
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from bench.common.processes import program
+from bench.radio import namespaces
+from bench.rovers.traffic import Transfer, segments
+from bench.warehouse.packets import MTU_BYTES, TCP_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["Capture", "Lab", "address_of", "missing"]
+
+_NETWORK: Final = "192.0.2."
+_FIRST_HOST: Final = 10
+_ETH_P_ALL: Final = 3
+_ETH_P_IP: Final = 0x800
+_SO_RCVBUFFORCE: Final = 33
+_SO_TIMESTAMPNS: Final = 35
+_SOL_PACKET: Final = 263
+_PACKET_IGNORE_OUTGOING: Final = 23
+CAPTURE_BYTES: Final = 1 << 29
+"""The kernel keeps the packets until the end of the capture. This is enough for 500,000."""
+_MACHINE: Final = """\
+link set lo up
+link add eth0 type veth peer name port{machine} netns {bridge}
+link set eth0 addrgenmode none
+address add {address}/24 dev eth0 noprefixroute
+link set eth0 up
+route add {network}0/24 dev eth0 congctl cubic
+route add default dev eth0
+"""
+
+
+def missing() -> str | None:
+    """Return why no lab can be made here; None if one can."""
+    return namespaces.missing() or (None if program("nft") else "needs nft: apt install nftables")
+
+
+def address_of(machine: int) -> str:
+    """Return a machine's IP address."""
+    return f"{_NETWORK}{_FIRST_HOST + machine}"
+
+
+def _run(name: str, *arguments: str, commands: str) -> None:
+    subprocess.run([str(program(name)), *arguments, "-"], input=commands, text=True, check=True)
+
+
+class Lab:
+    """Some machines, numbered from 0."""
+
+    def __init__(self, machines: int) -> None:
+        self._bridge, self._paths = namespaces.enter_new(), []
+        _run("ip", "-batch", commands="link add br0 up type bridge mcast_snooping 0\n")
+        for machine in range(machines):
+            self._paths.append(namespaces.enter_new())
+            commands = _MACHINE.format(
+                machine=machine, bridge=self._bridge, address=address_of(machine), network=_NETWORK
+            )
+            _run("ip", "-batch", commands=commands)
+            namespaces.enter(self._bridge)
+            _run("ip", "-batch", commands=f"link set port{machine} master br0 up\n")
+
+    @contextmanager
+    def inside(self, machine: int) -> Iterator[None]:
+        """Let this thread open its sockets and start its processes on a machine."""
+        namespaces.enter(self._paths[machine])
+        try:
+            yield
+        finally:
+            namespaces.enter(self._bridge)
+
+    @contextmanager
+    def dropping(self, matches: dict[int, str]) -> Iterator[None]:
+        """Let machines drop the packets that arrive, and that fit an expression of nftables."""
+        for machine, match in matches.items():
+            chain = f"type filter hook input priority 0; iifname eth0 {match} drop;"
+            with self.inside(machine):
+                _run("nft", "-f", commands=f"table ip lab {{ chain input {{ {chain} }}; }}\n")
+        yield
+        for machine in matches:
+            with self.inside(machine):
+                _run("nft", "-f", commands="delete table ip lab\n")
+
+
+class Capture:
+    """The IP packets that enter the bridge from now on. Machines beyond the first `rovers` count as wired."""
+
+    def __init__(self, rovers: int) -> None:
+        self._rovers = rovers
+        tap = self._tap = socket.socket(
+            socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_ALL)
+        )
+        tap.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, CAPTURE_BYTES)
+        tap.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
+        tap.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+        tap.setblocking(False)  # noqa: FBT003 - it takes no keyword
+        self._began_s = time.time()
+
+    def end(self) -> tuple[list[Transfer], float]:
+        """Return the packets, and the length of the capture in seconds."""
+        seconds, transfers = time.time() - self._began_s, []
+        with self._tap, suppress(BlockingIOError):
+            while True:
+                header, stamps, _, (interface, protocol, *_) = self._tap.recvmsg(20, 64)
+                whole_s, ns = struct.unpack("ll", stamps[0][2])
+                if (at_s := whole_s + ns / 1e9 - self._began_s) > seconds:
+                    break
+                if at_s >= 0 and protocol == _ETH_P_IP and interface.startswith("port"):
+                    size, *ends = struct.unpack("!2xH8x4s4s", header)
+                    sender, receiver = map(self._rover_at, ends)
+                    # The kernel leaves it to the interface to split a long write.
+                    sizes = segments(size - TCP_BYTES) if size > MTU_BYTES else [size]
+                    transfers += [Transfer(at_s, sender, receiver, each) for each in sizes]
+        return transfers, seconds
+
+    def _rover_at(self, address: bytes) -> int | None:
+        machine = address[3] - _FIRST_HOST
+        is_rover = 0 <= machine < self._rovers and socket.inet_ntoa(address).startswith(_NETWORK)
+        return machine if is_rover else None

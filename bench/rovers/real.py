@@ -1,0 +1,225 @@
+"""Measures a swarm of real processes in a lab: first its traffic, then the delays of its obstacles."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import sys
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from bench.common.figures import percentile
+from bench.common.processes import BenchFailed, Processes, program, run_flockmq
+from bench.rovers.agents import AMQTT_PORT, TLS_PORT, tls_files
+from bench.rovers.lab import Capture, Lab, address_of
+from bench.rovers.traffic import totals
+from bench.rovers.workload import MOVING, Sighting, delays_ms, name_of
+from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
+
+if TYPE_CHECKING:
+    from bench.common.processes import RoleProcess
+    from bench.rovers.row import Row
+
+__all__ = ["measure"]
+
+AGENTS: Final = "bench.rovers.agents:"
+LOSS_PERCENT: Final = 10
+LOSS_WINDOWS: Final = 3
+"""The time under loss, in windows, since its 99th percentiles need more reports."""
+SILENT_S: Final = 2.5
+"""Long enough for a link to time out."""
+SETTLE_S: Final = 3.0
+"""The pause after a fault, in which its reports arrive and links return."""
+_DEVICE: Final = """\
+device = "{name}"
+site = "{site}"
+state = "state"
+[tls]
+identity = "{identity}"
+[amqtt]
+port = {port}
+[discovery]
+mdns = true
+[topology]
+"""
+_MOSQUITTO: Final = """\
+user root
+set_tcp_nodelay true
+listener {port}
+cafile {0}
+certfile {1}
+keyfile {2}
+require_certificate true
+use_identity_as_username true
+"""
+
+
+class _Swarm:
+    """The processes of one row."""
+
+    def __init__(self, row: Row, processes: Processes) -> None:
+        self._row, self._processes = row, processes
+        self._lab = Lab(row.size + (row.system == "mosquitto"))
+        self._agents: list[RoleProcess] = []
+        self._pids: set[int] = set()
+        """The processes whose CPU time counts."""
+        make_fleet(processes.path, SITE, map(name_of, range(row.size + 1)))
+
+    async def start(self) -> None:
+        """Start the system and its agents."""
+        starts = {
+            "flockmq": self._start_flockmq,
+            "mosquitto": self._start_mosquitto,
+            "zenoh": self._start_zenoh,
+        }
+        await starts[self._row.system]()
+        await self._ask_all("play", began_s=time.monotonic() + 0.2)
+
+    async def measure_traffic(self, seconds: float) -> dict[str, float]:
+        """Return packets, airtime and CPU time, and for flockmq the syncs and results of a device."""
+        is_flockmq = self._row.system == "flockmq"
+        before = await self._ask_all("counts") if is_flockmq else []
+        pids = set().union(*family(self._pids).values())
+        began_s, capture = cpu_s(pids) or 0.0, Capture(self._row.size)
+        await asyncio.sleep(seconds)
+        spent_s = (cpu_s(pids) or 0.0) - began_s
+        transfers, seconds = capture.end()
+        figures = {"cpu_percent": 100 * spent_s / seconds / len(self._pids)}
+        if is_flockmq:
+            pairs = list(zip(before, await self._ask_all("counts"), strict=True))
+            rise = {key: sum(new[key] - old[key] for old, new in pairs) for key in before[0]}
+            figures["syncs_s"] = rise["syncs"] / (rise["uptime_s"] or math.nan)
+            figures["results_s"] = (
+                min(new["results"] - old["results"] for old, new in pairs) / seconds
+            )
+        return totals(transfers, seconds) | figures
+
+    async def measure_delays(self, seconds: float) -> dict[str, float]:
+        """Return the delays of obstacles: on a clean network, while one link is silent, and under loss."""
+        await self._ask_all("time_obstacles")
+        await asyncio.sleep(0.5)
+        windows = {"clean": await self._window({}, seconds)}
+        if self._row.system == "flockmq":
+            silent = {0: f"ip saddr {address_of(1)}", 1: f"ip saddr {address_of(0)}"}
+            windows["silent"] = await self._window(silent, SILENT_S)
+        # Only the rovers' radios lose packets, but in both directions. So a wired broker drops as many.
+        machines = range(self._row.size + (self._row.system == "mosquitto"))
+        lossy = dict.fromkeys(machines, f"numgen random mod 100 < {LOSS_PERCENT}")
+        windows["loss"] = await self._window(lossy, LOSS_WINDOWS * seconds)
+        logs = [
+            [[Sighting(*each) for each in side] for side in log]
+            for log in await self._ask_all("sightings")
+        ]
+        figures: dict[str, float] = {"missing": 0}
+        for name, window in windows.items():
+            moved, new = (_delays_ms(logs, window, is_moving=each) for each in (True, False))
+            figures["missing"] += (moved + new).count(math.inf)
+            moved, new = ([ms for ms in each if ms < math.inf] for each in (moved, new))
+            if name == "silent":
+                figures["silent_gap_ms"] = percentile(moved + new, 100)
+            else:
+                figures[f"{name}_moved_p50_ms"] = percentile(moved, 50)
+                figures[f"{name}_moved_p99_ms"] = percentile(moved, 99)
+                figures[f"{name}_new_p99_ms"] = percentile(new, 99)
+        return figures
+
+    async def _window(self, drops: dict[int, str], seconds: float) -> tuple[float, float]:
+        with self._lab.dropping(drops):
+            began_s = time.monotonic()
+            await asyncio.sleep(seconds)
+            ended_s = time.monotonic()
+        await asyncio.sleep(SETTLE_S if drops else 0.5)
+        return began_s, ended_s
+
+    async def _ask_all(self, verb: str, **arguments: Any) -> list[Any]:
+        return await asyncio.gather(*(each.ask(verb, **arguments) for each in self._agents))
+
+    async def _start_agent(self, role: str, rover: int, **settings: Any) -> None:
+        with self._lab.inside(rover):
+            agent = await self._processes.start_role(
+                f"agent-{rover}", AGENTS + role, rover=rover, **settings
+            )
+        self._agents.append(agent)
+
+    def _identity(self, machine: int) -> str:
+        return str(identity_of(self._processes.path, name_of(machine)))
+
+    async def _start_flockmq(self) -> None:
+        row, processes = self._row, self._processes
+        floor_and_model = "".join((FOLDER / "rover.toml").read_text().partition("[floor]")[1:])
+        for rover in range(row.size):
+            name = name_of(rover)
+            text = _DEVICE.format(
+                name=name, site=SITE, identity=self._identity(rover), port=AMQTT_PORT
+            )
+            text += "".join(
+                f"{key} = {str(on).lower()}\n" for key, on in row.topology(rover).items()
+            )
+            (config := processes.directory(name) / "device.toml").write_text(text + floor_and_model)
+            shifted = [
+                sys.executable,
+                "-m",
+                "bench.rovers.shifted_clock",
+                str(random.Random(name).randrange(10**9)),
+            ]
+            command = [*shifted, sys.executable, "-m", "flockmq", "run", "--config", str(config)]
+            with self._lab.inside(rover):
+                self._pids.add(await processes.start_program(name, command, AMQTT_PORT))
+            await self._start_agent("FlockmqAgent", rover)
+        package, desk = (
+            str(processes.directory("model") / "package"),
+            identity_of(processes.path, DESK),
+        )
+        names = "--name", "drive", "--version", "1", "--task", "speed"
+        await run_flockmq("model", "pack", str(MODEL_FILE), *names, "--out", package)
+        with self._lab.inside(0):
+            await run_flockmq(
+                "model", "publish", package, "--identity", str(desk), "--wait-for", str(row.size)
+            )
+
+    async def _start_mosquitto(self) -> None:
+        size, config = self._row.size, self._processes.directory("broker") / "mosquitto.conf"
+        config.write_text(_MOSQUITTO.format(*tls_files(self._identity(size)), port=TLS_PORT))
+        command = [str(program("mosquitto")), "-c", str(config)]
+        with self._lab.inside(size):
+            self._pids.add(await self._processes.start_program("mosquitto", command, TLS_PORT))
+        for rover in range(size):
+            await self._start_agent(
+                "MosquittoAgent", rover, size=size, identity=self._identity(rover)
+            )
+
+    async def _start_zenoh(self) -> None:
+        for rover in range(self._row.size):
+            await self._start_agent("ZenohAgent", rover, identity=self._identity(rover))
+        self._pids = {each.pid for each in self._agents}
+
+
+def _delays_ms(
+    logs: list[list[list[Sighting]]], window: tuple[float, float], *, is_moving: bool
+) -> list[float]:
+    """Return the delays of a window's moved or new obstacles at all other rovers, by what each agent has noted."""
+    sent = [
+        each
+        for own, _ in logs
+        for each in own
+        if window[0] <= each.at_s < window[1] and (each.obstacle == MOVING) is is_moving
+    ]
+    if not sent:
+        raise BenchFailed("no agent has reported such an obstacle in time; give more --seconds")
+    return [
+        ms
+        for rover, (_, arrived) in enumerate(logs)
+        for ms in delays_ms([each for each in sent if each.rover != name_of(rover)], arrived)
+    ]
+
+
+async def measure(row: Row, warm_s: float, seconds: float) -> dict[str, float]:
+    """Return the figures of a row. Afterwards this thread is no longer on the host's network."""
+    async with Processes() as processes:
+        swarm = _Swarm(row, processes)
+        await swarm.start()
+        await asyncio.sleep(warm_s)
+        return await swarm.measure_traffic(seconds) | await swarm.measure_delays(seconds)

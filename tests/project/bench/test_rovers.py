@@ -1,0 +1,61 @@
+"""`rovers`: its workload and arithmetic, and very small runs."""
+
+import math
+from collections import Counter
+from itertools import takewhile
+
+import pytest
+
+from bench.benchmarks import rovers
+from bench.common.processes import BenchFailed
+from bench.common.targets import TARGETS
+from bench.rovers.traffic import Transfer, limit, totals, with_acks
+from bench.rovers.workload import Sighting, delays_ms, publishes
+
+
+def test_agent_publishes_at_the_stated_rates():
+    played = list(takewhile(lambda each: each.at_s < 10, publishes(3)))
+    kinds = Counter("new" if each.is_new_obstacle else each.topic.split("/")[2] for each in played)
+    assert kinds == {"agent": 10, "swarm": 50, "obstacle": 100, "new": 5, "count": 10, "set": 2}
+
+
+def test_later_report_stands_in_for_a_lost_one_but_not_for_another_obstacle():
+    sent = [Sighting(1, "a", "o0", 1), Sighting(2, "a", "o0", 2), Sighting(2, "a", "n5", 0)]
+    assert delays_ms(sent, [Sighting(2.5, "a", "o0", 2)]) == [1_500, 500, math.inf]
+
+
+def test_packet_between_rovers_crosses_the_air_twice_and_is_acknowledged():
+    between, to_cable = (totals([Transfer(0, 0, end, 100)], 1) for end in (1, None))
+    assert between["airtime"] == 2 * to_cable["airtime"]
+    assert with_acks([Transfer(0, 0, 1, 100), Transfer(0.01, 0, 1, 100)])[-1][1:] == (1, 0, 52)
+
+
+def test_limit_grows_with_the_square_of_the_swarm():
+    assert limit(10)["packets_s"] / limit(5)["packets_s"] == pytest.approx(90 / 20, rel=0.1)
+
+
+def test_each_target_has_a_row():
+    assert rovers.RATIOS.keys() == TARGETS["rovers"].keys()
+    assert {row for row, _ in rovers.RATIOS.values()} <= set(rovers.ROWS)
+
+
+@pytest.mark.parametrize("row", ["flockmq-2", "zenoh-5-hubs", "nats-5", "virtual"])
+async def test_unknown_row_is_refused(row):
+    with pytest.raises(BenchFailed, match="there is no row"):
+        await rovers.run(only=[row])
+
+
+@pytest.mark.slow
+async def test_virtual_swarm_knows_all_obstacles_and_sends_more_than_the_limit():
+    found = await rovers.run(quick=True)
+    assert found.problems == []
+    assert found.systems["virtual-3"]["packets_s"] > found.systems["limit-3"]["packets_s"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("row", ["flockmq-3", "mosquitto-3", "zenoh-3"])
+async def test_real_swarm_gets_every_obstacle(row):
+    found = await rovers.run(quick=True, only=[row])
+    if isinstance(reason := found.systems[row]["packets_s"], str):
+        pytest.skip(reason)
+    assert found.problems == []
