@@ -65,7 +65,9 @@ logger = logging.getLogger(__name__)
 
 POLL_S: Final = 0.01
 VALUES_S: Final = 2.0
-"""Maximum time that `connect` waits for retained values, which never stop changing in a busy fleet. An estimate."""
+"""How long `connect` waits for retained values, which never stop changing in a busy fleet. An estimate."""
+ARRIVING_MIN: Final = 100
+"""If that time has brought this many new values, a large table is still arriving, and `connect` waits again."""
 CONFIRM_S: Final = 1.0
 """Interval between checks that the device has received what was published. The device reports this equally often."""
 LEAVE_S: Final = 5.0
@@ -264,10 +266,12 @@ async def _wait_for(node: broker_node.Node, neighbour: Neighbour, deadline_s: fl
                 f"no link to {where}: {why}; if its fleet has identities, pass identity="
             )
         await asyncio.sleep(POLL_S)
-    deadline_s = time.monotonic() + VALUES_S
+    deadline_s, values = time.monotonic() + VALUES_S, node.retained_count()
     while not node.has_values_of(neighbour.name):
         if time.monotonic() > deadline_s:
-            return
+            if node.retained_count() < values + ARRIVING_MIN:
+                return
+            deadline_s, values = time.monotonic() + VALUES_S, node.retained_count()
         await asyncio.sleep(5 * POLL_S)
 
 

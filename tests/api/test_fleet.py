@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import msgspec
@@ -358,3 +359,18 @@ def test_retained_values_from_before_are_there_at_once(kitchen, loop):
     loop.run(until(lambda: not kitchen.joining, "a kitchen that has joined"))
     with connect(kitchen) as fleet:
         assert fleet._member.node.retained_count() >= 50
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("per_s", "waited_s"), [(2_000, 10), (10, 2)])
+async def test_connect_waits_for_a_large_table_but_not_for_a_busy_fleet(
+    monkeypatch, per_s, waited_s
+):
+    monkeypatch.setattr(member, "VALUES_S", 2.0)
+    start_s = time.monotonic()
+    node = SimpleNamespace(
+        joining=False, has_neighbours=lambda: True, has_values_of=lambda _: False,
+        retained_count=lambda: min(16_000, int(per_s * (time.monotonic() - start_s))),
+    )  # fmt: skip
+    await member._wait_for(node, SimpleNamespace(name="a"), start_s + 5)
+    assert time.monotonic() - start_s == pytest.approx(waited_s, abs=0.5)

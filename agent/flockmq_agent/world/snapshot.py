@@ -166,13 +166,13 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         found: dict[tuple[str, str], str] = {}
         for device, heard in self.resources.items():
             if agents := heard.message.agents:
-                is_up = self._is_up(device, now_ns)
+                is_up = self.is_up(device, now_ns)
                 for agent, state in agents.items():
                     name = name_behind(agent, heard.message.agent_names.get(agent))
                     found[device, name] = state if is_up else "lost"
         return found
 
-    def _is_up(self, device: str, now_ns: int) -> bool:
+    def is_up(self, device: str, now_ns: int) -> bool:
         """Return whether a device is up: by its heartbeats, or by its status until the first has arrived."""
         if (peer := self.peers.get(device)) is not None:
             return peer.is_alive(now_ns, self.patience_factor)

@@ -6,8 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.aggregates import RunningStatistics
 from flockmq_agent.world.values.paths import ValuePathError, parse_path
+from tests.agent.world.world_inputs import SITE, measurement, status
 
 NUMBERS = st.lists(st.floats(-1e30, 1e30), min_size=1, max_size=20)
 
@@ -55,3 +57,16 @@ def test_path_is_read(typed, normal):
 def test_wrong_path_is_refused_with_the_remedy(path, remedy):
     with pytest.raises(ValuePathError, match=remedy):
         parse_path(path, "pi")
+
+
+def test_function_leaves_out_a_device_only_once_it_is_known_to_be_off():
+    def lowest_after(*messages):
+        world.apply_batch(messages, 0)
+        return next(parse_path("min(sensor/+/battery/percent)").find(world.snapshot(), 0)).value
+
+    world = World(SITE, "own")
+    readings = measurement("own", "battery", percent=90), measurement("peer", "battery", percent=80)
+    assert (
+        lowest_after(*readings) == 80
+    )  # before the first heartbeat, or in a recording without any
+    assert lowest_after(status("peer", "down")) == 90

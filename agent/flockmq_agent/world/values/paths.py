@@ -306,11 +306,10 @@ class ValuePath(NamedTuple):
         if self.kind == "table" and (query := self.table_query).key == "+":
             statistics: Statistics = world.table_values.get(query, Statistics())
             return statistics
-        living = {FLEET, world.device, *world.alive(now_ns)}
         return RunningStatistics(
             each.value
             for each in self.argument.find(world, now_ns)
-            if each.device in living and (each.age_ns or 0) <= fresh_ms * 1_000_000
+            if world.is_up(each.device, now_ns) and (each.age_ns or 0) <= fresh_ms * 1_000_000
         ).frozen()
 
     def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
