@@ -25,6 +25,7 @@ from flockmq.version import version
 from flockmq_agent.actions.home_assistant.entities import DeviceEntities
 from flockmq_agent.actions.home_assistant.topics.names import device_id, topics_below
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES, silent_sensors
 from flockmq_agent.core.parts.base import Part
@@ -81,7 +82,7 @@ class HomeAssistantPart(Part):
         self._world = context.world
         self._has_sensors = bool(context.sensors)
         self._silent: Sequence[str] = ()
-        """The names of the readings that are silent."""
+        """The ids of the readings that are silent."""
         config = context.config
         assert config.home_assistant is not None, "there is [home_assistant]"
         self._prefix = config.home_assistant.prefix
@@ -102,7 +103,7 @@ class HomeAssistantPart(Part):
         return {SilentReadingsEvent: self._on_silent}
 
     def _on_silent(self, silent: SilentReadingsEvent) -> None:
-        self._silent = silent.readings
+        self._silent = [id_for(name) for name in silent.readings]
 
     def runs(self) -> PartTasks:
         return {"Home Assistant": self._run}

@@ -25,6 +25,7 @@ from flockmq_broker.mqtt.topic_filters import covers, is_well_formed, levels_ove
 from flockmq_broker.topics.device_topics import (
     RELEASE_TOPIC,
     SCAN_TOPIC,
+    is_operation,
     observer_of,
     robot_to_release,
 )
@@ -57,9 +58,21 @@ class _Rule(NamedTuple):
         is_named = "+" not in named and observer_of("/".join(named)) == observer
         return is_named or levels_overlap(self.levels, f"{SCAN_TOPIC}{observer}".split("/"))
 
+    def denies_operation(self, topic: str) -> bool:
+        """Return whether this rule denies an operation, whose names are the same in each form of Unicode."""
+        return self.access is Access.DENY and levels_overlap(
+            _composed_levels("/".join(self.levels)), _composed_levels(topic)
+        )
+
     def denies_release(self) -> bool:
         """Return whether this rule denies the topic that releases this device."""
         return self.access is Access.DENY and levels_overlap(self.levels, RELEASE_TOPIC.split("/"))
+
+
+def _composed_levels(topic: str) -> list[str]:
+    import unicodedata  # noqa: PLC0415 - its tables take 0.1 MB, and most topics need none
+
+    return unicodedata.normalize("NFC", topic).split("/")
 
 
 _LINK_RULE: Final = _Rule(Access.READWRITE, ("mesh", "v1", "#"))
@@ -76,7 +89,10 @@ class TopicRules(NamedTuple):
         is_reserved = topic.startswith("$")  # no wildcard matches such a first level (4.7.2-1)
         observer = observer_of(topic) if access is Access.WRITE else ""
         names_robot = access is Access.WRITE and bool(robot_to_release(topic))
+        has_forms = access is Access.WRITE and not topic.isascii() and is_operation(topic)
         for rule in self.rules:
+            if has_forms and rule.denies_operation(topic):
+                return False
             if names_robot and rule.denies_release():
                 return False
             if observer and rule.denies_observer(observer):

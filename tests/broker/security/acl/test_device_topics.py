@@ -31,3 +31,17 @@ def test_clients_write_only_the_requests_among_the_local_topics():
     topics = [f"{each}x" if each.endswith("/") else each for each in topics]
     writable = {each.split("/")[2] for each in topics if right_for(each, "a")}
     assert writable == {"scan", "release", "remove", "teach", "explain"}
+
+
+@pytest.mark.parametrize("denied", ["Tür", "Tu\u0308r"])
+def test_denied_operation_is_denied_in_both_forms_of_unicode(denied):
+    acl = f"topic readwrite #\ntopic deny local/flockmq/table/{denied}/#"
+    names = "Tür", "Tu\u0308r", "Tor"
+    assert [name for name in names if may_write(acl, f"local/flockmq/table/{name}/clear")] == [
+        "Tor"
+    ]
+
+
+def test_reading_with_a_typed_name_needs_the_right_of_any_other():
+    typed, plain = (right_for(f"flock/v1/home/sensor/a/{name}", "a") for name in ("Temp_1", "temp"))
+    assert typed is plain
