@@ -22,6 +22,7 @@ from flockmq_agent.actions.home_assistant.values import (
 from flockmq_agent.cli.commands.fleet.remove import remove
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import ConfigError, SensorError
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -169,7 +170,7 @@ class Boards:
     ttl_ms = 1_000
 
     def __init__(self):
-        self.powered = {"freezer", "hall"}
+        self.powered = {"Tür_1", "hall"}
 
     async def observations(self):
         while self.powered:
@@ -192,13 +193,13 @@ async def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkey
             await asyncio.sleep(after_s)
             shown.topics = {topic: value for topic, value, _ in lot.node.retained_entries("#")}
             entity = "flockmq_town_lot-1_reading_{}_celsius"
-            found = (shown.state(entity.format(name)) for name in ("freezer", "hall"))
+            found = (shown.state(entity.format(id_for(name))) for name in ("Tür_1", "hall"))
             return [state not in {None, "unavailable"} for state in found]
 
-        assert await states(130, "freezer", "hall") == [True, True]
+        assert await states(130, "Tür_1", "hall") == [True, True]
         assert await states(80, "hall") == [False, True]
         assert await states(25) == [False, False]
-        assert await states(50, "freezer", "hall") == [True, True]
+        assert await states(50, "Tür_1", "hall") == [True, True]
     async with Device(config(tmp_path)) as lot:
         silent = "homeassistant/device/flockmq_town_lot-1/silent"
         await until(lambda: not lot.node.retained_value(silent), "the deletion")
