@@ -7,6 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.fleet.interest.footprints import Box, footprint_of, kinds_of, slack_m
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
@@ -197,8 +198,8 @@ class Surroundings:
                 for (of, name), each in self._places.items()
                 if of == device and name != POSE_REPORT and sensor in {"", name}
             ]
-            if not topics and world.reading(device, sensor):
-                topics = [topic_names.sensor_topic(site=world.site, device=device, name=sensor)]
+            if not topics and world.reading(device, level := id_for(sensor)):
+                topics = [topic_names.sensor_topic(site=world.site, device=device, name=level)]
             yield from ((topic, device) for topic in topics)
 
     def _searches_of(self, needs: Iterable[Need], now_ns: int) -> Iterator[_Search]:

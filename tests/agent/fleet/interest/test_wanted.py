@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.contract.payloads.floor import Coverage
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.fleet.interest.wanted import Surroundings
 from flockmq_agent.world.floor.geometry import from_pose
@@ -63,12 +64,13 @@ def test_nearest_reads_each_observer_of_its_kind_that_may_see_a_nearer_object(ro
     assert places.keys() - {each.split("/")[4] for each in distant} == read
 
 
-def test_required_observers_and_readings_are_wanted_wherever_they_are():
-    world = hall()
-    world.apply(delivered("gate", clock(1), f"flock/v1/{SITE}/sensor/gate/gap", b'{"m":1}'), NOW_NS)
-    assert wanted(world, requires=["far", "gate/gap", "absent"]) == {
+@pytest.mark.parametrize("name", ["gap", "Gap_1"])
+def test_required_observers_and_readings_are_wanted_wherever_they_are(name):
+    world, reading = hall(), f"sensor/gate/{id_for(name)}"
+    world.apply(delivered("gate", clock(1), f"flock/v1/{SITE}/{reading}", b'{"m":1}'), NOW_NS)
+    assert wanted(world, requires=["far", f"gate/{name}", "absent"]) == {
         "tracks/far/door",
-        "sensor/gate/gap",
+        reading,
     }
 
 
