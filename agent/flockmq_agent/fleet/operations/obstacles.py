@@ -10,6 +10,9 @@ A report that changes nothing, and that nobody waits to have acknowledged, is *d
 published, with the rest of its lifetime, well before the previous event expires. So the obstacle ends when it would
 have. If the device fails meanwhile, that report is lost like any message at QoS 0, and the obstacle ends sooner.
 
+A new or restored disk may start with lower versions than the lost one had reached. If an event of the lost disk then
+*outranks* one of this start, the device publishes its own again.
+
 A removed obstacle gives up its place in the limit, since a full world evicts removals first. Releases up to 0.9.0 evict
 the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
 """
@@ -66,6 +69,7 @@ class _Reported(NamedTuple):
     """The event as the agent has reported it; None if that was before this start."""
     renewal_ns: int = 0
     """Until when a report that changes nothing may be deferred."""
+    is_outranked: bool = False
 
     def is_unchanged_by(self, event: Obstacle) -> bool:
         """Return whether a report differs from the last published one only in its time."""
@@ -162,7 +166,9 @@ class ReportedObstacles:
             return
         event, kept_until_ns = held
         known = self._reported.get(obstacle)
-        if known is None or known.event.version < event.version:
+        if known is not None and known.report is not None:
+            known = known._replace(is_outranked=known.event.version < event.version)
+        elif known is None or known.event.version < event.version:
             ends_ns = _end_of(event, message.made_ns or time.monotonic_ns())
             known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
         self._reported[obstacle] = known._replace(
@@ -170,7 +176,7 @@ class ReportedObstacles:
         )
 
     def expire(self) -> None:
-        """Forget the obstacles that all worlds have forgotten, and remove those whose shortened lifetime has ended."""
+        """Forget the obstacles that all worlds have forgotten, and publish due removals and repetitions."""
         now_ns = time.monotonic_ns()
         self._publish_deferred(now_ns)  # those that a full mesh has refused
         for obstacle, known in list(self._reported.items()):
@@ -181,6 +187,10 @@ class ReportedObstacles:
             elif known.ends_ns <= now_ns and known.event.state == "present":
                 with suppress(Refused):  # the next call tries again
                     self._publish_removal(obstacle, known)
+            elif known.is_outranked and known.report is not None:
+                left_ms = max((known.ends_ns - now_ns) // _MS, 1)
+                with suppress(Refused, OperationRefused):
+                    self._publish(obstacle, known.report, known, known.report.ttl_ms - left_ms)
 
     def stop(self) -> None:
         """Publish all deferred reports."""

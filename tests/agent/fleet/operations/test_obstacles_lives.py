@@ -3,7 +3,9 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
+from tests.agent.fleet.operations.one_device import OneDevice
 from tests.agent.fleet.operations.swarm import merged, swarm
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -36,3 +38,17 @@ async def test_shortened_lifetime_may_end_before_its_report_arrives():
         await fleet.heal()
         await asyncio.sleep(5)
         assert [await merged(fleet, each, "obstacles") for each in "ab"] == [[], []]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_event_of_a_lost_disk_does_not_outrank_that_of_this_start(is_removed):
+    lost = OneDevice(incarnation=9)
+    await lost.do("obstacle", "r", "report", {"kind": "rock", "x": 1, "y": 0, "ttl_s": 600})
+    async with OneDevice(incarnation=2) as device:
+        await device.do("obstacle", "r", "report", {"kind": "rock", "x": 2, "y": 0, "ttl_s": 10})
+        if is_removed:
+            await device.do("obstacle", "r", "remove")
+        device.deliver(replace(lost.published[0], rebuild=True))
+        for wait_s, places in (2, [] if is_removed else [2]), (10, []):
+            await asyncio.sleep(wait_s)
+            assert [each.event.x_m for each in device.world.snapshot().obstacles.values()] == places
