@@ -255,6 +255,8 @@ def _whole(text: str, number: float | None, least: int, most: int) -> int:
 
 def _read_report(name: str, text: str) -> ReportObstacle:
     report, given = _json(text, _Report), _free_form(text, "ttl_s", "shared")
+    if given.get("state") == "gone":  # as in a raw event
+        raise ValueError("a report says that the obstacle is there; to end it, use the verb remove")
     frame = read_frame(given, "sighting")
     if frame == OWN_FRAME:
         raise ValueError("its position must be on the map; only a scan may be relative")

@@ -86,6 +86,7 @@ def test_operation_is_read(topic, payload, expected):
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "ttl": 5}', "ttl", "ttl_s"),
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "ttl_s": 3601}', "3600", "ttl_s"),
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "frame": "self"}', "scan", "frame"),
+        ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "state": "gone"}', "verb remove", "kind"),
         ("obstacle/a/remove", b"false", "no payload", "an empty message"),
         ("obstacle/a", b"", "no operation", "obstacle/NAME/report or local/flockmq/obstacle/NAME/remove"),
         ("counter/a/add", b"1", "no operation", "count/NAME/add"),
