@@ -9,7 +9,8 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
+from flockmq_broker.mesh.leaves.link_role import NEUTRAL, UNKNOWN, WIRED, WIRELESS
+from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 
 if TYPE_CHECKING:
     from random import Random
@@ -106,6 +107,8 @@ def draw(random: Random, kinds: list[str] | None = None) -> FaultMix:
 
 def draw_media(random: Random, devices: list[str], wireless: float) -> dict[str, int]:
     """Return each device's medium, for a share of wireless ones. One in ten says nothing, like an earlier release."""
+    if not wireless and len(devices) > FLOODED_DEVICES_MAX:  # so that links can be redundant
+        return {name: random.choices((NEUTRAL, UNKNOWN), (0.9, 0.1))[0] for name in devices}
     weights = (wireless, 0.9 - wireless, 0.1) if wireless else (0, 0, 1)
     return {name: random.choices((WIRELESS, WIRED, UNKNOWN), weights)[0] for name in devices}
 

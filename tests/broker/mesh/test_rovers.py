@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_broker.mesh.leaves.link_role import NEUTRAL
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
-from flockmq_broker.mesh.wire.narrow import NARROW, UPDATE, WIDE, marked_stamp
+from flockmq_broker.mesh.wire.narrow import NARROW, UPDATE, WIDE, mark_of, marked_stamp
 from sim.faults.plants import planted
 from sim.network import Network
 from sim.randomness import stream
@@ -48,6 +48,19 @@ def test_announcing_links_survive_each_failure_that_the_whole_graph_does(seed):
     for failed in [*edges, *names]:
         whole, few = ([e for e in each if failed not in (e, *e)] for each in (edges, announcing))
         assert all(reached(name, few) == reached(name, whole) for name in names)
+
+
+@pytest.mark.parametrize(
+    ("marks", "bundles"),
+    [([UPDATE, WIDE, UPDATE], [WIDE]), ([UPDATE, UPDATE], [UPDATE]), ([UPDATE, NARROW], [UPDATE, NARROW])],
+)  # fmt: skip
+def test_updates_share_the_bundle_of_a_flood_but_not_of_what_may_wait(marks, bundles):
+    mesh = Network(["a"], []).devices["a"].running
+    for mark in marks:
+        route = {"priority": 1, "floods": mark == WIDE, "is_update": mark == UPDATE}
+        mesh.publish("o", b"", 0, qos=1, lifetime_ms=5_000, **route)
+    mesh.finish_bundles(0)
+    assert [mark_of(each.header) for each in mesh.events] == bundles
 
 
 def worst_gaps_ms(graph, seed, links):

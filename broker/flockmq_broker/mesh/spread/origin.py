@@ -45,7 +45,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC, counted_stamp, uncounted_stamp
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.mesh.wire.narrow import WIDE, marked_stamp
+from flockmq_broker.mesh.wire.narrow import NARROW, WIDE, marked_stamp
 from flockmq_broker.mesh.wire.pieces import (
     PIECES_TOPIC,
     cut_piece,
@@ -214,6 +214,7 @@ class BundleBuilder:
         Messages that expire never share a bundle with messages that do not, nor do counted messages with uncounted
         ones. A retained value that needs a proof gets a bundle of its own, because the bundle is sent along with the
         value from then on. So does a value stamped ahead of the clock, because its stamp becomes the bundle's stamp.
+        An update joins a flooded bundle, since the flood would take it along anyway.
         """
         if size > BUNDLE_BYTES_MAX and is_large(message.payload):
             self._add_large(lane_of(lane >> 1, kept=True), message)
@@ -234,7 +235,7 @@ class BundleBuilder:
             or bundle.size + size > BUNDLE_BYTES_MAX
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
-            or mark != bundle.mark
+            or (mark != bundle.mark and NARROW in (mark, bundle.mark))
             or is_counted is not bundle.is_counted
             or ((bundle.opened_ns or made_ns) and not _may_join(bundle, lane, lifetime_ms, made_ns))
         ):
@@ -243,8 +244,11 @@ class BundleBuilder:
             bundle = self.open[lane] = _OpenBundle()
             bundle.is_counted, bundle.mark = is_counted, mark
             bundle.opened_ns, bundle.may_sync_later = made_ns, may_sync_later
-        elif not may_sync_later:
-            bundle.may_sync_later = False
+        else:
+            if not may_sync_later:
+                bundle.may_sync_later = False
+            if mark != bundle.mark:
+                bundle.mark = WIDE
         bundle.messages.append(message)
         bundle.size += size
         if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more
