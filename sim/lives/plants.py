@@ -19,8 +19,7 @@ from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.fleet.telemetry.counters import FleetCounters
-from flockmq_agent.world import counts
-from flockmq_agent.world.floor import shared_obstacles
+from flockmq_agent.world import counts, shared_obstacles
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange

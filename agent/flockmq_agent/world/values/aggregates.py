@@ -10,8 +10,6 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.text.written_values import value_of
-
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -80,6 +78,8 @@ class RunningStatistics:
 def number_in(value: object) -> float | None:
     """Return the number that a JSON value stands for; None if it is none."""
     if isinstance(value, str):
+        from flockmq_agent.contract.text.written_values import value_of  # noqa: PLC0415 - few devices need it
+
         value = value_of(value)
     return float(value) if isinstance(value, int | float) and abs(value) <= _NUMBER_MAX else None
 

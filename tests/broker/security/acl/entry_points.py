@@ -20,6 +20,7 @@ from flockmq_broker.security.acl.rights import ClientKind, Right
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
+from flockmq_broker.topics.device_topics import is_operation
 from tests.agent.http.servers import ask, login
 from tests.broker.node.fleet import start
 from tests.broker.security.identity.fleet import FleetIdentities
@@ -171,8 +172,9 @@ class Doors:
         for topic in topics:
             question = {"topic": topic, "payload": "{}"}
             status = await self.ask(way, "/page/publish", "POST", question)
-            assert status in {204, 403}, (topic, status)
-            if status == 204:
+            passed = 400 if is_operation(topic) else 204  # this node has no agent, and says so
+            assert status in {passed, 403}, (topic, status)
+            if status == passed:
                 accepted.add(topic)
         return accepted
 
