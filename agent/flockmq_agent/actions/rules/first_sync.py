@@ -28,7 +28,7 @@ class FirstSync:
         if not self._is_awaited:
             return True
         neighbours = node.progress().neighbours
-        self._is_awaited = not any(map(node.has_values_of, neighbours))
+        self._is_awaited = not any(map(node.has_values_of, sorted(neighbours)))
         if self._is_stored != self._is_awaited:
             self._is_stored = self._is_awaited
             node.stored_values.set(_STORED, b"1" if self._is_awaited else None)
