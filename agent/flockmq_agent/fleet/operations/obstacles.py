@@ -11,7 +11,8 @@ published, with the rest of its lifetime, well before the previous event expires
 have. If the device fails meanwhile, that report is lost like any message at QoS 0, and the obstacle ends sooner.
 
 A new or restored disk may start with lower versions than the lost one had reached. If an event of the lost disk then
-*outranks* one of this start, the device publishes its own again.
+*outranks* one of this start, the device publishes its own again. It also does so when its clock steps forward: a new
+board dates an event by its origin's newest stamp, and would take the earlier ones for expired.
 
 A removed obstacle gives up its place in the limit, since a full world evicts removals first. Releases up to 0.9.0 evict
 the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
@@ -51,6 +52,8 @@ _MS: Final = 1_000_000
 _QUOTA: Final = CLASS_QUOTAS["obstacle"]
 RENEWAL_MARGIN_MS: Final = 1_000
 """The least lifetime that is left when a deferred report is published: twice what a tree takes around a silent link."""
+CLOCK_STEP_MS: Final = 1_000
+"""A change of the wall clock between two checks that counts as a step. NTP slews it by at most 0.5 ms a second."""
 TOGETHER_MS: Final = 500
 """Deferred reports that are due within this time are published together, or with a move, and so share a packet."""
 
@@ -69,7 +72,7 @@ class _Reported(NamedTuple):
     """The event as the agent has reported it; None if that was before this start."""
     renewal_ns: int = 0
     """Until when a report that changes nothing may be deferred."""
-    is_outranked: bool = False
+    must_repeat: bool = False
 
     def is_unchanged_by(self, event: Obstacle) -> bool:
         """Return whether a report differs from the last published one only in its time."""
@@ -90,6 +93,8 @@ class ReportedObstacles:
         """By the id of a reported obstacle: its last report, if that is not published yet, and when it was made."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
+        self._offset_ms = here.now_ms() - time.monotonic_ns() // _MS
+        """The difference between the wall clock and the monotonic one."""
 
     def report(self, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
         """Publish an obstacle for a program on the device `by`, and return whether it is new to the fleet.
@@ -167,7 +172,9 @@ class ReportedObstacles:
         event, kept_until_ns = held
         known = self._reported.get(obstacle)
         if known is not None and known.report is not None:
-            known = known._replace(is_outranked=known.event.version < event.version)
+            known = known._replace(
+                must_repeat=known.must_repeat or known.event.version < event.version
+            )
         elif known is None or known.event.version < event.version:
             ends_ns = _end_of(event, message.made_ns or time.monotonic_ns())
             known = _Reported(event, ends_ns, kept_until_ns, _QUOTA.cost(message.payload))
@@ -178,6 +185,11 @@ class ReportedObstacles:
     def expire(self) -> None:
         """Forget the obstacles that all worlds have forgotten, and publish due removals and repetitions."""
         now_ns = time.monotonic_ns()
+        before_ms, self._offset_ms = self._offset_ms, self._here.now_ms() - now_ns // _MS
+        if self._offset_ms - before_ms > CLOCK_STEP_MS:
+            self._reported = {
+                key: each._replace(must_repeat=True) for key, each in self._reported.items()
+            }
         self._publish_deferred(now_ns)  # those that a full mesh has refused
         for obstacle, known in list(self._reported.items()):
             if obstacle in self._deferred:
@@ -187,7 +199,7 @@ class ReportedObstacles:
             elif known.ends_ns <= now_ns and known.event.state == "present":
                 with suppress(Refused):  # the next call tries again
                     self._publish_removal(obstacle, known)
-            elif known.is_outranked and known.report is not None:
+            elif known.must_repeat and known.report is not None:
                 left_ms = max((known.ends_ns - now_ns) // _MS, 1)
                 with suppress(Refused, OperationRefused):
                     self._publish(obstacle, known.report, known, known.report.ttl_ms - left_ms)

@@ -41,6 +41,7 @@ class OneDevice:
         self.world, self.disk = World(SITE, "a"), Disk(disk or {})
         self.published, self.events, self.added, self.announced = [], [], [], []
         self.are_updates = []
+        self.wall_ms = WALL_MS
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
@@ -53,7 +54,7 @@ class OneDevice:
             device="a",
             site=SITE,
             node=self.node,
-            now_ms=lambda: WALL_MS,
+            now_ms=lambda: self.wall_ms,
             publish_effect=self._publish,
         )
         counters = SimpleNamespace(

@@ -185,3 +185,15 @@ async def test_full_table_takes_only_known_obstacles_until_a_lifetime_ends(monke
         await asyncio.sleep(3.5)
         await report(device, "more")
     assert len(device.published) == 3
+
+
+async def test_obstacle_is_repeated_with_the_rest_of_its_lifetime_when_the_clock_is_set():
+    async with OneDevice() as device:
+        first = await report(device, ttl_s=600)
+        await asyncio.sleep(10)
+        assert len(device.published) == 1
+        device.wall_ms += 3 * 86_400_000
+        await asyncio.sleep(10)
+        assert len(device.published) == 2
+        assert (device.newest.version, device.newest.x_m) == (first.version + 1, 1)
+        assert 588_000 <= device.newest.ttl_ms <= 590_000
