@@ -36,32 +36,32 @@ PROMPT_ACK_S: Final = 0.002
 
 def robots_that_fit(packets: list[Packet], seconds: float) -> float:
     """Return how many robots with this traffic, each shifted in time, fit on one access point."""
-    stream = [(each.at_s, each.is_in, each.size) for each in packets] + acks(packets)
-    count = max(1, round(BUSY_MAX * seconds / busy_s([stream])))
+    stream = [(each.at_s, each.is_in, each.size) for each in packets] + _acks(packets)
+    count = max(1, round(BUSY_MAX * seconds / _busy_s([stream])))
     chance = random.Random(1)
     shifts_s = [chance.uniform(0, seconds) for _ in range(count)]
     streams = [[((at + by) % seconds, *rest) for at, *rest in stream] for by in shifts_s]
-    return BUSY_MAX * seconds * count / busy_s(streams)
+    return BUSY_MAX * seconds * count / _busy_s(streams)
 
 
-def acks(packets: list[Packet]) -> list[tuple[float, bool, int]]:
+def _acks(packets: list[Packet]) -> list[tuple[float, bool, int]]:
     """Return TCP's acknowledgements: one for each second segment, or after a delay, unless data goes back first."""
-    found: list[tuple[float, bool, int]] = []
+    acks: list[tuple[float, bool, int]] = []
     owed: dict[tuple[str, bool], float] = {}
     for at_s, peer, is_in, is_tcp, *_ in packets:
         if not is_tcp:
             continue
         late = [way for way in (True, False) if at_s - owed.get((peer, way), at_s) > DELAYED_ACK_S]
-        found += [(owed.pop((peer, way)) + DELAYED_ACK_S, not way, TCP_BYTES) for way in late]
+        acks += [(owed.pop((peer, way)) + DELAYED_ACK_S, not way, TCP_BYTES) for way in late]
         owed.pop((peer, not is_in), None)
         if owed.pop((peer, is_in), None) is None:
             owed[peer, is_in] = at_s
         else:
-            found.append((at_s + PROMPT_ACK_S, not is_in, TCP_BYTES))
-    return found
+            acks.append((at_s + PROMPT_ACK_S, not is_in, TCP_BYTES))
+    return acks
 
 
-def busy_s(streams: Iterable[Iterable[tuple[float, ...]]]) -> float:
+def _busy_s(streams: Iterable[Iterable[tuple[float, ...]]]) -> float:
     """Return for how long the robots' streams of (time, direction, size) hold one channel."""
     events = deque(
         sorted(

@@ -92,6 +92,14 @@ def test_planted_bug_is_found(plant, graph):
 
 
 @pytest.mark.slow
+def test_slow_round_trips_between_the_hubs_do_not_prolong_their_silence():
+    rovers = Rovers(10, "hubs", 0)
+    first, second = rovers.edges[0]
+    rovers.network.devices[second].running._state.peers[first].rtt_ns = GAP_MS * 10**6
+    assert rovers.measure_silence((first, second))["moved"][-1] < GAP_MS
+
+
+@pytest.mark.slow
 def test_hubs_rest_their_spares_again_when_their_link_is_back():
     rovers = Rovers(10, "hubs", 0)
 

@@ -142,7 +142,9 @@ class Attachments:
         """Return when a link's open probe is overdue, or else when it needs one."""
         role = peer.role
         if role.asked_ns is not None:
-            return None if role.is_overdue else role.asked_ns + ANSWER_MS * MS + (peer.rtt_ns or 0)
+            # One slow answer raises the smoothed round trip for a minute, and a hub that splits too soon loses nothing.
+            rtt_ns = peer.window.least_rtt_ns if peer is self._lifeline else peer.rtt_ns or 0
+            return None if role.is_overdue else role.asked_ns + ANSWER_MS * MS + rtt_ns
         if (role.sent.use == UPLINK and self._has_spares) or peer is self._lifeline:
             return next_tick_ns(peer.last_received_ns + QUIET_MS * MS)
         return None
