@@ -8,7 +8,7 @@ Each rover's agent plays the workload of `workload.py`, and each flockmq device 
 | `flockmq-N` | N devices with mutual TLS, mDNS and amqtt, each in a network namespace. Needs root |
 | `mosquitto-N` | the agents as clients of a wired Mosquitto, with mutual TLS. Needs root |
 | `zenoh-N` | the agents as peers that are all linked, with mutual TLS. Needs root |
-| `virtual-N` | the devices on virtual time, which gives only their traffic, but on any machine |
+| `virtual-N` | the devices on virtual time, with TCP modelled, on any machine; delays up to 12 rovers |
 | `limit-N` | computed: one packet to each other rover for each step with news, with 40 bytes a message |
 
 With `-hubs`, as in `flockmq-10-hubs`, two rovers serve as hubs.
@@ -23,7 +23,7 @@ With `-hubs`, as in `flockmq-10-hubs`, two rovers serve as hubs.
 | `silent_gap_ms` | the longest such delay while the link between the first two rovers is silent |
 
 Packets are dropped without a shared channel, so the delays do not show congestion. A missing obstacle is a problem.
-Twenty real devices need about four cores.
+Real devices need a core for every five at least: on an overloaded machine, their figures mean nothing.
 """
 
 from __future__ import annotations

@@ -19,8 +19,9 @@ from typing import Any, Final
 import aiomqtt
 
 from bench.common.role import BenchRole
+from bench.rovers.delays import Sighting
 from bench.rovers.lab import address_of
-from bench.rovers.workload import MOVING, NEW, OPERATIONS, Publish, Sighting, name_of, publishes
+from bench.rovers.workload import OPERATIONS, Publish, is_timed, name_of, publishes
 from bench.swarm.roles import SITE
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE
 
@@ -73,7 +74,7 @@ class _Agent(BenchRole):
         for each in publishes(self._rover):
             if (wait_s := began_s + each.at_s - time.monotonic()) > 0:
                 await asyncio.sleep(wait_s)
-            if each.is_timed and self._is_timing:
+            if is_timed(each.obstacle) and self._is_timing:
                 y_m = json.loads(each.payload)["y_m"]
                 self._sent.append(
                     Sighting(time.monotonic(), name_of(self._rover), each.obstacle, y_m)
@@ -85,7 +86,7 @@ class _Agent(BenchRole):
         raise NotImplementedError
 
     def _note_arrival(self, rover: str, obstacle: str, payload: bytes) -> None:
-        if self._is_timing and (obstacle == MOVING or obstacle.startswith(NEW)):
+        if self._is_timing and is_timed(obstacle):
             self._arrived.append(
                 Sighting(time.monotonic(), rover, obstacle, json.loads(payload)["y_m"])
             )

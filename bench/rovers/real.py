@@ -9,12 +9,12 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from bench.common.figures import percentile
 from bench.common.processes import BenchFailed, Processes, program, run_flockmq
 from bench.rovers.agents import AMQTT_PORT, TLS_PORT, tls_files
+from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
 from bench.rovers.lab import Capture, Lab, address_of
 from bench.rovers.traffic import totals
-from bench.rovers.workload import MOVING, Sighting, delays_ms, name_of
+from bench.rovers.workload import name_of
 from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
@@ -26,13 +26,6 @@ if TYPE_CHECKING:
 __all__ = ["measure"]
 
 AGENTS: Final = "bench.rovers.agents:"
-LOSS_PERCENT: Final = 10
-LOSS_WINDOWS: Final = 3
-"""The time under loss, in windows, since its 99th percentiles need more reports."""
-SILENT_S: Final = 2.5
-"""Long enough for a link to time out."""
-SETTLE_S: Final = 3.0
-"""The pause after a fault, in which its reports arrive and links return."""
 _DEVICE: Final = """\
 device = "{name}"
 site = "{site}"
@@ -87,6 +80,8 @@ class _Swarm:
         await asyncio.sleep(seconds)
         spent_s = (cpu_s(pids) or 0.0) - began_s
         transfers, seconds = capture.end()
+        if not transfers:
+            raise BenchFailed("no packet was captured; the machine may be overloaded")
         figures = {"cpu_percent": 100 * spent_s / seconds / len(self._pids)}
         if is_flockmq:
             pairs = list(zip(before, await self._ask_all("counts"), strict=True))
@@ -100,39 +95,22 @@ class _Swarm:
     async def measure_delays(self, seconds: float) -> dict[str, float]:
         """Return the delays of obstacles: on a clean network, while one link is silent, and under loss."""
         await self._ask_all("time_obstacles")
-        await asyncio.sleep(0.5)
-        windows = {"clean": await self._window({}, seconds)}
+        lab, conditions = self._lab, {"clean": self._lab.dropping({})}
         if self._row.system == "flockmq":
-            silent = {0: f"ip saddr {address_of(1)}", 1: f"ip saddr {address_of(0)}"}
-            windows["silent"] = await self._window(silent, SILENT_S)
-        # Only the rovers' radios lose packets, but in both directions. So a wired broker drops as many.
+            conditions["silent"] = lab.dropping(
+                {each: f"ip saddr {address_of(1 - each)}" for each in (0, 1)}
+            )
+        # A rover's radio loses packets in both directions, so a wired broker drops as many.
         machines = range(self._row.size + (self._row.system == "mosquitto"))
-        lossy = dict.fromkeys(machines, f"numgen random mod 100 < {LOSS_PERCENT}")
-        windows["loss"] = await self._window(lossy, LOSS_WINDOWS * seconds)
+        conditions["loss"] = lab.dropping(
+            dict.fromkeys(machines, f"numgen random mod 100 < {LOSS_PERCENT}")
+        )
+        windows = await go_through(conditions, seconds, time.monotonic)
         logs = [
-            [[Sighting(*each) for each in side] for side in log]
+            Log(*([Sighting(*each) for each in side] for side in log))
             for log in await self._ask_all("sightings")
         ]
-        figures: dict[str, float] = {"missing": 0}
-        for name, window in windows.items():
-            moved, new = (_delays_ms(logs, window, is_moving=each) for each in (True, False))
-            figures["missing"] += (moved + new).count(math.inf)
-            moved, new = ([ms for ms in each if ms < math.inf] for each in (moved, new))
-            if name == "silent":
-                figures["silent_gap_ms"] = percentile(moved + new, 100)
-            else:
-                figures[f"{name}_moved_p50_ms"] = percentile(moved, 50)
-                figures[f"{name}_moved_p99_ms"] = percentile(moved, 99)
-                figures[f"{name}_new_p99_ms"] = percentile(new, 99)
-        return figures
-
-    async def _window(self, drops: dict[int, str], seconds: float) -> tuple[float, float]:
-        with self._lab.dropping(drops):
-            began_s = time.monotonic()
-            await asyncio.sleep(seconds)
-            ended_s = time.monotonic()
-        await asyncio.sleep(SETTLE_S if drops else 0.5)
-        return began_s, ended_s
+        return figures_of(logs, windows)
 
     async def _ask_all(self, verb: str, **arguments: Any) -> list[Any]:
         return await asyncio.gather(*(each.ask(verb, **arguments) for each in self._agents))
@@ -195,25 +173,6 @@ class _Swarm:
         for rover in range(self._row.size):
             await self._start_agent("ZenohAgent", rover, identity=self._identity(rover))
         self._pids = {each.pid for each in self._agents}
-
-
-def _delays_ms(
-    logs: list[list[list[Sighting]]], window: tuple[float, float], *, is_moving: bool
-) -> list[float]:
-    """Return the delays of a window's moved or new obstacles at all other rovers, by what each agent has noted."""
-    sent = [
-        each
-        for own, _ in logs
-        for each in own
-        if window[0] <= each.at_s < window[1] and (each.obstacle == MOVING) is is_moving
-    ]
-    if not sent:
-        raise BenchFailed("no agent has reported such an obstacle in time; give more --seconds")
-    return [
-        ms
-        for rover, (_, arrived) in enumerate(logs)
-        for ms in delays_ms([each for each in sent if each.rover != name_of(rover)], arrived)
-    ]
 
 
 async def measure(row: Row, warm_s: float, seconds: float) -> dict[str, float]:

@@ -45,10 +45,10 @@ def with_acks(transfers: list[Transfer]) -> list[Transfer]:
         assert receiver is not None
         packet = Packet(at_s, "", sender > receiver, is_tcp=True, size=size, purpose="")
         by_link.setdefault((min(sender, receiver), max(sender, receiver)), []).append(packet)
-    return transfers + [
+    return [
         Transfer(at_s, high if is_in else low, low if is_in else high, size)
         for (low, high), packets in by_link.items()
-        for at_s, is_in, size in airtime.acks(packets)
+        for at_s, is_in, size in airtime.with_acks(packets)
     ]
 
 
@@ -63,7 +63,7 @@ def totals(transfers: list[Transfer], seconds: float) -> dict[str, float]:
     return {
         "packets_s": len(transfers) / seconds,
         "kb_s": sum(each.size for each in transfers) / seconds / 1e3,
-        "airtime": airtime.busy_s(by_rover.values()) / seconds,
+        "airtime": airtime.busy_share(by_rover.values(), seconds),
     }
 
 

@@ -1,27 +1,31 @@
-"""Counts the traffic of whole devices on virtual time, for swarms that this machine cannot run in real time.
+"""Measures whole devices on virtual time, for swarms that this machine cannot run in real time.
 
 The links are those that the default topology chooses, in memory. The bytes of TLS and TCP's acknowledgements are
-computed, and there is no mDNS.
+computed, and there is no mDNS. Devices take no time, so delays show only the protocol and the model of `radio.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 import time
 import tomllib
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import Context, ContextVar, copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
 from bench.common.processes import BenchFailed
+from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
+from bench.rovers.radio import Radio
 from bench.rovers.row import HUBS
-from bench.rovers.traffic import Transfer, segments, totals, with_acks
-from bench.rovers.workload import MOVING, RESTING, name_of, publishes
+from bench.rovers.traffic import Transfer, totals, with_acks
+from bench.rovers.workload import MOVING, RESTING, is_timed, name_of, publishes
 from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from bench.warehouse.clock import HallLoop
-from bench.warehouse.packets import FRAME_BYTES
-from bench.warehouse.wires import DelayedPipe, frames_to
+from bench.warehouse.wires import frames_to
 from flockmq import Device
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq_agent.inference.models.manifest import (
@@ -37,40 +41,21 @@ from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
 from flockmq_broker.server.links.topology import Candidate, Topology
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
     from bench.rovers.row import Row
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["measure"]
 
 _SHIFT_NS: Final = ContextVar("shift_ns", default=0)
 """How far the monotonic clock of the running device is ahead: see `shifted_clock.py`."""
-LATENCY_S: Final = 0.001
-"""The least time of a frame through the access point. A random wait with the same mean is added."""
 TURN_S: Final = 0.001
 """Behind a socket, an agent's first obstacle gets a turn of its own, and the others share the next one."""
 MODEL_START_S: Final = 60
-
-
-class _Radio(DelayedPipe):
-    """One direction of a link, which notes its packets."""
-
-    def __init__(self, ends: tuple[int, int], context: Context, log: list[Transfer]) -> None:
-        super().__init__()
-        self._ends, self._context, self._log = ends, context, log
-        self._chance, self._last_s = random.Random(str(ends)), 0.0
-
-    def send(self, frames: list[bytes]) -> None:
-        """Deliver frames in order, to the device that runs in `context`."""
-        loop = asyncio.get_running_loop()
-        for frame in frames if self.is_open else ():
-            self._log += [
-                Transfer(loop.time(), *self._ends, size)
-                for size in segments(len(frame) + FRAME_BYTES)
-            ]
-            due_s = loop.time() + LATENCY_S + self._chance.expovariate(1 / LATENCY_S)
-            self._last_s = max(self._last_s + 1e-7, due_s)
-            loop.call_at(self._last_s, self.receive, frame, context=self._context.copy())
+TIMED_ROVERS_MAX: Final = 12
+"""In larger swarms, the delays would take many minutes to measure."""
 
 
 class _Swarm:
@@ -81,9 +66,12 @@ class _Swarm:
         self._devices: list[Device] = []
         self._contexts: list[Context] = []
         self._log: list[Transfer] = []
+        self._radios: dict[tuple[int, int], Radio] = {}
+        self._reports: list[Log] = []
+        """By rover, once delays are measured."""
 
     async def measure(self, warm_s: float, seconds: float) -> dict[str, float]:
-        """Start the devices, and return the totals of their traffic."""
+        """Start the devices, and return the figures."""
         rovers = range(self._row.size)
         make_fleet(self._folder, SITE, map(name_of, rovers))
         manifest = _signed_model(self._folder)
@@ -110,9 +98,40 @@ class _Swarm:
             len(self._contexts[each].run(self._devices[each].world.snapshot).obstacles)
             for each in rovers
         )
-        return totals(with_acks(self._log), seconds) | {
-            "missing": len(rovers) * (1 + RESTING) - known
+        figures = totals(with_acks(self._log), seconds) | {"missing": 0}
+        if self._row.size <= TIMED_ROVERS_MAX:
+            figures |= await self._measure_delays(seconds)
+        figures["missing"] += len(rovers) * (1 + RESTING) - known
+        return figures
+
+    async def _measure_delays(self, seconds: float) -> dict[str, float]:
+        for device, context in zip(self._devices, self._contexts, strict=True):
+            self._reports.append(log := Log([], []))
+            prefixes = (f"flock/v1/{SITE}/obstacle/",)
+            context.run(device.node.subscribe, partial(_note_arrivals, log), prefixes=prefixes)
+        conditions: dict[str, AbstractContextManager[None]] = {
+            "clean": nullcontext(),
+            "silent": self._silence(),
+            "loss": self._loss(),
         }
+        return figures_of(
+            self._reports, await go_through(conditions, seconds, asyncio.get_running_loop().time)
+        )
+
+    @contextmanager
+    def _silence(self) -> Iterator[None]:
+        for ends in ((0, 1), (1, 0)):
+            self._radios[ends].close()
+        yield
+        self._link(0, 1)
+
+    @contextmanager
+    def _loss(self) -> Iterator[None]:
+        for radio in self._radios.values():
+            radio.loss = LOSS_PERCENT / 100
+        yield
+        for radio in self._radios.values():
+            radio.loss = 0
 
     async def _start(self, rover: int) -> None:
         name, folder, tables = (
@@ -157,9 +176,10 @@ class _Swarm:
 
     def _link(self, one: int, other: int) -> None:
         radios = {
-            ends: _Radio(ends, self._contexts[ends[1]], self._log)
+            ends: Radio(ends, self._contexts[ends[1]], self._log)
             for ends in ((one, other), (other, one))
         }
+        self._radios |= radios
         for (sender, receiver), radio in radios.items():
             radio.receive = frames_to(
                 self._devices[receiver].node, name_of(sender), radios[receiver, sender]
@@ -185,8 +205,22 @@ class _Swarm:
             turns = {"": 0, MOVING: 1}.get(each.obstacle, 2)
             if (wait_s := began_s + each.at_s + turns * TURN_S - loop.time()) > 1e-6:
                 await asyncio.sleep(wait_s)
-            if not each.is_new_obstacle:
+            if self._reports and is_timed(each.obstacle):
+                y_m = json.loads(each.payload)["y_m"]
+                self._reports[rover].sent.append(
+                    Sighting(loop.time(), name_of(rover), each.obstacle, y_m)
+                )
+            if self._reports or not each.is_new_obstacle:
                 node.client_publish(each.topic, each.payload, each.qos, retained=False)
+
+
+def _note_arrivals(log: Log, messages: list[Delivered]) -> None:
+    now_s = asyncio.get_running_loop().time()
+    for each in messages:
+        if is_timed(obstacle := each.topic.rpartition("/")[2]):
+            log.arrived.append(
+                Sighting(now_s, each.origin, obstacle, json.loads(each.payload)["y_m"])
+            )
 
 
 def _signed_model(folder: Path) -> bytes:

@@ -1,4 +1,4 @@
-"""What each rover's agent publishes, and how long its obstacles take. This module does no I/O.
+"""What each rover's agent publishes. This module does no I/O.
 
 An agent sends a heartbeat and adds to a counter once a second, and changes a set every five seconds. It sends its pose
 five times a second, and reports five obstacles twice a second, of which one moves. Only the counter and the set use
@@ -11,16 +11,15 @@ import cmath
 import json
 import math
 import random
-from bisect import bisect_left
-from itertools import accumulate, count
+from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.swarm.roles import SITE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
 
-__all__ = ["MOVING", "OPERATIONS", "Publish", "Sighting", "delays_ms", "name_of", "publishes"]
+__all__ = ["MOVING", "OPERATIONS", "RESTING", "Publish", "is_timed", "name_of", "publishes"]
 
 OPERATIONS: Final = "local/flockmq"
 MOVING: Final = "o0"
@@ -46,19 +45,10 @@ class Publish(NamedTuple):
         """Whether it is one of the additional reports, which an agent sends only while delays are measured."""
         return self.obstacle.startswith(NEW)
 
-    @property
-    def is_timed(self) -> bool:
-        """Whether its delay is measured."""
-        return self.obstacle == MOVING or self.is_new_obstacle
 
-
-class Sighting(NamedTuple):
-    """A report of an obstacle, when it is sent or when it arrives."""
-
-    at_s: float
-    rover: str
-    obstacle: str
-    y_m: float
+def is_timed(obstacle: str) -> bool:
+    """Return whether the delays of an obstacle are measured."""
+    return obstacle == MOVING or obstacle.startswith(NEW)
 
 
 def name_of(rover: int) -> str:
@@ -103,16 +93,3 @@ def _report(at_s: float, obstacle: str, place: complex) -> Publish:
 def _json(**fields: float | str) -> bytes:
     rounded = {key: round(v, 3) if isinstance(v, float) else v for key, v in fields.items()}
     return json.dumps(rounded).encode()
-
-
-def delays_ms(sent: Sequence[Sighting], arrived: Sequence[Sighting]) -> list[float]:
-    """Return how long one reader has waited for each report, or for a later one; infinite if none has come."""
-    by_obstacle: dict[tuple[str, str], list[Sighting]] = {}
-    for each in arrived:
-        by_obstacle.setdefault((each.rover, each.obstacle), []).append(each)
-    delays = []
-    for report in sent:
-        seen = by_obstacle.get((report.rover, report.obstacle), [])
-        first = bisect_left(list(accumulate((each.y_m for each in seen), max)), report.y_m)
-        delays.append(1e3 * (seen[first].at_s - report.at_s) if first < len(seen) else math.inf)
-    return delays

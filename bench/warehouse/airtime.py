@@ -36,12 +36,22 @@ PROMPT_ACK_S: Final = 0.002
 
 def robots_that_fit(packets: list[Packet], seconds: float) -> float:
     """Return how many robots with this traffic, each shifted in time, fit on one access point."""
-    stream = [(each.at_s, each.is_in, each.size) for each in packets] + _acks(packets)
+    stream = with_acks(packets)
     count = max(1, round(BUSY_MAX * seconds / _busy_s([stream])))
     chance = random.Random(1)
     shifts_s = [chance.uniform(0, seconds) for _ in range(count)]
     streams = [[((at + by) % seconds, *rest) for at, *rest in stream] for by in shifts_s]
     return BUSY_MAX * seconds * count / _busy_s(streams)
+
+
+def with_acks(packets: list[Packet]) -> list[tuple[float, bool, int]]:
+    """Return time, direction and size of one station's packets, and of their acknowledgements."""
+    return [(each.at_s, each.is_in, each.size) for each in packets] + _acks(packets)
+
+
+def busy_share(streams: Iterable[Iterable[tuple[float, ...]]], seconds: float) -> float:
+    """Return the share of some seconds for which the stations' streams of (time, direction, size) hold one channel."""
+    return _busy_s(streams) / seconds
 
 
 def _acks(packets: list[Packet]) -> list[tuple[float, bool, int]]:

@@ -9,8 +9,9 @@ import pytest
 from bench.benchmarks import rovers
 from bench.common.processes import BenchFailed
 from bench.common.targets import TARGETS
+from bench.rovers.delays import Sighting, delays_ms
 from bench.rovers.traffic import Transfer, limit, totals, with_acks
-from bench.rovers.workload import Sighting, delays_ms, publishes
+from bench.rovers.workload import publishes
 
 
 def test_agent_publishes_at_the_stated_rates():
