@@ -95,8 +95,7 @@ class _Swarm:
         )[0]:
             failed.result()
         known = min(
-            len(self._contexts[each].run(self._devices[each].world.snapshot).obstacles)
-            for each in rovers
+            self._contexts[each].run(_count_obstacles, self._devices[each]) for each in rovers
         )
         figures = totals(with_acks(self._log), seconds) | {"missing": 0}
         if self._row.size <= TIMED_ROVERS_MAX:
@@ -212,6 +211,11 @@ class _Swarm:
                 )
             if self._reports or not each.is_new_obstacle:
                 node.client_publish(each.topic, each.payload, each.qos, retained=False)
+
+
+def _count_obstacles(device: Device) -> int:
+    """Return how many obstacles a device knows. Reading its world may end a turn, so this needs the device's clock."""
+    return len(device.world.snapshot().obstacles)
 
 
 def _note_arrivals(log: Log, messages: list[Delivered]) -> None:
