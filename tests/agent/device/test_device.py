@@ -193,7 +193,7 @@ class Sensor:
         yield Observation(now_ns, [1, 2], name="list")
         yield Observation(now_ns, {"ppm": math.nan}, name="gas")
         yield Observation(now_ns, {"text": 70_000 * "c"}, name="log")
-        yield Observation(now_ns, {"ppm": 1}, name="Gas_1")
+        yield Observation(now_ns, {"ppm": 1}, name="Gas/1")
         sightings = (
             Sighting(None, "car", "", 1.0),
             Sighting("row-2", "car", "", numpy.float32(1.0), x_m=numpy.float64(3), frame="map"),
@@ -244,7 +244,7 @@ async def test_invalid_observations_are_counted_and_the_sensor_continues(
         "list: Expected `object`",
         "gas: ppm is NaN",
         "log: 70011 bytes; send at most",
-        "its name 'Gas_1'",
+        "its name 'Gas/1'",
         "its id None",
     ):
         assert f"rejected: {reason}" in caplog.text or reason in caplog.text

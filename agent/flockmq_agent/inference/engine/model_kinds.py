@@ -30,6 +30,8 @@ class Traits(NamedTuple):
     """The hardware for which the file is compiled, as in "the file for the Edge TPU"; empty for a source kind."""
     source: str = ""
     """The kind that it is compiled from, and which runs if the accelerator does not."""
+    compiler: str = "its compiler"
+    """The program that does so."""
     has_own_worker: bool = False
     """Whether only one process may open the accelerator, so that `edge_tpu/runner.py` runs all its versions."""
     copies_model: bool = False
@@ -50,7 +52,7 @@ class Kind(StrEnum):
     # fmt: off
     EDGETPU = "edgetpu", Traits(
         "_edgetpu.tflite", b"TFL3", 4, b"edgetpu-custom-op",
-        accelerator="Edge TPU", source="tflite", has_own_worker=True,
+        accelerator="Edge TPU", source="tflite", compiler="edgetpu_compiler", has_own_worker=True,
     )
     TFLITE = "tflite", Traits(".tflite", b"TFL3", 4)
     ONNX = "onnx", Traits(".onnx", package="onnxruntime", copies_model=True)  # it has no magic, and so comes last

@@ -138,7 +138,7 @@ WRONG = {
     "drill/x.png: the model takes .* which is not an image": write("x.png", "none"),
     "the folder examples/saw is empty": lambda folder: (folder / "saw" / "x.npy").unlink(),
     "folders examples/Saw and saw are one label": lambda folder: shutil.copytree(folder / "saw", folder / "Saw"),
-    "the label has 33 characters, and the limit is 32": lambda folder: (folder / ("a" * 33)).mkdir(),
+    "the label has 33 characters, and the limit is 32": lambda folder: (folder / "saw").rename(folder / ("a" * 33)),
     "--examples examples has no folders": shutil.rmtree,
 }  # fmt: skip
 

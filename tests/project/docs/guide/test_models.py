@@ -141,8 +141,8 @@ def test_examples_of_paths_are_valid_inputs(tmp_path):
         model = load(file).model
         return call_factory(model.features, "r1", model.options, Features, INSTEAD)
 
-    examples = re.findall(r"`(\w+/[^`]+)`", section(PAGE, "Inputs"))
-    assert len(examples) == 10
+    examples = re.findall(r"`([\w(]+/[^`]+)`", section(PAGE, "Inputs"))
+    assert len(examples) == 13
     assert make_features(examples)
     with pytest.raises(ConfigError, match="sets/tasks"):
         make_features([*examples, "sets/tasks/size"])

@@ -478,7 +478,7 @@ def refit(
     ] = 600,
     json: Json = False,
 ) -> None:
-    """Improve a classifier with the examples on the devices, or with a folder of them.
+    """Improve a classifier with examples from devices or a folder.
 
     Each device fits the last layer on its teacher's answers and taught labels, and no example leaves it. The package is
     written only if most devices improve on examples that they have held back. It is not published.

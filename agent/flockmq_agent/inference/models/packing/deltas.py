@@ -99,7 +99,7 @@ def _check_compiled(draft: Draft, base: Draft) -> None:
         ):
             raise ModelUnusable(
                 f"the file for the {kind.traits.accelerator} is still that of version {base.version}, but the "
-                f"{source} file has changed; compile the new one, and pack both"
+                f"{source} file has changed; compile the new one with {kind.traits.compiler}, and pack both"
             )
 
 
