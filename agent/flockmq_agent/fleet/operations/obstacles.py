@@ -99,7 +99,8 @@ class ReportedObstacles:
     def report(self, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
         """Publish an obstacle for a program on the device `by`, and return whether it is new to the fleet.
 
-        A report that `is_awaited` gets an acknowledgement, and is never deferred.
+        A report that `is_awaited` gets an acknowledgement, and is never deferred. Nor is a shared one: a device whose
+        clock is behind can only outrank the reports that it has seen.
 
         Raises:
             OperationRefused: The id is somebody else's, the obstacle has no place on a floor, or a limit is reached.
@@ -120,7 +121,7 @@ class ReportedObstacles:
             has_fleet_id=report.is_shared, further_fields=dict(report.fields),
         )  # fmt: skip
         now_ns = time.monotonic_ns()
-        may_wait = not (is_awaited or follows_other)
+        may_wait = not (is_awaited or report.is_shared)
         if may_wait and known and now_ns < known.renewal_ns and known.is_unchanged_by(event):
             self._deferred[obstacle] = event, now_ns
             self._wake_by(known.renewal_ns)

@@ -8,6 +8,7 @@ import aiomqtt
 import pytest
 
 from flockmq_agent.contract.limits import DEFERRED_REPORT_MS
+from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.device import Device
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.wire.narrow import UPDATE, WIDE, mark_of
@@ -171,6 +172,22 @@ async def test_unchanged_report_moves_a_shared_obstacle_back_at_once():
             payload = rock(60, x, shared=True)
             fleet.device(name).node.client_publish(REPORT, payload, 0, retained=False)
             assert [each["x_m"] for each in await merged(fleet, "b", "obstacles")] == [x]
+
+
+@virtual
+@pytest.mark.slow
+async def test_repeated_report_does_not_undo_a_later_move_by_a_slow_clock(monkeypatch):
+    now_ms = LocalDevice.now_ms
+    monkeypatch.setattr(
+        LocalDevice, "now_ms", lambda here: now_ms(here) - 5_000 * (here.device == "b")
+    )
+    async with swarm("a", "b") as fleet:
+        for name, x in ("a", 1), ("a", 1), ("b", 2):
+            payload = rock(60, x, shared=True)
+            fleet.device(name).node.client_publish(REPORT, payload, 0, retained=False)
+            await asyncio.sleep(0.4)
+        await asyncio.sleep(DEFERRED_REPORT_MS / 1_000)
+        assert [each["x_m"] for each in await merged(fleet, "b", "obstacles")] == [2]
 
 
 @pytest.mark.slow
