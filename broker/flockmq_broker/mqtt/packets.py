@@ -514,6 +514,7 @@ class PacketParser:
                 else:
                     body, length = self._long_header(buffer, start)
                 if not body:  # the header is incomplete
+                    self._wait_for(0)
                     return
                 if length > self._body_bytes_max and first >> 4 == PUBLISH:
                     if not self._skip_oversized(start, body, length):
@@ -522,7 +523,7 @@ class PacketParser:
                     continue
             end = body + length
             if end > end_of_buffer:
-                self._needed_bytes = end - start
+                self._wait_for(end - start)
                 return
             self._position = end
             self.has_rest = end < end_of_buffer
@@ -530,6 +531,11 @@ class PacketParser:
         self._buffer = b""
         self._position = 0
         self.has_rest = False
+
+    def _wait_for(self, needed_bytes: int) -> None:
+        """Wait for more data, and free the packets that were returned: `buffered_bytes` does not count them."""
+        self._needed_bytes = needed_bytes
+        self._buffer, self._position = self._buffer[self._position :], 0
 
     def _long_header(self, buffer: bytes, start: int) -> tuple[int, int]:
         """Return the start and length of the body, or (0, 0) while the header is incomplete."""
@@ -559,11 +565,13 @@ class PacketParser:
             topic_bytes = buffer[body] << 8 | buffer[body + 1]
             end_of_head += topic_bytes + 2 + self._properties_bytes  # with a packet id
         if end_of_head > len(buffer):
-            self._needed_bytes = end_of_head - start
+            self._wait_for(end_of_head - start)
             return False
         self._oversized = buffer[start] & 15, buffer[body:end_of_head]
         self._position = min(body + length, len(buffer))
         self._skip_bytes = body + length - self._position
+        if self._skip_bytes:
+            self._wait_for(0)
         return not self._skip_bytes
 
     def _take_oversized(self) -> tuple[int, int, bytes]:

@@ -62,7 +62,7 @@ class Limits:
     # The largest payload that a client of MQTT 3 may publish. Only amqtt's port accepts more than the fleet carries.
     message_bytes_max: int = MESSAGE_BYTES_MAX
     # Buffered bytes of all connections together: incomplete packets, and unhandled data of disconnected clients. 512
-    # clients that each start the largest message would need 128 MiB.
+    # clients that each start the largest message would need 512 MiB.
     incomplete_bytes_max: int = 32 * MIB
     # Wills of all connections together, topics included: 64 of the largest, or 8 KiB for each of 512 clients. Beyond
     # it, a client with a will is refused.

@@ -1,5 +1,6 @@
 """The parser with arbitrary bytes and arbitrary reads, and each encoder against the parser."""
 
+import tracemalloc
 from itertools import pairwise
 
 import pytest
@@ -203,3 +204,20 @@ def test_long_packet_in_small_reads_is_not_copied_repeatedly() -> None:
             assert not found
     assert len(found) == 1
     assert parser.buffered_bytes == 0
+
+
+@pytest.mark.parametrize(
+    "begun",
+    [b"\x30", b"\x30\x7f\x00", b"\x30\xff\xff\xff\x7f\x00", b"\x30\xff\xff\xff\x7f\x00\x01t123"],
+)
+def test_parser_that_waits_for_the_next_packet_has_freed_the_last_one(begun: bytes) -> None:
+    parser = PacketParser()
+    parser.allow(2 * MESSAGE_BYTES_MAX)
+    tracemalloc.start()
+    try:
+        parser.feed(packets.encode_publish("t", bytes(MESSAGE_BYTES_MAX)) + begun)
+        assert sum(1 for _ in parser.packets()) == 1
+        held_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held_bytes < MESSAGE_BYTES_MAX / 2

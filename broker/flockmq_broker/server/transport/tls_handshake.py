@@ -52,7 +52,7 @@ class _TlsWrapper(asyncio.BufferedProtocol):
     everything.
     """
 
-    __slots__ = ("_tls", "_transport", "buffer_updated", "get_buffer", "handshake", "secured")
+    __slots__ = ("_buffer", "_tls", "_transport", "buffer_updated", "handshake", "secured")
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
@@ -63,16 +63,20 @@ class _TlsWrapper(asyncio.BufferedProtocol):
     def begin(self, early: bytes) -> None:
         """Insert this wrapper in front of the transport's TLS protocol."""
         self._tls = cast("asyncio.BufferedProtocol", self._transport.get_protocol())
-        for name in ("get_buffer", "buffer_updated"):  # bound directly, to save a call per read
-            setattr(self, name, getattr(self._tls, name))
+        self.buffer_updated = self._tls.buffer_updated  # type: ignore[method-assign]  # saves a call per read
+        # The TLS protocol would read 256 KiB at once. Its own buffer and OpenSSL's would then both keep that size until
+        # the connection closes, and no limit counts them.
+        self._buffer = memoryview(self._tls.get_buffer(READ_BYTES))[:READ_BYTES]
         self._transport.set_protocol(self)
         self._feed(early)
 
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio defines the signature
+        return self._buffer
+
     def _feed(self, data: bytes) -> None:
         while data:
-            buffer = memoryview(self._tls.get_buffer(len(data)))
-            size = min(len(buffer), len(data))
-            buffer[:size] = data[:size]
+            size = min(READ_BYTES, len(data))
+            self._buffer[:size] = data[:size]
             self._tls.buffer_updated(size)
             data = data[size:]
 

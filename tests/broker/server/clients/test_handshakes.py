@@ -14,6 +14,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.transport.handshake_thread import ThreadedHandshake
+from flockmq_broker.server.transport.tls_handshake import _TlsWrapper
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.clients import UPGRADE, browser
@@ -434,6 +435,20 @@ async def test_handshake_leaves_nothing_to_the_garbage_collector(fleet, monkeypa
             await until(lambda: not connections, "the release of the connection")
         finally:
             gc.enable()
+
+
+@pytest.mark.event_loop("asyncio", "uvloop")
+async def test_tls_connection_is_read_in_small_pieces(fleet, monkeypatch):
+    """OpenSSL's buffer keeps the size of the largest piece until the connection closes."""
+    begin, sizes = _TlsWrapper.begin, []
+
+    def watch(wrapper, early):
+        begin(wrapper, early)
+        sizes.append(len(wrapper._transport.get_protocol().get_buffer(1 << 20)))
+
+    monkeypatch.setattr(_TlsWrapper, "begin", watch)
+    async with running(tls=fleet.tls("self")) as node, member(fleet, node) as (_, code):
+        assert (code, sizes) == (0, [64 * 1024])
 
 
 WAITS_LONG = Limits(
