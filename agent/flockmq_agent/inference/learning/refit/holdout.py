@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 __all__ = ["Candidate", "Holdout", "Origin", "hold_back"]
 
 PARTS: Final = 5
-"""One of this many parts is held back."""
+"""The examples are divided into this many parts, of which one is held back for the test."""
 IN_ROW_MAX: Final = 10
 """Maximum answers or files in a row that stay together: two seconds of a camera at its default rate."""
 FILES_PER_THING: Final = 2
-"""So many neighbouring files count as one independent example. With photos that were sorted by their cameras, the
-accuracy varied 1.7 times as much as that of independent ones (in variance; measured)."""
+"""The number of neighbouring files that count as one independent example, since they tend to show the same thing. On
+photos that were sorted by camera, the measured variance of the accuracy was 1.7 times that of independent photos."""
 
 
 class Origin(enum.Enum):

@@ -34,8 +34,9 @@ ROUNDING_SHARE: Final = 0.1
 """The outputs may also differ by this share of what distinguishes the pictures, since a model that is sure of its
 results may show no noise at all. An estimate."""
 QUANTISING_SHARE: Final = 1.0
-"""The same if `model` has floats, so that the compiled file's weights are rounded too. Beyond the noise, YOLOX-Nano
-needed 0.1, and the file of another training 2.3 (measured on a CPU)."""
+"""Replaces `ROUNDING_SHARE` if `model` is not quantised, since compiling has then rounded its weights too. Beyond the
+noise, a quantised YOLOX-Nano differed from its source by a share of 0.1, and the file of another training by 2.3
+(measured on a CPU)."""
 ROW_COLUMNS: Final = {Format.SSD: (KIND, SCORE), Format.YOLO_END2END: (5, 4)}
 """The columns of class and score, for the formats whose output is a list of the best detections."""
 CELLS: Final = 3
