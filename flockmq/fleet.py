@@ -12,10 +12,11 @@ from flockmq.loop_thread import LoopThread
 from flockmq.member import join
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
-from flockmq_agent.contract.operation_payloads import record_payload, report_payload
-from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.work_stream import WorkStream
+from flockmq_agent.world.kinds.obstacles import report_payload
+from flockmq_agent.world.kinds.registry import message_for
+from flockmq_agent.world.kinds.tables import record_payload
 from flockmq_agent.world.values.newest_readings import NewestReadings
 from flockmq_broker.api.runtime import timeout_ms
 

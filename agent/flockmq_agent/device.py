@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
-from flockmq_agent.contract.operation_payloads import record_payload, report_payload
-from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.context import PartContext
@@ -31,11 +29,15 @@ from flockmq_agent.fleet.network.node_factory import identity_from, make_node, u
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_free_ports
 from flockmq_agent.fleet.operations.part import OperationsPart
+from flockmq_agent.fleet.operations.tables_part import TablesPart
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
 from flockmq_agent.sensors.capabilities import SeesBoxes
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
+from flockmq_agent.world.kinds.obstacles import report_payload
+from flockmq_agent.world.kinds.registry import message_for
+from flockmq_agent.world.kinds.tables import record_payload
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.newest_readings import NewestReadings
 from flockmq_broker.api.errors import CannotListen, StoreFailed
@@ -72,9 +74,14 @@ class _PartSpec(NamedTuple):
 
     name: str
     import_path: str
-    """`package:Class`, for the class in that package's `part.py`. It is imported only if the part is needed: numpy
-    alone takes 12 MB."""
+    """`module:Class`, or `package:Class` for the class in that package's `part.py`."""
     is_needed: Callable[[PartContext], object] = lambda _: True
+
+    def load(self) -> Any:
+        """Import the part's class. A device does so only if it needs the part: numpy alone takes 12 MB."""
+        name, _, kind = f"flockmq_agent.{self.import_path}".partition(":")
+        is_package = hasattr(import_module(name), "__path__")
+        return getattr(import_module(f"{name}.part" if is_package else name), kind)
 
 
 def _has_inference(context: PartContext) -> bool:
@@ -92,8 +99,13 @@ def _may_read_results(context: PartContext) -> bool:
 PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
-    _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
     _PartSpec("operations", "fleet.operations:OperationsPart"),
+    _PartSpec("counters", "fleet.operations.counters:FleetCounters"),
+    _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
+    _PartSpec("agents", "fleet.operations.agents:LocalAgents"),
+    _PartSpec("obstacles", "fleet.operations.obstacles:ReportedObstacles"),
+    _PartSpec("sets", "fleet.operations.sets:SharedSets"),
+    _PartSpec("tables", "fleet.operations.tables_part:TablesPart"),
     _PartSpec("power", "fleet.power:PowerPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
     _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
@@ -234,11 +246,9 @@ class Device(Startable):
             parts.add("amqtt", self._amqtt)
         elif self._port_problem is not None:
             parts.add("amqtt", WithoutAmqttPart(self._port_problem))
-        for name, import_path, is_needed in PARTS:
-            if is_needed(self._context):
-                folder, _, kind = import_path.partition(":")
-                part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
-                parts.add(name, part(self._context))
+        for spec in PARTS:
+            if spec.is_needed(self._context):
+                parts.add(spec.name, spec.load()(self._context))
         if sensors or tls or config.floor or config.model or config.command:
             for name in PRELOADED:
                 import_module(f"flockmq_agent.{name}")
@@ -407,7 +417,7 @@ class Device(Startable):
 
     def records(self, table: str) -> dict[str, Any]:
         """Return the records of a table by key."""
-        return self._parts.require(OperationsPart).records.of_table(table)
+        return self._parts.require(TablesPart).records.of_table(table)
 
     async def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
         """Say that an agent is alive. All devices show it as lost after `timeout_s` without a heartbeat or goodbye."""

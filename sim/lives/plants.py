@@ -12,14 +12,15 @@ from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.fleet.agreement.part import AgreementPart
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
+from flockmq_agent.fleet.operations.counters import FleetCounters
 from flockmq_agent.fleet.operations.obstacles import ReportedObstacles
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.operations.sets import SharedSets
 from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.readings.exchange import ReadingsExchange
 from flockmq_agent.fleet.readings.part import ReadingsPart
-from flockmq_agent.fleet.telemetry.counters import FleetCounters
-from flockmq_agent.world import counts, shared_obstacles
+from flockmq_agent.world import shared_obstacles
+from flockmq_agent.world.kinds import counters
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
@@ -201,7 +202,7 @@ PLANTS: Final = {
     ),
     "set-adds-difference": PlantedBug(
         "a counter's set only adds the difference, so concurrent ones overshoot",
-        "contest,contest,contest", counts, "total_of", _ignores_resets, seed=1,
+        "contest,contest,contest", counters, "total_of", _ignores_resets, seed=1,
     ),
     "oldest-report-places": PlantedBug(
         "a shared obstacle stays on the map where its oldest report has put it",

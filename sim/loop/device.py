@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -59,12 +58,10 @@ class LoopDevice:
         here, sensors = LocalDevice(stand_in, config.site), {camera: self.camera} if camera else {}
         context = PartContext(config, stand_in, world, here, stand_in, None, sensors, None, parts)
         self._names = []
-        for name, import_path, is_needed in PARTS:
-            if name in PART_NAMES and is_needed(context):
-                folder, _, kind = import_path.partition(":")
-                part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
-                parts.add(name, part(context))
-                self._names.append(name)
+        for spec in PARTS:
+            if spec.name in PART_NAMES and spec.is_needed(context):
+                parts.add(spec.name, spec.load()(context))
+                self._names.append(spec.name)
         node.deliver, node.reads = parts.deliver, parts.reads
 
     def status(self) -> str:

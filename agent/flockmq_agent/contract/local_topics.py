@@ -6,7 +6,6 @@ from flockmq_broker.api.topics import RELEASE_TOPIC, SCAN_TOPIC
 
 __all__ = [
     "AGENTS_TOPIC",
-    "COUNT_TOPIC",
     "EXPLAINED_TOPIC",
     "EXPLAIN_TOPIC",
     "FLOOR_TOPIC",
@@ -22,7 +21,6 @@ __all__ = [
     "SCAN_TOPIC",
     "SETTINGS_TOPIC",
     "SETTING_TOPIC",
-    "SET_TOPIC",
     "STATUS_TOPIC",
     "TAUGHT_TOPIC",
     "TEACH_TOPIC",
@@ -57,10 +55,6 @@ EXPLAIN_TOPIC: Final = "local/flockmq/explain"
 """Request topic: a query for the recorded stops of any device."""
 EXPLAINED_TOPIC: Final = "local/flockmq/explained"
 """The answer to each such query."""
-COUNT_TOPIC: Final = "local/flockmq/count/"
-"""Prefix of the retained topics that carry fleet-wide totals."""
-SET_TOPIC: Final = "local/flockmq/set/"
-"""Prefix of the retained topics that carry the elements of fleet-wide sets."""
 OBSTACLES_TOPIC: Final = "local/flockmq/obstacles"
 """The obstacles of all devices. Built only while a client subscribes."""
 AGENTS_TOPIC: Final = "local/flockmq/agents"

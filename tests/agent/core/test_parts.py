@@ -3,7 +3,6 @@
 import asyncio
 import subprocess
 import sys
-from importlib import import_module
 
 import pytest
 
@@ -66,8 +65,7 @@ class Good(Part):
 
 @pytest.mark.parametrize("listed", PARTS, ids=lambda listed: listed.name)
 def test_each_listed_part_exists(listed):
-    module, _, name = listed.import_path.partition(":")
-    assert issubclass(getattr(import_module(f"flockmq_agent.{module}.part"), name), Part)
+    assert issubclass(listed.load(), Part)
 
 
 def test_part_is_found_by_its_class_and_by_the_protocols_that_it_declares():

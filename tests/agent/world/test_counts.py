@@ -7,8 +7,8 @@ import pytest
 from flockmq_agent.contract.messages import Count, SupersededCount
 from flockmq_agent.world import reducer
 from flockmq_agent.world.crdt.shares import Share
+from flockmq_agent.world.kinds.counters import share_of, to_count
 from flockmq_agent.world.reducer import World
-from flockmq_agent.world.replicas import share_of, to_count
 from flockmq_broker.topics import topic_names
 from tests.agent.world.world_inputs import SITE, clock, count, deletion, delivered, status
 

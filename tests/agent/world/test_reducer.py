@@ -4,15 +4,13 @@ from msgspec.structs import replace
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
-from flockmq_agent.world import reducer, replicas
+from flockmq_agent.world import reducer
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.floor.own_pose import OwnPose
+from flockmq_agent.world.kinds import sets
+from flockmq_agent.world.kinds.sets import Sets, task_set_of
 from flockmq_agent.world.reducer import Outcome, World
-from flockmq_agent.world.replicas import (
-    replica_name,
-    task_set_of,
-)
 from flockmq_broker.mesh import limits
 from flockmq_broker.topics import contract, topic_names
 from tests.agent.world.floor_messages import layout, scan, thing
@@ -195,11 +193,11 @@ def test_task_sets_are_joined_over_devices(subject):
 
 
 def test_task_set_can_change_whatever_the_number_of_restarts(subject):
-    starts = {replica_name("j-1", number): 3 for number in range(1, REPLICAS_MAX)}
+    starts = {f"j-1:{number}": 3 for number in range(1, REPLICAS_MAX)}
     first = OrSet({"sweep": frozenset([("j-1:1", 3)])}, starts | {"j-2:1": 5})
     subject.apply(tasks("j-2", first), 1)  # it does not notice yet that the task is removed
     for incarnation in (REPLICAS_MAX, REPLICAS_MAX + 1):
-        own = replica_name("j-1", incarnation)
+        own = f"j-1:{incarnation}"
         changed = subject.task_set("patrol").remove("sweep").add(own, "watch")
         subject.apply(tasks("j-1", changed, at=incarnation), 1)
         assert subject.snapshot().tasks == {"patrol": {"watch"}}
@@ -581,7 +579,7 @@ def test_deleted_landmark_and_layout_leave_the_floor(subject):
 
 def extending(value, at):
     """Return the message of a replica that claims to include all earlier ones of its device."""
-    return delivered("j-2", clock(at), tasks("j-2", value).topic, replicas.to_task_set(value))
+    return delivered("j-2", clock(at), tasks("j-2", value).topic, sets.to_task_set(value))
 
 
 OLD, NEW = OrSet().add("j-2:1", "old"), OrSet().add("j-2:2", "new")
@@ -601,22 +599,22 @@ def test_replica_is_displaced_only_by_one_that_wrongly_claims_to_include_it(newe
     for order in ([extending(OLD, 1), newest], [newest, extending(OLD, 1)]):
         subject = World(SITE, "j-1")
         subject.apply_batch(order, 1)
-        assert subject.displaced_sets == displaced
+        assert subject.merge_of(Sets).displaced == displaced
 
 
 def test_displaced_replicas_are_joined_until_their_set_is_deleted(subject):
     third = OrSet().add("j-2:3", "third")
     subject.apply_batch([extending(each, at) for at, each in enumerate([OLD, NEW, third])], 1)
-    assert subject.displaced_sets["patrol"].value == {"old", "new"}
+    assert subject.merge_of(Sets).displaced["patrol"].value == {"old", "new"}
     subject.apply(deletion(tasks("j-2", NEW), at=9), 1)
-    assert not subject.displaced_sets
+    assert not subject.merge_of(Sets).displaced
 
 
 def test_context_of_a_set_is_pruned_no_further_than_needed(monkeypatch):
-    monkeypatch.setattr(replicas, "REPLICAS_MAX", 4)
+    monkeypatch.setattr(sets, "REPLICAS_MAX", 4)
     for names, expected in (
         ("a:9 a:10 b:1", "a:9 a:10 b:1"),
         ("a:9 a:10 a:11 b:1", "a:10 a:11 b:1"),
     ):
-        pruned = replicas.prune_context(OrSet({}, dict.fromkeys(names.split(), 1)), ())
+        pruned = sets.prune_context(OrSet({}, dict.fromkeys(names.split(), 1)), ())
         assert list(pruned.context) == expected.split()

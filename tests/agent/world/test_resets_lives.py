@@ -13,11 +13,12 @@ import pytest
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.messages import encode
-from flockmq_agent.fleet.telemetry import counters
-from flockmq_agent.fleet.telemetry.counters import FleetCounters
+from flockmq_agent.fleet.operations import counters
+from flockmq_agent.fleet.operations.counters import FleetCounters
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.writer_quotas import ClassQuota
 from flockmq_broker.mesh.retained.recall import Recall
+from tests.agent.fleet.operations.one_device import lone_writer
 from tests.agent.world.world_inputs import SITE, clock, delivered
 
 NAME = "Score_1"
@@ -61,7 +62,7 @@ class Device:
         )  # fmt: skip
         self.world = World(SITE, self.device)
         self.world.apply_batch(self._stored, 1)
-        self.counters = FleetCounters(self, self.world)
+        self.counters = lone_writer(FleetCounters, self)
 
     @property
     def total(self):
@@ -79,12 +80,12 @@ class Device:
 
     def add(self, amount):
         self.seen.add(Addition(next(self._history.times), self.device, amount))
-        self.counters.add_now(NAME, amount)
+        self.counters.add(NAME, (amount, ""))
 
     def set(self, total):
         additions = frozenset(each for each in self.seen if isinstance(each, Addition))
         self.seen.add(Set(next(self._history.times), self.device, total, additions))
-        self.counters.set_total(NAME, total)
+        self.counters.set(NAME, total)
 
     def receive(self, message, operations):
         self._stored.append(message)
@@ -199,7 +200,7 @@ def test_set_is_refused_before_the_worlds_would_evict_a_share(monkeypatch):
         device.add(1)
     history.converge()
     for name in "other", "third", "fourth":
-        device.counters.add_now(name, 1)
+        device.counters.add(name, (1, ""))
     with pytest.raises(OperationRefused, match="fill its quota"):
         device.set(0)
     assert device.total == 16

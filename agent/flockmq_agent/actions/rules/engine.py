@@ -50,6 +50,7 @@ from flockmq_agent.contract.payloads.alert import (
 )
 from flockmq_agent.contract.text.written_values import is_placeholder
 from flockmq_agent.contract.typed_names import id_for, unless_id
+from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_broker.api.node import wall_ms_of
@@ -572,7 +573,7 @@ class RuleEngine:
         for rule, key, value in values:
             if value is not None:
                 self._record_value(rule, key, value, now_ns)
-                if rule.path.kind in {"count", "set"} and not rule.path.function:
+                if rule.path.kind in MERGED_KINDS and not rule.path.function:
                     self._watched[key].name = unless_id(rule.path.name)
             elif key in self._watched:
                 self._watched[key].value = None

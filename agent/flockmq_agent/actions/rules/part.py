@@ -26,7 +26,7 @@ from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, ValuesChangedEvent
 from flockmq_agent.core.reports.fields import RuleStatus
-from flockmq_agent.world.values.fleet_values import FLEET_FORMS
+from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
@@ -379,5 +379,5 @@ class RulesPart(Part):
 
 def _matchers_of(rules: Iterable[Rule], site: str) -> list[Callable[[str], object]]:
     """Return a matcher for the topics of each rule whose values come in messages."""
-    paths = (rule.path for rule in rules if rule.path.kind not in FLEET_FORMS)
+    paths = (rule.path for rule in rules if rule.path.kind not in FLEET_PATHS)
     return [topic_names.topic_matcher(path.topic_filter(site)) for path in paths]

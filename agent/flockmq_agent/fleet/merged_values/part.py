@@ -1,7 +1,8 @@
 """The part that publishes the fleet's merged values to this device's clients, and tells models and rules of changes.
 
-Totals, sets and the states of agents are retained below `local/flockmq/`. The list of obstacles is built only while a
-client subscribes to it. The part also copies each retained value that a model or rule reads into the world.
+The values of `MERGED_KINDS` and the states of agents are retained below `local/flockmq/`. The list of obstacles is
+built only while a client subscribes to it. The part also copies each retained value that a model or rule reads into the
+world.
 
 Some values change without a message: a device falls silent, or a lifetime ends. So all are compared once a second, too.
 """
@@ -13,20 +14,17 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
-from flockmq_agent.contract.local_topics import (
-    AGENTS_TOPIC,
-    COUNT_TOPIC,
-    OBSTACLES_TOPIC,
-    SET_TOPIC,
-)
+from flockmq_agent.contract.local_topics import AGENTS_TOPIC, OBSTACLES_TOPIC
 from flockmq_agent.contract.typed_names import id_for, read_name
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import RecordsChangedEvent, ValuesChangedEvent
-from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
+from flockmq_agent.world.kinds.obstacles import obstacle_list
+from flockmq_agent.world.kinds.registry import MERGED_KINDS, PREFIX
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.topics import topic_matcher
@@ -36,6 +34,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.world.kinds.base import Kind
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.topics import Delivered
 
@@ -44,8 +43,9 @@ __all__ = ["MergedValuesPart"]
 COMPARE_S: Final = 1.0
 OBSTACLES_S: Final = 0.1
 """Minimum time between two lists of obstacles."""
-_EMPTY: Final = {COUNT_TOPIC: b"0", SET_TOPIC: b"[]"}
-"""By prefix: the value of a name that nobody has written."""
+_KINDS: Final = {PREFIX + name: kind for name, kind in MERGED_KINDS.items()}
+"""By the parent of their topics."""
+_encode: Final = partial(orjson.dumps, default=sorted, option=orjson.OPT_SORT_KEYS)
 
 
 class MergedValuesPart(Part):
@@ -65,9 +65,10 @@ class MergedValuesPart(Part):
         """The last list that subscribers have got."""
 
     def listens(self) -> Listeners:
-        classes = "outdone-count", "task", "status", "setting", "device-setting"
-        return dict.fromkeys(classes, self._compare_soon) | {
-            "count": self._on_count,
+        kinds = {each: kind for kind in _KINDS.values() for each in kind.classes}
+        return {
+            **{each: partial(self._on_replica, kind) for each, kind in kinds.items()},
+            **dict.fromkeys(("status", "setting", "device-setting"), self._compare_soon),
             "resources": self._on_resources,
             "obstacle": self._on_obstacle,
             RecordsChangedEvent: self._on_records,
@@ -86,20 +87,21 @@ class MergedValuesPart(Part):
 
     def current(self, topic_filter: str) -> CurrentValues:
         parent, _, name = topic_filter.rpartition("/")
-        if topic_filter not in self._published and topic_filter != COUNT_TOPIC + OBSTACLES_COUNT:
+        kind = _KINDS.get(parent)
+        if topic_filter not in self._published:
             if topic_filter == AGENTS_TOPIC:
                 yield topic_filter, b"{}", 0
-            elif f"{parent}/" in _EMPTY and name and read_name(name) == name:
-                yield topic_filter, _EMPTY[f"{parent}/"], 0
+            elif kind and name and read_name(name) == name and name not in kind.unlisted:
+                yield topic_filter, _encode(kind.empty), 0
         if topic_filter.startswith("local/") and topic_matcher(topic_filter)(OBSTACLES_TOPIC):
-            payload = _obstacle_list(self._world.snapshot())
+            payload = obstacle_list(self._world.snapshot())
             if payload != self._obstacles:
                 self._obstacles = b""  # subscribers differ, so all get the next list
             if payload != b"[]" or topic_filter == OBSTACLES_TOPIC:
                 yield OBSTACLES_TOPIC, payload, 0
 
-    def _on_count(self, message: Delivered, _: object) -> None:
-        if not message.topic.endswith(f"/{OBSTACLES_COUNT}"):
+    def _on_replica(self, kind: Kind, message: Delivered, _: object) -> None:
+        if message.topic.rpartition("/")[2] not in kind.unlisted:
             self._compare_soon()
 
     def _on_records(self, _: RecordsChangedEvent) -> None:
@@ -131,8 +133,8 @@ class MergedValuesPart(Part):
         world, now_ns = self._world.snapshot(), time.monotonic_ns()
         agents = world.agents(now_ns)
         values = (
-            world.counts, world.tasks, agents, world.alive(now_ns), world.settings, world.retained,
-            world.table_values,
+            *(getattr(world, kind.field) for kind in _KINDS.values()),
+            agents, world.alive(now_ns), world.settings, world.retained, world.table_values,
         )  # fmt: skip
         if values != self._values:
             self._values, self._agents = values, {}
@@ -142,19 +144,21 @@ class MergedValuesPart(Part):
             self._publish(world, agents)
 
     def _publish(self, world: Snapshot, agents: Mapping[tuple[str, str], str]) -> None:
-        values: dict[str, Any] = {COUNT_TOPIC + name: each for name, each in world.counts.items()}
-        values.pop(COUNT_TOPIC + OBSTACLES_COUNT, None)
-        values |= {SET_TOPIC + name: each for name, each in world.tasks.items()}
+        values = {
+            f"{parent}/{name}": value
+            for parent, kind in _KINDS.items()
+            for name, value in getattr(world, kind.field).items()
+            if name not in kind.unlisted
+        }
         if agents:
             values[AGENTS_TOPIC] = {"/".join(key): state for key, state in agents.items()}
         for topic in self._published.keys() - values.keys():
-            values[topic] = type(self._published[topic])()  # zero, or an empty collection
+            values[topic] = {} if topic == AGENTS_TOPIC else _KINDS[topic.rpartition("/")[0]].empty
         for topic, value in values.items():
             before = self._published.get(topic)
             if value is not before and value != before:
-                payload = orjson.dumps(value, default=sorted, option=orjson.OPT_SORT_KEYS)
                 try:
-                    self._node.publish_nowait(topic, payload, retained=True)
+                    self._node.publish_nowait(topic, _encode(value), retained=True)
                     self._published[topic] = value
                 except Refused:
                     self._values = ()  # the next comparison tries again
@@ -171,22 +175,9 @@ class MergedValuesPart(Part):
             self._obstacles_changed.clear()
             self._world.expire_until(time.monotonic_ns())
             is_wanted = self._node.has_subscribers(OBSTACLES_TOPIC)
-            payload = _obstacle_list(self._world.snapshot()) if is_wanted else b"[]"
+            payload = obstacle_list(self._world.snapshot()) if is_wanted else b"[]"
             if payload != self._obstacles:
                 with suppress(Refused):  # the next comparison tries again
                     self._node.publish_nowait(OBSTACLES_TOPIC, payload)
                     self._obstacles = payload
                 await asyncio.sleep(OBSTACLES_S)
-
-
-def _obstacle_list(world: Snapshot) -> bytes:
-    return orjson.dumps(
-        [
-            {
-                **seen.event.further_fields, "device": seen.device, "id": seen.name, "kind": seen.event.kind,
-                "x_m": seen.event.x_m, "y_m": seen.event.y_m, "frame": seen.event.frame,
-                **({"shared": True} if seen.event.has_fleet_id else {}),
-            }
-            for seen in world.distinct_obstacles()
-        ]
-    )  # fmt: skip

@@ -1,1 +1,1 @@
-"""Applies the operations of agents to this device's replicas: obstacles, counters, sets, tables and heartbeats."""
+"""Applies the operations of agents to this device's replicas, with a part for each kind in `world/kinds/`."""

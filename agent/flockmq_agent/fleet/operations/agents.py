@@ -4,8 +4,11 @@ Their heartbeats stay on the device, and only their states travel, in `Resources
 agent that does not return after a restart of its device is lost, too.
 """
 
+# ruff: noqa: D102 - `Writer` documents the overridden methods
+
 from __future__ import annotations
 
+import asyncio
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Literal
@@ -15,12 +18,17 @@ import msgspec
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.contract.typed_names import id_for, unless_id
+from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.world.kinds.agents import KIND
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
-    from flockmq_broker.api.node import StoredValues
+    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.context import PartContext
 
 __all__ = ["LocalAgents"]
 
@@ -37,38 +45,33 @@ class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
     """Its name, if that is no id."""
 
 
-class LocalAgents:
-    """The agents that have sent heartbeats to one device, and no goodbye.
+class LocalAgents(Writer):
+    """The agents that have sent heartbeats to one device, and no goodbye."""
 
-    Args:
-        stored: The node's stored values.
-        on_change: Called when `states` has changed.
-    """
-
-    def __init__(self, stored: StoredValues, on_change: Callable[[], None]) -> None:
-        self._stored, self._on_change = stored, on_change
+    def __init__(self, context: PartContext) -> None:
+        super().__init__(context, KIND)
+        self._stored = context.node.operation_values
+        self._must_announce = False
+        """Whether other devices may lack the states of the agents."""
         self._agents: dict[str, _Agent] = {}
         """By id, which is all that releases up to 0.9.0 can read."""
         self._heard_s: dict[str, float] = {}
         """When each agent was last heard, or else first checked since the start."""
-        for name, value in stored.restored(_STORED).items():
+        for name, value in self._stored.restored(_STORED).items():
             with suppress(msgspec.DecodeError):
                 self._agents[name] = msgspec.json.decode(value, type=_Agent)
 
-    def states(self) -> dict[str, str]:
-        """Return the state of each agent by its id."""
-        return {key: agent.state for key, agent in self._agents.items()}
+    def listens(self) -> Listeners:
+        return {LinkChangedEvent: self._on_link}
 
-    def names(self) -> dict[str, str]:
-        """Return the names behind derived ids."""
-        return {key: agent.name for key, agent in self._agents.items() if agent.name}
+    def resources(self, resources: Resources) -> Resources:
+        self._must_announce = False
+        states = {key: agent.state for key, agent in self._agents.items()}
+        names = {key: agent.name for key, agent in self._agents.items() if agent.name}
+        return msgspec.structs.replace(resources, agents=states, agent_names=names)
 
     def heartbeat(self, name: str, timeout_s: float) -> None:
-        """Note that an agent is alive. On a full device, it takes the place of the agent that was lost first.
-
-        Raises:
-            OperationRefused: The device has too many agents that are up.
-        """
+        """Note that an agent is alive. On a full device, it takes the place of the agent that was lost first."""
         key = id_for(name)
         if key not in self._agents and len(self._agents) >= AGENTS_MAX:
             lost = [each for each, agent in self._agents.items() if agent.state == "lost"]
@@ -86,7 +89,7 @@ class LocalAgents:
         self._heard_s.pop(key := id_for(name), None)
         if self._agents.pop(key, None):
             self._stored.set(_STORED + key, None)
-            self._on_change()
+            self._announce_soon()
 
     def check(self) -> None:
         """Mark the agents as lost that have been silent for too long."""
@@ -94,6 +97,7 @@ class LocalAgents:
         for key, agent in self._agents.items():
             if now_s - self._heard_s.setdefault(key, now_s) > agent.timeout_s:
                 self._set(key, _Agent(agent.timeout_s, "lost", agent.name))
+        self._announce()
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each lost agent."""
@@ -113,4 +117,17 @@ class LocalAgents:
         if agent != before:
             self._stored.set(_STORED + key, msgspec.json.encode(agent))
         if before is None or agent.state != before.state:
-            self._on_change()
+            self._announce_soon()
+
+    def _on_link(self, link: LinkChangedEvent) -> None:
+        if link.up and self._agents:
+            self._must_announce = True
+
+    def _announce_soon(self) -> None:
+        if not self._must_announce:
+            self._must_announce = True
+            asyncio.get_running_loop().call_soon(self._announce)
+
+    def _announce(self) -> None:
+        if self._must_announce and not self._here.node.has_stopped:
+            self._emit(ResourcesChangedEvent())

@@ -18,6 +18,8 @@ A removed obstacle gives up its place in the limit, since a full world evicts re
 the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
 """
 
+# ruff: noqa: D102 - `Writer` documents the overridden methods
+
 from __future__ import annotations
 
 import asyncio
@@ -35,15 +37,19 @@ from flockmq_agent.contract.messages import Obstacle, encode
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for, unless_id
+from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
+from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.topics import TTL_MS_MAX, topic_names
+from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.operations import ReportObstacle
-    from flockmq_agent.core.config.tables.floor import FloorConfig
-    from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.world.reducer import World
+    from flockmq_agent.contract.operations import Operation
+    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ReportedObstacles"]
@@ -79,12 +85,13 @@ class _Reported(NamedTuple):
         return self.report is not None and replace(self.report, at_ms=event.at_ms) == event
 
 
-class ReportedObstacles:
-    """The obstacles that agents have reported to one device, which has this `[floor]`."""
+class ReportedObstacles(Writer):
+    """The obstacles that agents have reported to one device."""
 
-    def __init__(self, here: LocalDevice, world: World, floor: FloorConfig) -> None:
-        self._here, self._world, self._frame = here, world, floor.frame
-        self._origin = Origin(floor.origin, floor.extent_m)
+    def __init__(self, context: PartContext) -> None:
+        super().__init__(context, KIND)
+        floor = context.config.floor or FloorConfig()
+        self._frame, self._origin = floor.frame, Origin(floor.origin, floor.extent_m)
         self._reported: dict[str, _Reported] = {}
         """By the id in the topic."""
         self._forgotten_version = 0
@@ -93,20 +100,27 @@ class ReportedObstacles:
         """By the id of a reported obstacle: its last report, if that is not published yet, and when it was made."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
-        self._offset_ms = here.now_ms() - time.monotonic_ns() // _MS
+        self._offset_ms = self._here.now_ms() - time.monotonic_ns() // _MS
         """The difference between the wall clock and the monotonic one."""
 
-    def report(self, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
-        """Publish an obstacle for a program on the device `by`, and return whether it is new to the fleet.
+    def listens(self) -> Listeners:
+        return {"obstacle": self._on_event}
 
-        A report that `is_awaited` gets an acknowledgement, and is never deferred. Nor is a shared one: a device whose
-        clock is behind can only outrank the reports that it has seen.
+    def apply(self, operation: Operation) -> None:
+        """Report or remove an obstacle. Unlike other kinds, this one depends on who has sent the operation."""
+        name, *reports = operation.arguments
+        if operation.verb == "remove":
+            self._remove(name, operation.by)
+        elif self._report(name, reports[0], operation.by, is_awaited=operation.is_awaited):
+            self._emit(CountEvent([(OBSTACLES_COUNT, 1)]))
 
-        Raises:
-            OperationRefused: The id is somebody else's, the obstacle has no place on a floor, or a limit is reached.
-            Refused: The mesh is full; try again later.
+    def _report(self, name: str, report: ReportObstacle, by: str, *, is_awaited: bool) -> bool:
+        """Publish an obstacle, and return whether it is new to the fleet.
+
+        A report that `is_awaited` is never deferred. Nor is a shared one: a device whose clock is behind can only
+        outrank the reports that it has seen.
         """
-        obstacle, (x_m, y_m, frame) = id_for(report.name), self._place(report)
+        obstacle, (x_m, y_m, frame) = id_for(name), self._place(report)
         known = self._known(obstacle, by)
         newest, _ = (
             self._world.floor_state.shared.newest(obstacle) if report.is_shared else (None, 0)
@@ -117,7 +131,7 @@ class ReportedObstacles:
             kind=report.kind, state="present", approach="", distance_m=0.0, version=0,
             at_ms=max(self._here.now_ms(), newest.event.at_ms + follows_other if newest else 0),
             ttl_ms=report.ttl_ms, x_m=x_m, y_m=y_m, z_m=_if_within(z_m, -1e8, 1e8), frame=frame,
-            score=_if_within(score, 0, 1), reported_by=by, typed_name=unless_id(report.name),
+            score=_if_within(score, 0, 1), reported_by=by, typed_name=unless_id(name),
             has_fleet_id=report.is_shared, further_fields=dict(report.fields),
         )  # fmt: skip
         now_ns = time.monotonic_ns()
@@ -131,8 +145,8 @@ class ReportedObstacles:
                 self._join_packet(now_ns)
         return newest is None and (known is None or known.event.state == "gone")
 
-    def remove(self, name: str, by: str) -> None:
-        """Remove this device's report of an obstacle, if it has one. Raises what `report` does."""
+    def _remove(self, name: str, by: str) -> None:
+        """Remove this device's report of an obstacle, if it has one."""
         known = self._known(obstacle := id_for(name), by)
         if known is not None and known.event.state == "present":
             self._publish_removal(obstacle, known)
@@ -164,6 +178,10 @@ class ReportedObstacles:
             raise OperationRefused(reason, remedy) from None
         return x_m, y_m, frame
 
+    def _on_event(self, message: Delivered, _: object) -> None:
+        if message.rebuild and message.origin == self._here.device:
+            self.resume(message)
+
     def resume(self, message: Delivered) -> None:
         """Take over an obstacle from before this device's start, after the world has applied its event."""
         held = self._world.obstacle_event(message.topic)
@@ -183,7 +201,7 @@ class ReportedObstacles:
             kept_until_ns=max(known.kept_until_ns, kept_until_ns)
         )
 
-    def expire(self) -> None:
+    def check(self) -> None:
         """Forget the obstacles that all worlds have forgotten, and publish due removals and repetitions."""
         now_ns = time.monotonic_ns()
         before_ms, self._offset_ms = self._offset_ms, self._here.now_ms() - now_ns // _MS
@@ -205,7 +223,7 @@ class ReportedObstacles:
                 with suppress(Refused, OperationRefused):
                     self._publish(obstacle, known.report, known, known.report.ttl_ms - left_ms)
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         """Publish all deferred reports."""
         if self._timer is not None:
             self._timer.cancel()
@@ -242,7 +260,7 @@ class ReportedObstacles:
             if (known := self._reported[obstacle]).renewal_ns > until_ns:
                 continue
             waited_ms = (time.monotonic_ns() - made_ns) // _MS
-            with suppress(Refused, OperationRefused):  # `expire` tries again
+            with suppress(Refused, OperationRefused):  # `check` tries again
                 if waited_ms < event.ttl_ms:
                     self._publish(obstacle, event, known, waited_ms)
                 self._deferred.pop(obstacle, None)
@@ -251,7 +269,7 @@ class ReportedObstacles:
         """Return what was last reported of an obstacle. Raises OperationRefused if `by` may not change it."""
         known, held = (
             self._reported.get(obstacle),
-            self._world.obstacle_event(self._topic(obstacle)),
+            self._world.obstacle_event(self._prefix + obstacle),
         )
         if held and held[0].state == "present" and not held[0].reported_by:
             raise OperationRefused(
@@ -276,7 +294,7 @@ class ReportedObstacles:
     ) -> None:
         """Publish a report with the next version, and with at least the rest of its lifetime."""
         event = replace(report, ttl_ms=report.ttl_ms - waited_ms) if waited_ms else report
-        here, topic, now_ns = self._here, self._topic(obstacle), time.monotonic_ns()
+        here, topic, now_ns = self._here, self._prefix + obstacle, time.monotonic_ns()
         version = max(here.node.incarnation << BOOT_BITS, self._forgotten_version) + 1
         ends_ns = kept_until_ns = now_ns + event.ttl_ms * _MS
         renewal_ns = now_ns + _deferral_ms(event.ttl_ms) * _MS
@@ -317,10 +335,6 @@ class ReportedObstacles:
             cost -= others.pop(removed).cost
             version = self._reported.pop(removed).event.version
             self._forgotten_version = max(self._forgotten_version, version)
-
-    def _topic(self, obstacle: str) -> str:
-        here = self._here
-        return topic_names.obstacle_topic(site=here.site, device=here.device, obstacle=obstacle)
 
 
 def _end_of(event: Obstacle, published_ns: int) -> int:

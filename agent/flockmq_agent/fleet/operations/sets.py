@@ -5,11 +5,13 @@ additions of its own replicas, and those of each other writer up to the last one
 message therefore includes the one before it, and says so by `extends`. What others add later does not enlarge it.
 
 A device with an empty or restored disk may unknowingly publish a replica that lacks part of its previous one. Each
-device that had the previous replica notices that (`World.displaced_sets`), and adds the missing part to its own.
+device that had the previous replica notices that (`Sets.displaced`), and adds the missing part to its own.
 
 An empty set gives up its place in a device's quota. A removed element may still stand in the replica of the device that
 added it, so each device drops such elements once the set is empty. When no replica has any, each may be deleted.
 """
+
+# ruff: noqa: D102 - `Writer` documents the overridden methods
 
 from __future__ import annotations
 
@@ -23,18 +25,18 @@ from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
 from flockmq_agent.contract.typed_names import id_for, normal_text
+from flockmq_agent.fleet.operations.part import Writer
 from flockmq_agent.world.crdt.orset import Dot, OrSet
-from flockmq_agent.world.replicas import prune_context, replica_name, to_task_set
+from flockmq_agent.world.kinds.sets import KIND, Sets, prune_context, to_task_set
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.world.reducer import World
+    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["SharedSets"]
@@ -49,12 +51,12 @@ DELETED_MAX: Final = 1_024
 _QUOTA: Final = CLASS_QUOTAS["task"]
 
 
-class SharedSets:
+class SharedSets(Writer):
     """The sets that one device writes."""
 
-    def __init__(self, here: LocalDevice, world: World) -> None:
-        self._here, self._world = here, world
-        self._prefix = f"flock/v1/{here.site}/task/{here.device}/"
+    def __init__(self, context: PartContext) -> None:
+        super().__init__(context, KIND)
+        here, self._sets = context.here, context.world.merge_of(Sets)
         here.node.recall.prefixes += (self._prefix,)
         here.node.recall.merged_prefixes += (f"flock/v1/{here.site}/task/",)
         # The listener of the counters comes first, and gives the world what was read back.
@@ -69,13 +71,11 @@ class SharedSets:
         self._costs: dict[str, int] = {}
         """By set: the memory that this device's replica takes in every world. The one that changed last is last."""
 
-    def add(self, name: str, element: str) -> None:
-        """Add an element. It gets a new dot even if it is present, which is what beats a concurrent removal.
+    def listens(self) -> Listeners:
+        return {"task": self._on_replica}
 
-        Raises:
-            OperationRefused: A limit is reached.
-            Refused: The mesh is full; try again later.
-        """
+    def add(self, name: str, element: str) -> None:
+        """Add an element. It gets a new dot even if it is present, which is what beats a concurrent removal."""
         joined = self._joined(name)
         if element not in joined.elements and len(joined.elements) >= TASKS_MAX:
             raise OperationRefused(
@@ -86,11 +86,11 @@ class SharedSets:
             # An absent device may still have the deleted context, which would cover a new addition with the same dot.
             self._number += 1
             self._deleted.clear()
-        whole = joined.add(replica_name(self._here.device, self._number), element)
+        whole = joined.add(f"{self._here.device}:{self._number}", element)
         self._publish(name, whole, [*whole.elements[element], *joined.elements.get(element, ())])
 
     def remove(self, name: str, element: str) -> None:
-        """Remove an element if it is present. Raises what `add` does."""
+        """Remove an element if it is present."""
         joined = self._joined(name)
         # Release 0.9.0 has stored each element as it was typed.
         spellings = [each for each in joined.elements if normal_text(each) == element]
@@ -98,15 +98,15 @@ class SharedSets:
             dots = [dot for each in spellings for dot in joined.elements[each]]
             self._publish(name, reduce(OrSet.remove, spellings, joined), dots)
 
-    def shrink_empty(self) -> None:
-        """Drop the removed elements from this device's replicas of empty sets, so that others can delete theirs."""
+    def check(self) -> None:
+        self.repair()
+        # Removed elements leave this device's replicas of empty sets, so that others can delete theirs.
         for key in list(self._costs):
             if self._own_replica(key).elements and not (joined := self._joined(key)).elements:
                 with suppress(Refused, OperationRefused):  # the next call tries again
                     self._publish(key, joined, ())
 
-    def on_replica(self, message: Delivered) -> None:
-        """Handle a message on `task/` after the world has."""
+    def _on_replica(self, message: Delivered, _: object) -> None:
         if message.topic.startswith(self._prefix):
             name = message.topic.removeprefix(self._prefix)
             if name in self._unapplied and message.clock >= self._unapplied[name][0]:
@@ -120,7 +120,7 @@ class SharedSets:
         """Publish the changes that a superseded replica had, and that no retained replica has."""
         if self._here.node.has_stopped:
             return
-        for name, displaced in list(self._world.displaced_sets.items()):
+        for name, displaced in list(self._sets.displaced.items()):
             joined = self._joined(name)
             whole = prune_context(joined.join(displaced), (joined, displaced))
             try:
@@ -130,15 +130,15 @@ class SharedSets:
                 continue  # the next call tries again
             except OperationRefused as error:
                 logger.error("%s: a lost replica was not restored: %s", self._here.device, error)
-            del self._world.displaced_sets[name]
+            del self._sets.displaced[name]
 
     def _joined(self, name: str) -> OrSet:
-        joined, unapplied = self._world.task_set(name), self._unapplied.get(id_for(name))
+        joined, unapplied = self._sets.joined(name), self._unapplied.get(id_for(name))
         return joined if unapplied is None else joined.join(unapplied[1])
 
     def _publish(self, name: str, whole: OrSet, dots: Iterable[Dot]) -> None:
         """Publish this device's replica: `whole`, restricted to its previous context extended by `dots`."""
-        key, name = id_for(name), self._world.task_name(name)
+        key, name = id_for(name), self._sets.name_of(name)
         replica = whole.restricted([*self._own_replica(key).context.items(), *dots])
         try:
             payload = encode(to_task_set(replica, name))
@@ -149,7 +149,7 @@ class SharedSets:
             ) from None
         cost = _QUOTA.cost(payload)
         self._make_room(key, cost)
-        self._unapplied[key] = self._here.publish_effect(self._topic(key), payload), replica
+        self._unapplied[key] = self._here.publish_effect(self._prefix + key, payload), replica
         self._costs[key] = cost
 
     def _make_room(self, key: str, cost: int) -> None:
@@ -161,18 +161,15 @@ class SharedSets:
                     f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
                     "remove elements, so that a set becomes empty, or keep them in a table",
                 )
-            self._unapplied[empty] = self._here.publish_effect(self._topic(empty), b""), OrSet()
+            self._unapplied[empty] = self._here.publish_effect(self._prefix + empty, b""), OrSet()
             del self._costs[empty]
             self._deleted.add(empty)
 
     def _is_void(self, key: str) -> bool:
-        replicas = self._own_replica(key), *self._world.task_replicas(key)
+        replicas = self._own_replica(key), *self._sets.replicas.replicas(key)
         return not any(each.elements for each in replicas)
 
     def _own_replica(self, key: str) -> OrSet:
         if key in self._unapplied:
             return self._unapplied[key][1]
-        return self._world.task_replica(key, self._here.device) or OrSet()
-
-    def _topic(self, key: str) -> str:
-        return topic_names.task_topic(site=self._here.site, device=self._here.device, task=key)
+        return self._sets.replicas.replica(key, self._here.device) or OrSet()

@@ -19,8 +19,8 @@ from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import RETAINED_RECORDS_BYTES_MAX, RETAINED_RECORDS_MAX, with_expiry
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.operations import PutRecord
     from flockmq_agent.fleet.operations.record_feed import RecordFeed
+    from flockmq_agent.world.kinds.tables import PutRecord
     from flockmq_agent.world.tables import StoredRecord, Tables
     from flockmq_broker.api.node import Node
 

@@ -14,9 +14,9 @@ from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Heartbeat, Resources
 from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, ResourcesChangedEvent
+from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
-from flockmq_agent.fleet.telemetry.counters import FleetCounters
+from flockmq_agent.fleet.operations.counters import FleetCounters
 from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
 from flockmq_agent.fleet.telemetry.presence import Presence
 from flockmq_agent.fleet.telemetry.removal import (
@@ -68,7 +68,7 @@ class TelemetryPart(Part):
             each.name for each in context.config.neighbour
         )
         """Neighbours without a link, which this device declares lost if they are silent."""
-        self.counters = FleetCounters(here, world)
+        self._counters = context.parts.require(FleetCounters)
         self._sequence = 0
         self._seconds_silent = 0
         """Seconds since this device's last heartbeat."""
@@ -87,9 +87,7 @@ class TelemetryPart(Part):
     def listens(self) -> Listeners:
         return {
             "local": self._on_local,
-            "count": lambda message, _: self.counters.on_share(message),
             LinkChangedEvent: self._on_link,
-            CountEvent: self._on_count,
             ResourcesChangedEvent: lambda _: self._publish_resources(),
         }
 
@@ -101,15 +99,11 @@ class TelemetryPart(Part):
 
     async def stop(self) -> None:
         self._publish_status("down")
-        self.counters.publish()
+        self._counters.publish()
 
     def _publish_status(self, state: Literal["up", "down"]) -> None:
         topic = topic_names.status_topic(site=self._site, device=self._device)
         self._here.publish(topic, self._presence.own_status(state, self._here.now_ms()))
-
-    def _on_count(self, counted: CountEvent) -> None:
-        if not counted.is_published:
-            self.counters.add(counted.counts)
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.topic == REMOVE_TOPIC:
@@ -160,9 +154,9 @@ class TelemetryPart(Part):
         # A new disk is about to get its old share. Subscribers of the topic would otherwise see less for a moment.
         is_syncing = self._node.joining and self._links_up
         if not is_syncing or any(map(self._node.has_values_of, self._links_up)):
-            self.counters.publish()
+            self._counters.publish()
             if self._world.counts.with_resets and self._world.devices_without(Feature.SHARED_STATE):
-                self.counters.restate_resets()
+                self._counters.restate_resets()
         if self._must_announce_rules:
             self._publish_resources()
 

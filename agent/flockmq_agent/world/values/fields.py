@@ -9,7 +9,7 @@ import msgspec
 
 from flockmq_agent.contract.messages import Inference
 
-__all__ = ["value_at"]
+__all__ = ["split_field", "value_at"]
 
 
 def value_at(value: Any, place: str, missing: Any = None) -> Any:
@@ -42,3 +42,9 @@ def value_at(value: Any, place: str, missing: Any = None) -> Any:
         is_there = name.isdecimal() and len(name) < 5 and int(name) < len(value)
         return value_at(value[int(name)], rest, missing) if is_there else missing
     return missing
+
+
+def split_field(text: str, mark: str) -> tuple[str, str] | None:
+    """Return what stands before a mark, and the field after it; None if that field has a gap or a wildcard."""
+    name, found, field = text.partition(mark)
+    return None if found and {"", "+", "#"} & set(field.split(".")) else (name, field)

@@ -10,7 +10,7 @@ A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested
     hourly/shop/visitors/count            a device's count for its last hour, with noise
     count/entry                           the total of the fleet, without device and field; 0 if nothing was counted
     floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
-    set/tasks/size                        sets, settings, retained values and who is alive (`fleet_values.py`)
+    set/tasks/size                        shared state, settings and retained values (`fleet_values.py`)
     table/targets/t7/priority             a field of a table's record
     mean(sensor/+/battery/percent, 100)   a function of several values (`aggregates.py`), with an optional default
 
@@ -33,6 +33,7 @@ import msgspec
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.messages import CLASSES, Inference
 from flockmq_agent.contract.typed_names import NAME_WORDS, id_for, read_name
+from flockmq_agent.world.kinds.registry import KINDS
 from flockmq_agent.world.tables import TableQuery
 from flockmq_agent.world.values.aggregates import (
     FUNCTIONS,
@@ -41,7 +42,7 @@ from flockmq_agent.world.values.aggregates import (
     number_in,
 )
 from flockmq_agent.world.values.fields import value_at
-from flockmq_agent.world.values.fleet_values import FLEET_FORMS, fleet_value, join_path, split_path
+from flockmq_agent.world.values.fleet_values import FLEET_PATHS, join_path
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
 from flockmq_broker.api.topics import is_id
 
@@ -178,7 +179,7 @@ class ValuePath(NamedTuple):
 
         A `ValuesChangedEvent` announces that. For a function of messages, each message on its topics does so, too.
         """
-        return self.kind in FLEET_FORMS or bool(self.function)
+        return self.kind in FLEET_PATHS or bool(self.function)
 
     @property
     def argument(self) -> ValuePath:
@@ -188,7 +189,7 @@ class ValuePath(NamedTuple):
     @property
     def combines_messages(self) -> bool:
         """Whether the path is a function of the values that messages carry."""
-        return bool(self.function) and self.kind not in FLEET_FORMS
+        return bool(self.function) and self.kind not in FLEET_PATHS
 
     @property
     def has_wildcard(self) -> bool:
@@ -202,11 +203,11 @@ class ValuePath(NamedTuple):
         return TableQuery(table, key, self.field)
 
     def is_unwritten(self, world: Snapshot) -> bool:
-        """Return whether the path reads a counter, set or table that nobody is known to have written."""
+        """Return whether the path reads shared state that nobody is known to have written."""
         if self.kind == "count" and self.name == "+":
             return bool(self.function) and not world.counts
-        written = {"count": world.counts, "set": world.tasks, "table": world.tables}.get(self.kind)
-        return written is not None and self.name.partition("/")[0] not in written
+        field = KINDS[self.kind].field if self.kind in KINDS else ""
+        return bool(field) and self.name.partition("/")[0] not in getattr(world, field)
 
     def watch(self, world: World) -> None:
         """Have a world keep the path's value in its snapshots, if it does not anyway. Call this before its start."""
@@ -253,10 +254,7 @@ class ValuePath(NamedTuple):
                 yield PathMatch(self.device, self.name, derived, None)
             return
         if self.is_fleet_value:
-            if self.kind == "table":
-                value = world.table_values.get(self.table_query)
-            else:
-                value = value_at(*fleet_value(world, self.kind, self.name, self.field, now_ns))
+            value = FLEET_PATHS[self.kind].find(world, self.name, self.field, now_ns)
             if value is not None:
                 yield PathMatch(self.device, self.name, value, None)
             return
@@ -351,22 +349,22 @@ def parse_path(text: str, device: str = "") -> ValuePath:
         raise ValuePathError(f"{shown} is a function of the floor; write the path alone")
     if path.kind == "table" and not (path.field or path.has_wildcard):
         raise ValuePathError(
-            f"{shown} names neither a field nor all records; write {FLEET_FORMS['table']}"
+            f"{shown} names neither a field nor all records; write {FLEET_PATHS['table'].forms}"
         )
     return path._replace(function=call[1], default=None if call[3] is None else float(call[3]))
 
 
 def _parse_plain(text: str, shown: str) -> ValuePath:
     kind, _, rest = text.partition("/")
-    if kind in FLEET_FORMS:
-        if (parts := split_path(kind, rest)) is None:
-            raise ValuePathError(f"{shown} is no such path; write {FLEET_FORMS[kind]}")
+    if kind in FLEET_PATHS:
+        if (parts := FLEET_PATHS[kind].split(rest)) is None:
+            raise ValuePathError(f"{shown} is no such path; write {FLEET_PATHS[kind].forms}")
         return ValuePath(kind, FLEET, *parts)
     if kind == "flock":
         raise ValuePathError(f"{shown} is a whole topic; write only what follows flock/v1/SITE/")
     if kind not in _KINDS:
         raise ValuePathError(
-            f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join([*_KINDS, *FLEET_FORMS])}'
+            f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join([*_KINDS, *FLEET_PATHS])}'
         )
     form = f"{kind}/{CLASSES[kind].path}"
     slashes = (
@@ -472,7 +470,7 @@ def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
     if path.kind == "table":
         return
     if path.is_fleet_value:
-        whole, _ = fleet_value(world, path.kind, path.name, "", 0)
+        whole = FLEET_PATHS[path.kind].find(world, path.name, "", 0)
         yield from (str(path._replace(field=field)) for field, _ in leaves(whole))
         return
     found = [] if path.kind == "floor" else list(entries(world, path.kind))

@@ -8,9 +8,10 @@ from itertools import count
 from types import SimpleNamespace
 
 from flockmq_agent.contract.messages import decode
-from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.parts.events import ResourcesChangedEvent
+from flockmq_agent.device import PARTS
 from flockmq_agent.fleet.operations.part import OperationsPart
+from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.topics.contract import classify
@@ -34,12 +35,19 @@ class Disk(dict):
             self[name] = value
 
 
+def lone_writer(cls, here):
+    """Return a `Writer` without other parts, for a stand-in of `LocalDevice` that also has the world."""
+    here.node.operation_values = Disk()
+    parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
+    return cls(SimpleNamespace(here=here, node=here.node, world=here.world, parts=parts))
+
+
 class OneDevice:
     """The device `a`, which runs within `async with`. Its world gets each effect in the next turn, as from a node."""
 
     def __init__(self, disk=None, incarnation=1, *, is_secured=False):
         self.world, self.disk = World(SITE, "a"), Disk(disk or {})
-        self.published, self.events, self.added, self.announced = [], [], [], []
+        self.published, self.events, self.announced = [], [], []
         self.are_updates = []
         self.wall_ms = WALL_MS
         self.is_full, self.commits, self._retained = False, 0, {}
@@ -47,6 +55,7 @@ class OneDevice:
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
             recall=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None,
+            clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False,
             committed=self._committed, effects_stored=self._committed,
             serve_operations=lambda serve: setattr(self, "_serve", serve),
         )  # fmt: skip
@@ -57,17 +66,17 @@ class OneDevice:
             now_ms=lambda: self.wall_ms,
             publish_effect=self._publish,
         )
-        counters = SimpleNamespace(
-            add_now=lambda *added: self.added.append(added),
-            set_total=lambda name, total: self.added.append((name, f"= {total}")),
-        )
+        self.parts = {}
         context = SimpleNamespace(
             here=here, world=self.world, node=self.node, config=SimpleNamespace(floor=None),
             tls=object() if is_secured else None,
-            parts=SimpleNamespace(emit=self._emit, require=lambda _: SimpleNamespace(counters=counters)),
+            parts=SimpleNamespace(emit=self._emit, require=self.parts.get),
             calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),
         )  # fmt: skip
-        self.part = OperationsPart(context)
+        for spec in PARTS:
+            if spec.import_path.startswith("fleet.operations"):
+                self.parts[spec.load()] = spec.load()(context)
+        self.part = self.parts[OperationsPart]
 
     async def __aenter__(self):
         self._checking = asyncio.create_task(self.part.runs()["operations"]())
@@ -87,10 +96,12 @@ class OneDevice:
         return self._serve(topic, payload, is_awaited)
 
     def deliver(self, message):
-        """Apply a message to the world, and tell the part."""
+        """Apply a message to the world, and tell the parts."""
         self._retained[message.topic] = message.payload
         outcome = self.world.apply(message, time.monotonic_ns())
-        self.part.listens()[classify(message.topic).name](message, outcome)
+        for part in self.parts.values():
+            if listener := part.listens().get(classify(message.topic).name):
+                listener(message, outcome)
 
     def hear_refusal(self, topic):
         """Tell the part that the node has reported a refusal."""
@@ -105,7 +116,7 @@ class OneDevice:
 
     @property
     def problems(self):
-        return {each.about: each for each in self.part.problems()}
+        return {each.about: each for part in self.parts.values() for each in part.problems()}
 
     async def _committed(self):
         await asyncio.sleep(0)
@@ -124,7 +135,9 @@ class OneDevice:
     def _emit(self, event):
         if isinstance(event, ResourcesChangedEvent):
             self.announced.append(
-                self.part.resources(decode("resources", resources().payload)).agents
+                self.part.writers["agent"]
+                .resources(decode("resources", resources().payload))
+                .agents
             )
         else:
             self.events.append(event)

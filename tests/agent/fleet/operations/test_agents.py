@@ -8,7 +8,7 @@ import pytest
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.core.parts.events import LinkChangedEvent
 from flockmq_agent.fleet.operations.agents import LocalAgents
-from tests.agent.fleet.operations.one_device import Disk, OneDevice
+from tests.agent.fleet.operations.one_device import OneDevice, lone_writer
 from tests.agent.fleet.operations.swarm import merged, problems, send, swarm
 from tests.broker.mesh.hostile_neighbour import containers
 
@@ -105,13 +105,14 @@ async def test_agents_are_announced_again_for_a_new_link(has_agent, is_up, has_s
             await device.do("agent", "driver", "heartbeat", 60)
         device.announced.clear()
         device.node.has_stopped = has_stopped
-        device.part.listens()[LinkChangedEvent](SimpleNamespace(up=is_up))
+        device.parts[LocalAgents].listens()[LinkChangedEvent](SimpleNamespace(up=is_up))
         await asyncio.sleep(3)
     assert len(device.announced) == expected
 
 
 async def test_agent_that_has_said_goodbye_takes_no_memory():
-    agents = LocalAgents(Disk(), lambda: None)
+    here = SimpleNamespace(site="s", device="a", node=SimpleNamespace(has_stopped=True), world=None)
+    agents = lone_writer(LocalAgents, here)
     before = sorted(containers(agents))
     agents.heartbeat("job-1", 3)
     agents.goodbye("job-1")

@@ -138,7 +138,7 @@ async def test_deferred_report_outlasts_a_full_mesh_and_is_published_at_a_stop()
         assert len(device.published) == 2
         device.on_message(REPORT, rock(x=4))
         device.on_message(REPORT, rock(x=4))
-        await device.part.stop()
+        await device.part.writers["obstacle"].stop()
         assert len(device.published) == 4
 
 

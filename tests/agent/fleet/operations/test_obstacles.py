@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from flockmq import Observation
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.limits import REPORTED_OBSTACLES_MAX
-from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.interfaces.sensor import Sighting
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.part import OperationsPart
-from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
+from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
+from flockmq_agent.world.kinds.registry import message_for
 from tests.agent.fleet.operations.one_device import OneDevice
 from tests.agent.fleet.operations.swarm import merged, send, swarm
 from tests.agent.world.world_inputs import WALL_MS, obstacle

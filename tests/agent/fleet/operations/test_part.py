@@ -7,15 +7,25 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.contract.limits import OPERATION_S
-from flockmq_agent.contract.operations import message_for
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.part import REFUSALS_MAX
+from flockmq_agent.world.kinds.registry import KINDS, MERGED_KINDS, message_for
 from flockmq_broker.api.errors import Refused
+from flockmq_broker.topics.device_topics import is_answer_topic, is_operation
 from tests.agent.fleet.operations.one_device import OneDevice
 
 pytestmark = pytest.mark.virtual_time
 
 REPORT = "obstacle", "r", "report", {"kind": "rock", "x": 1, "y": 2}
+
+
+@pytest.mark.parametrize("name", KINDS)
+async def test_kind_has_its_writer_and_the_broker_knows_its_topics(name):
+    writer = OneDevice().part.writers[name]
+    for verb in KINDS[name].operations:
+        assert is_operation(f"local/flockmq/{name}/a/{verb}")
+        assert hasattr(writer, verb) or "apply" in vars(type(writer))
+    assert is_answer_topic(f"local/flockmq/{name}/a") == (name in MERGED_KINDS)
 
 
 async def test_operation_waits_for_the_stored_state_and_returns_after_its_commit():
@@ -70,8 +80,9 @@ async def test_addition_and_correction_reach_the_counters():
     device = OneDevice()
     for _ in range(2):
         await device.do("count", "rocks", "add", 2)
+    assert device.world.snapshot().counts == {"rocks": 4}
     await device.do("count", "rocks", "set", 9)
-    assert device.added == [("rocks", 2), ("rocks", 2), ("rocks", "= 9")]
+    assert device.world.snapshot().counts == {"rocks": 9}
     assert device.events == [CountEvent([("rocks", 2)], is_published=True)] * 2
 
 
@@ -83,11 +94,11 @@ async def test_oldest_id_is_forgotten_first_whatever_the_restarts(monkeypatch, p
         if number % per_start == 0:
             device = OneDevice(device.disk)
         await device.do("count", "rocks", "add", {"amount": key, "id": key})
-        applied += [device.added.pop()[1]] if device.added else []
+        applied += [device.events.pop().counts[0][1]] if device.events else []
     assert (applied, len(device.disk)) == ([1, 2, 3, 4, 5, 6, 3, 4, 5, 6], 3)
 
 
 async def test_stored_id_keeps_its_format():
     device = OneDevice({"operation 608e8b60663277c28538": bytes(7) + b"\x01"})
     await device.do("count", "rocks", "add", {"amount": 1, "id": "first"})
-    assert not device.added
+    assert not device.published

@@ -8,6 +8,7 @@ import pytest
 from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.fleet.operations import sets
 from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.kinds.sets import Sets
 from tests.agent.fleet.disks import copy_disk, quiet, replace_disk
 from tests.agent.fleet.operations.one_device import OneDevice
 from tests.agent.fleet.operations.swarm import merged, send, swarm
@@ -175,7 +176,11 @@ async def test_replica_of_a_later_start_has_a_higher_number():
         (replica,) = device.newest.context
         numbers.append(int(replica.removeprefix("a:")))
     assert numbers == sorted(numbers)
-    assert device.node.recall.prefixes == ("earlier/", "flock/v1/town/task/a/")
+    assert device.node.recall.prefixes == (
+        "earlier/",
+        "flock/v1/town/count/a/",
+        "flock/v1/town/task/a/",
+    )
     assert device.node.recall.merged_prefixes == ("flock/v1/town/task/",)
 
 
@@ -191,7 +196,7 @@ async def test_displaced_replica_is_restored_as_soon_as_the_mesh_has_room(is_ful
         device.is_full = False
         await asyncio.sleep(3)
     assert (device.world.task_set("patrol").value, len(device.published)) == ({"old", "new"}, 2)
-    assert not device.world.displaced_sets
+    assert not device.world.merge_of(Sets).displaced
 
 
 async def test_displaced_replica_that_does_not_fit_is_logged_and_given_up(monkeypatch, caplog):
@@ -200,7 +205,10 @@ async def test_displaced_replica_that_does_not_fit_is_logged_and_given_up(monkey
     await asyncio.sleep(0)
     monkeypatch.setattr(sets, "_QUOTA", sets._QUOTA._replace(bytes_max=0))
     device.deliver(lost.published[0])
-    assert "a lost replica was not restored" in caplog.text and not device.world.displaced_sets
+    assert (
+        "a lost replica was not restored" in caplog.text
+        and not device.world.merge_of(Sets).displaced
+    )
 
 
 async def test_full_set_takes_only_elements_that_it_has(monkeypatch):

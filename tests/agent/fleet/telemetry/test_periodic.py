@@ -8,9 +8,11 @@ import pytest
 from flockmq_agent.contract.messages import Resources
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.supervisor import PartSupervisor
+from flockmq_agent.fleet.operations.counters import FleetCounters
 from flockmq_agent.fleet.telemetry.part import TelemetryPart
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.snapshot import Heard
+from tests.agent.fleet.operations.one_device import lone_writer
 
 
 def heartbeats(others, *, releases=()):
@@ -39,6 +41,8 @@ def heartbeats(others, *, releases=()):
     context = PartContext(
         config, here.node, world, here, None, None, {}, None, PartSupervisor(world)
     )
+    here.world = world
+    context.parts.add("counters", lone_writer(FleetCounters, here))
     periodic = TelemetryPart(context)
     for _ in range(12):
         periodic._publish_often()

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_agent.world.crdt.shares import Share
-from flockmq_agent.world.replicas import share_of, to_count
+from flockmq_agent.world.kinds.counters import share_of, to_count
 
 SUMS = st.tuples(st.integers(0, 3), st.integers(0, 3))
 SHARES = st.builds(

@@ -3,75 +3,67 @@
 import numpy as np
 import pytest
 
-from flockmq_agent.contract.operations import (
-    AddToCount,
-    AddToSet,
-    AgentGoodbye,
-    AgentHeartbeat,
-    ClearTable,
-    PutRecord,
-    RemoveFromSet,
-    RemoveObstacle,
-    RemoveRecord,
-    ReportObstacle,
-    SetCount,
-    message_for,
-    read_operation,
-)
+from flockmq_agent.world.kinds.obstacles import ReportObstacle
+from flockmq_agent.world.kinds.registry import message_for, read_operation
 
-ROCK = ReportObstacle("a", "rock", (3.0, 1.0), "", 60_000)
+ROCK = ReportObstacle("rock", (3.0, 1.0), "", 60_000)
 
 
 @pytest.mark.parametrize(
     ("topic", "payload", "expected"),
     [
-        ("obstacle/a/report", b'{"kind": "rock", "x": 3, "y": 1}', ROCK),
-        ("obstacle/a/report", b'\xef\xbb\xbf{"kind": "rock", "x_m": 3, "y_m": 1.0}\r\n', ROCK),
+        ("obstacle/a/report", b'{"kind": "rock", "x": 3, "y": 1}', ("a", ROCK)),
+        (
+            "obstacle/a/report",
+            b'\xef\xbb\xbf{"kind": "rock", "x_m": 3, "y_m": 1.0}\r\n',
+            ("a", ROCK),
+        ),
         (
             "obstacle/a/report",
             b'{"kind": "rock", "x": 3, "y": 1, "ttl_s": 0.5, "frame": "yard"}',
-            ROCK._replace(frame="yard", ttl_ms=500),
+            ("a", ROCK._replace(frame="yard", ttl_ms=500)),
         ),
-        ("obstacle/a/remove", b"", RemoveObstacle("a")),
-        ("count/a/add", b"1\n", AddToCount("a", 1)),
-        ("count/a/add", b"+2", AddToCount("a", 2)),
-        ("count/a/add", b"-3.0", AddToCount("a", -3)),
-        ("count/a/add", b'{"amount": 1, "id": 17}', AddToCount("a", 1, "17")),
-        ("count/a/set", b"0012", SetCount("a", 12)),
-        ("set/a/add", b"fetch pallet 7\n", AddToSet("a", "fetch pallet 7")),
-        ("set/a/add", b"007", AddToSet("a", "007")),
-        ("set/a/add", '"[3, 4] ü"'.encode(), AddToSet("a", "[3, 4] ü")),
-        ("set/a/remove", b'"dig"', RemoveFromSet("a", "dig")),
-        ("agent/a/heartbeat", b"", AgentHeartbeat("a", 5)),
-        ("agent/a/heartbeat", b"30", AgentHeartbeat("a", 30)),
-        ("agent/a/heartbeat", b"alive", AgentHeartbeat("a", 5)),
-        ("agent/a/heartbeat", b'{"battery": 80}', AgentHeartbeat("a", 5)),
-        ("agent/a/heartbeat", b'{"battery": 80, "timeout_s": 30}', AgentHeartbeat("a", 30)),
-        ("agent/a/goodbye", b"", AgentGoodbye("a")),
-        ("agent/Rover_1/goodbye", b"", AgentGoodbye("Rover_1")),
-        ("count/Tu\u0308r 2/add", b"1", AddToCount("Tür 2", 1)),
-        ("set/a/add", "Tu\u0308r".encode(), AddToSet("a", "Tür")),
+        ("obstacle/a/remove", b"", ("a",)),
+        ("count/a/add", b"1\n", ("a", (1, ""))),
+        ("count/a/add", b"+2", ("a", (2, ""))),
+        ("count/a/add", b"-3.0", ("a", (-3, ""))),
+        ("count/a/add", b'{"amount": 1, "id": 17}', ("a", (1, "17"))),
+        ("count/a/set", b"0012", ("a", 12)),
+        ("set/a/add", b"fetch pallet 7\n", ("a", "fetch pallet 7")),
+        ("set/a/add", b"007", ("a", "007")),
+        ("set/a/add", '"[3, 4] ü"'.encode(), ("a", "[3, 4] ü")),
+        ("set/a/remove", b'"dig"', ("a", "dig")),
+        ("agent/a/heartbeat", b"", ("a", 5)),
+        ("agent/a/heartbeat", b"30", ("a", 30)),
+        ("agent/a/heartbeat", b"alive", ("a", 5)),
+        ("agent/a/heartbeat", b'{"battery": 80}', ("a", 5)),
+        ("agent/a/heartbeat", b'{"battery": 80, "timeout_s": 30}', ("a", 30)),
+        ("agent/a/goodbye", b"", ("a",)),
+        ("agent/Rover_1/goodbye", b"", ("Rover_1",)),
+        ("count/Tu\u0308r 2/add", b"1", ("Tür 2", (1, ""))),
+        ("set/a/add", "Tu\u0308r".encode(), ("a", "Tür")),
         (
             "obstacle/a/report",
             b'{"kind": "rock", "x": 3, "y": 1, "z_m": 0.4, "seen": {"by": "sonar"}, "shared": true}',
-            ROCK._replace(is_shared=True, fields={"z_m": 0.4, "seen": {"by": "sonar"}}),
+            ("a", ROCK._replace(is_shared=True, fields={"z_m": 0.4, "seen": {"by": "sonar"}})),
         ),
         (
             "obstacle/a/report",
             b'{"kind": "rock", "lat": 3, "lon": 1}',
-            ROCK._replace(is_geodetic=True, fields={"lat": 3, "lon": 1}),
+            ("a", ROCK._replace(is_geodetic=True, fields={"lat": 3, "lon": 1})),
         ),
-        ("table/t/3,4/put", b' {"a": 1.50}\n', PutRecord("t", "3,4", b'{"a": 1.50}')),
-        ("table/t/k/put", b'{"ttl_s": 9}', PutRecord("t", "k", b'{"ttl_s": 9}', 9)),
-        ("table/t/k/put", b"007", PutRecord("t", "k", b'"007"')),
-        ("table/t/k/put", b"", PutRecord("t", "k", b"{}")),
-        ("table/t/clear/remove", b"", RemoveRecord("t", "clear")),
-        ("table/t/clear", b"", ClearTable("t")),
+        ("table/t/3,4/put", b' {"a": 1.50}\n', ("t", "3,4", (b'{"a": 1.50}', None))),
+        ("table/t/k/put", b'{"ttl_s": 9}', ("t", "k", (b'{"ttl_s": 9}', 9))),
+        ("table/t/k/put", b"007", ("t", "k", (b'"007"', None))),
+        ("table/t/k/put", b"", ("t", "k", (b"{}", None))),
+        ("table/t/clear/remove", b"", ("t", "clear")),
+        ("table/t/clear", b"", ("t",)),
     ],
 )
 def test_operation_is_read(topic, payload, expected):
     read = read_operation(f"local/flockmq/{topic}", payload)
-    assert (type(read), read) == (type(expected), expected)
+    kind, *_, verb = topic.split("/")
+    assert (read.kind, read.verb, read.arguments) == (kind, verb, expected)
 
 
 @pytest.mark.parametrize(
@@ -146,7 +138,7 @@ def test_fraction_is_refused_with_both_remedies(verb, payload):
 
 def test_method_may_pass_numpy_numbers_and_any_text_but_no_nan():
     report = {"kind": "rock", "x": np.float32(3), "y": np.int64(1)}
-    assert read_operation(*message_for("obstacle", "a", "report", report)) == ROCK
-    assert read_operation(*message_for("set", "a", "add", ' "x" ')).element == ' "x" '
+    assert read_operation(*message_for("obstacle", "a", "report", report)).arguments == ("a", ROCK)
+    assert read_operation(*message_for("set", "a", "add", ' "x" ')).arguments == ("a", ' "x" ')
     with pytest.raises(ValueError, match="finite"):
         message_for("obstacle", "a", "report", report | {"x": float("nan")})

@@ -9,11 +9,13 @@ seen. Concurrent resets overshoot at those releases, and the device with the new
 counts as a start of its own, so that the reset can replace it without replacing the device's later additions.
 
 A device publishes its share at once, also without a link and from an empty or restored disk. Its message may then
-supersede a share that it has never seen. Each world joins the two (`world/counts.py`). The device publishes the joined
-share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`. Plain
-brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
+supersede a share that it has never seen. Each world joins the two (`world/kinds/counters.py`). The device publishes the
+joined share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`.
+Plain brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
 (`Node.recall`).
 """
+
+# ruff: noqa: D102 - `Writer` documents the overridden methods
 
 from __future__ import annotations
 
@@ -28,10 +30,20 @@ from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import COUNT_MAX, COUNTER_SHARES_MAX, COUNTERS_WRITTEN_MAX
 from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encode
 from flockmq_agent.contract.typed_names import id_for
-from flockmq_agent.world.counts import newest_setter, total_of
+from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.fleet.operations.applied_ids import AppliedIds
+from flockmq_agent.fleet.operations.part import Writer
 from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
-from flockmq_agent.world.replicas import share_of, to_count, to_superseded_count
+from flockmq_agent.world.kinds.counters import (
+    KIND,
+    OBSTACLES_COUNT,
+    newest_setter,
+    share_of,
+    to_count,
+    to_superseded_count,
+    total_of,
+)
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.topics import Delivered, topic_names
@@ -39,13 +51,11 @@ from flockmq_broker.api.topics import Delivered, topic_names
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.world.reducer import World
+    from flockmq_agent.core.parts.base import Listeners
+    from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["OBSTACLES_COUNT", "FleetCounters"]
+__all__ = ["FleetCounters"]
 
-OBSTACLES_COUNT: Final = "obstacles"
-"""Name of the counter of obstacles that devices have reported."""
 COUNTERS_MAX: Final = 512
 """Maximum number of counters with unpublished changes: 32 lines for each of 16 cameras."""
 STARTS_LISTED: Final = 8
@@ -84,18 +94,12 @@ class _Change(NamedTuple):
     correction: Sums = (0, 0)
 
 
-class FleetCounters:
-    """The fleet-wide counters that one device contributes to.
+class FleetCounters(Writer):
+    """The fleet-wide counters that one device contributes to."""
 
-    Args:
-        here: This device.
-        world: The device's world.
-    """
-
-    def __init__(self, here: LocalDevice, world: World) -> None:
-        self._here = here
-        self._world = world
-        self._prefix = f"flock/v1/{here.site}/count/{here.device}/"
+    def __init__(self, context: PartContext) -> None:
+        super().__init__(context, KIND)
+        here, self._applied_ids = context.here, AppliedIds(context.node.operation_values)
         here.node.recall.prefixes += (self._prefix,)
         here.node.recall.listeners.append(
             lambda: asyncio.get_running_loop().call_soon(self._merge_recalled)
@@ -107,26 +111,29 @@ class FleetCounters:
         self._deleted: set[str] = set()
         """The counters whose shares this device has deleted in this turn."""
 
-    def add(self, counts: Iterable[tuple[str, int]]) -> None:
-        """Add (name, amount) pairs to the counters. Negative amounts count down."""
-        for name, number in counts:
-            self._add_pending(name, number)
+    def listens(self) -> Listeners:
+        return {"count": self._on_share, CountEvent: self._on_count}
 
-    def add_now(self, name: str, amount: int) -> None:
-        """Add an agent's amount to a counter, and publish the share in this turn.
+    def _on_count(self, counted: CountEvent) -> None:
+        for name, amount in () if counted.is_published else counted.counts:
+            self._add_pending(name, amount)
 
-        Raises:
-            OperationRefused: The counter is flockmq's own, or a limit is reached.
-            Refused: The mesh is full; try again later.
-        """
+    def add(self, name: str, addition: tuple[int, str]) -> None:
+        """Add an agent's amount to a counter, unless its idempotency key has been applied."""
+        amount, key = addition
+        if key and self._applied_ids.has(name, key):
+            return
         if name == OBSTACLES_COUNT:
             raise OperationRefused(
                 f"flockmq itself counts {name}, as each appears", "choose another name"
             )
         self._add_now(name, _Change(_as_sums(amount)))
+        if key:
+            self._applied_ids.add(name, key)
+        self._emit(CountEvent([(name, amount)], is_published=True))
 
-    def set_total(self, name: str, total: int) -> None:
-        """Give a counter this total in place of all that this device has seen of it. Raises what `add_now` does."""
+    def set(self, name: str, total: int) -> None:
+        """Give a counter this total in place of all that this device has seen of it."""
         shares = self._shares(id_for(name))
         seen = tuple(
             mark
@@ -154,15 +161,15 @@ class FleetCounters:
                 with suppress(OperationRefused, Refused):  # the next call tries again
                     self._add_now(self._world.counts.name_of(counter), change)
 
-    def on_share(self, message: Delivered) -> None:
+    def _on_share(self, message: Delivered, _: object) -> None:
         """Handle a message on `count/` that the world has applied."""
         device, name = message.topic.split("/")[-2:]
         if device != self._here.device:
             # The message has replaced the older share on this disk, so a kill before the next second would lose it.
             self._retain_if_superseded(device, name)
-        if message.topic == self._topic(name) and not message.payload:
+        if message.topic == self._prefix + name and not message.payload:
             self._deleted.discard(name)
-        if name not in self._own or message.topic != self._topic(name):
+        if name not in self._own or message.topic != self._prefix + name:
             return
         share = self._world.counts.share((self._here.device, name))
         is_new = message.incarnation == self._here.node.incarnation and not message.rebuild
@@ -209,14 +216,14 @@ class FleetCounters:
             ) from None
         if change.reset is not None and len(payload) > _QUOTA.small_bytes:
             self._check_quota(counter, payload)
-        self._here.publish_effect(self._topic(counter), payload)
+        self._here.publish_effect(self._prefix + counter, payload)
         self._own[counter] = own
 
     def _check_quota(self, counter: str, payload: bytes) -> None:
         """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
         retained = self._here.node.retained_value
         others = {*self._world.counts.written_by(self._here.device), *self._own} - {counter}
-        payloads = [payload, *(retained(self._topic(each)) or b"" for each in others)]
+        payloads = [payload, *(retained(self._prefix + each) or b"" for each in others)]
         if sum(map(_QUOTA.cost, payloads)) > _QUOTA.safe_bytes:
             raise OperationRefused(
                 f"the counters that this device has set fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
@@ -241,7 +248,7 @@ class FleetCounters:
             )
         # Two at a time, so that the number returns to the limit once other devices have deleted their shares.
         for counter in sorted(void, key=lambda each: shares[each][device].mark(device).last)[:2]:
-            self._here.publish_effect(self._topic(counter), b"")
+            self._here.publish_effect(self._prefix + counter, b"")
             self._own.pop(counter, None)
             self._deleted.add(counter)
 
@@ -258,7 +265,7 @@ class FleetCounters:
         if counter in self._deleted:
             return False
         message, own = self._next_share(counter, _Change(added), name)
-        if not self._here.publish(self._topic(counter), message):
+        if not self._here.publish(self._prefix + counter, message):
             return False
         self._own[counter] = own
         return True
@@ -267,7 +274,7 @@ class FleetCounters:
         """Return the message with a change, and the entry for `_own` once it is published."""
         node, counts = self._here.node, self._world.counts
         share = counts.share((node.device, counter))
-        if share == Share() and (stored := node.retained_value(topic := self._topic(counter))):
+        if share == Share() and (stored := node.retained_value(topic := self._prefix + counter)):
             with suppress(PayloadInvalid):  # the world has evicted a share that is still retained
                 share = share_of(cast("Count", decode("count", stored)), node.retained_clock(topic))
         own = self._own.get(counter, _Written())
@@ -299,9 +306,6 @@ class FleetCounters:
         topic = self._superseded_topic(device, name, share_id)
         if not self._here.node.retained_value(topic):
             self._here.publish(topic, message)
-
-    def _topic(self, name: str) -> str:
-        return topic_names.count_topic(site=self._here.site, device=self._here.device, name=name)
 
     def _superseded_topic(self, device: str, name: str, share_id: str) -> str:
         site = self._here.site

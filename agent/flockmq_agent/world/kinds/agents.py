@@ -1,0 +1,74 @@
+"""Agents: which of them are alive. Their states travel in each device's `Resources`, so they need no `Merge`.
+
+alive/devices/size              the living devices, this one included, as a set; also `has.r2`
+alive/agents/has.r2/driver      the living agents, as a set of DEVICE/NAME
+"""
+
+import re
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, AGENT_TIMEOUT_S_MAX
+from flockmq_agent.contract.operations import (
+    TIME_UNIT,
+    Form,
+    read_free_form,
+    read_number,
+    read_typed,
+)
+from flockmq_agent.contract.typed_names import read_name
+from flockmq_agent.world.kinds import sets
+from flockmq_agent.world.kinds.base import Kind, Paths
+from flockmq_agent.world.snapshot import Snapshot
+from flockmq_broker.api.topics import is_id
+
+_DURATION: Final = re.compile(rf"\d+([.,]\d+)? ?{TIME_UNIT}", re.IGNORECASE)
+_MEMBER_LEVELS: Final = {"devices": 1, "agents": 2}
+
+
+class _Heartbeat(Struct):
+    timeout_s: Annotated[float, Meta(ge=1, le=AGENT_TIMEOUT_S_MAX)] = AGENT_TIMEOUT_S
+
+
+def _read_heartbeat(text: str) -> float:
+    """Read the time-out, which is a number or the field `timeout_s`. Any other payload is the agent's own."""
+    if text.startswith("{"):
+        read_free_form(text, "timeout_s")
+        return read_typed(text, _Heartbeat).timeout_s
+    timeout_s = read_number(text)
+    if timeout_s is None and not _DURATION.fullmatch(text.strip('"')):
+        return AGENT_TIMEOUT_S
+    if timeout_s is None or not 1 <= timeout_s <= AGENT_TIMEOUT_S_MAX:
+        raise ValueError(f"it is not a time-out from 1 to {AGENT_TIMEOUT_S_MAX} seconds")
+    return timeout_s
+
+
+def _split_path(rest: str) -> tuple[str, str] | None:
+    name, field = sets.split_path(rest) or ("", "")
+    if name not in _MEMBER_LEVELS:
+        return None
+    levels = field.removeprefix(sets.HAS).split("/")
+    is_member = (
+        len(levels) == _MEMBER_LEVELS[name] and is_id(levels[0]) and all(map(read_name, levels))
+    )
+    return (name, field) if field == "size" or is_member else None
+
+
+def _find(world: Snapshot, name: str, field: str, now_ns: int) -> int | bool:
+    if name == "devices":
+        return sets.field_of((world.device, *world.alive(now_ns)), field)
+    living = ["/".join(key) for key, state in world.agents(now_ns).items() if state == "up"]
+    return sets.field_of(living, field)
+
+
+_EXAMPLE: Final = (
+    "an empty message, the time-out in seconds such as 30, "
+    'or JSON such as {"timeout_s": 30, "battery": 80}'
+)
+_FORMS: Final = "alive/devices/ or alive/agents/, and then size, has.DEVICE or has.DEVICE/AGENT"
+KIND: Final = Kind(
+    "agent",
+    {"heartbeat": Form(_read_heartbeat, _EXAMPLE), "goodbye": Form()},
+    paths=Paths("alive", _FORMS, _split_path, _find),
+)

@@ -1,0 +1,73 @@
+"""`Kind`: what the reducer, the paths, the operations and the merged values ask of a kind of shared state.
+
+A kind does no I/O, since programs and mirrors of other sites merge it without a device. The part that publishes a
+device's own replica is in `fleet/operations/`, under the same file name. CONTRIBUTING.md says how to add a kind.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from flockmq_agent.contract.operations import Form
+from flockmq_agent.contract.typed_names import name_behind
+from flockmq_agent.world.snapshot import Snapshot
+from flockmq_agent.world.view import View
+
+
+class Merge:
+    """Merges the replicas of all devices in one world. A `key` has the ids in a topic after its class."""
+
+    def __init__(self, view: View[str, Any]) -> None:
+        self._view = view
+        self._names: dict[str, str] = {}
+
+    def put(self, key: tuple[str, ...], message: Any, clock: int, /) -> None:
+        """Apply the newest message on a topic; None for a deletion, or with `clock` 0 for an eviction."""
+        raise NotImplementedError
+
+    def put_older(self, key: tuple[str, ...], message: Any, clock: int, newest: Any, /) -> None:
+        """Take note of a message that has arrived after a newer one, as those of a replaced disk may."""
+
+    def name_of(self, topic_id: str) -> str:
+        """Return the name behind an id (`contract/typed_names.py`)."""
+        return self._names.get(topic_id, topic_id)
+
+    def show(self, topic_id: str, value: object, message: object = None) -> None:
+        """Put a merged value into the snapshots, or remove it for None. A new message may have its `typed_name`."""
+        typed_name = getattr(message, "typed_name", "")
+        if topic_id not in self._names and (name := name_behind(topic_id, typed_name)) != topic_id:
+            self._view.set(topic_id, None)
+            self._names[topic_id] = name
+        self._view.set(self.name_of(topic_id), value)
+        if value is None:
+            self._names.pop(topic_id, None)
+
+
+class Paths(NamedTuple):
+    """The value paths with one first level, whose values no single message carries."""
+
+    level: str
+    forms: str
+    """Completes the remedy "write …"."""
+    split: Callable[[str], tuple[str, str] | None]
+    """Returns the name and the field in what follows the first level; None if that has none of the forms."""
+    find: Callable[[Snapshot, str, str, int], Any]
+    """Returns the value for a name and a field at a monotonic time; None if there is none."""
+
+
+class Kind(NamedTuple):
+    """A kind of shared state. If it has a `merge`, each merged value is retained on `local/flockmq/{name}/NAME`."""
+
+    name: str
+    """Its level in the topics of operations."""
+    operations: Mapping[str, Form]
+    """By verb."""
+    field: str = ""
+    """The field of `Snapshot` that has an entry for each name that was written."""
+    classes: tuple[str, ...] = ()
+    """The topic classes of its replicas. With a `merge`, the row of the first in `CLASSES` has the same `field`."""
+    merge: type[Merge] | None = None
+    empty: object = None
+    """The merged value of a name that nobody has written."""
+    unlisted: tuple[str, ...] = ()
+    """The names whose merged values are not published."""
+    paths: Paths | None = None

@@ -1,0 +1,257 @@
+"""Counters: the world merges the versions of each device's share, and sums the shares of all devices.
+
+A *share* is what one device has added to one counter (`crdt/shares.py`). The mesh retains only the newest message on
+`count/{device}/{name}`. After a disk was replaced or restored, that message may supersede one with counts that it
+lacks. So the world joins every version of a share that it has seen. Devices also retain such *superseded shares* on
+`outdone-count/`, so that a device that joins later gets the same total; `fleet/operations/counters.py` publishes them.
+
+A share that lists no starts comes from a user's program or from a release up to 0.7.0. It replaces all earlier
+versions instead of joining them, and so does a deletion.
+
+If shares have resets (`crdt/resets.py`), the total is the newest reset's, plus what none of them replaces.
+
+The path `count/NAME` is not among a `Kind`'s `paths`. Rules and models follow a total message by message, like a
+reading, so the row `count` of `CLASSES` declares it.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import reduce
+from typing import Annotated, Any, Final
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.limits import AMOUNT_MAX, COUNT_MAX, REPLICAS_MAX
+from flockmq_agent.contract.messages import Count, SupersededCount
+from flockmq_agent.contract.operations import Form, read_number, read_typed
+from flockmq_agent.contract.payloads.counted import CountReset
+from flockmq_agent.contract.typed_names import unless_id
+from flockmq_agent.world.crdt.counters import PnCounter
+from flockmq_agent.world.crdt.maps import JoinMap
+from flockmq_agent.world.crdt.resets import Mark, Reset, replaced_by
+from flockmq_agent.world.crdt.shares import Share, add_up
+from flockmq_agent.world.kinds.base import Kind, Merge
+from flockmq_agent.world.view import Key, View
+
+OBSTACLES_COUNT: Final = "obstacles"
+"""Name of the counter of obstacles that devices have reported."""
+_TOTAL_MAX: Final = 2**63 - 1
+"""Totals are clamped to this value, as JSON writers refuse larger ones. Only a misbehaving program reaches it."""
+
+
+@dataclass(slots=True)
+class KnownShares:
+    """What is known of one device's share of one counter."""
+
+    message: Count | None = None
+    """The newest message on the device's topic."""
+    newest: Share = field(default_factory=Share)
+    """The share in that message."""
+    superseded: dict[str, Share] = field(default_factory=dict)
+    """The superseded shares on `outdone-count/`, by the id in their topic."""
+    joined: Share = field(default_factory=Share)
+    """The join of all versions. The counter's total uses this one."""
+
+    @property
+    def is_retained(self) -> bool:
+        """Whether the retained values alone give the same sums, so that a new device would agree."""
+        return reduce(Share.join, self.superseded.values(), self.newest).sums == self.joined.sums
+
+
+def newest_setter(shares: Mapping[str, Share]) -> str:
+    """Return the device with the newest reset among the shares of a counter; empty if there is no reset."""
+    resets = [(share.reset.clock, device) for device, share in shares.items() if share.reset]
+    return max(resets, default=(0, ""))[1]
+
+
+def total_of(shares: Mapping[str, Share]) -> int:
+    """Return the total of a counter from its shares by device."""
+    total = sum(ups - downs for ups, downs in (each.sums for each in shares.values()))
+    setter = newest_setter(shares)
+    marks: dict[str, list[Mark]] = {}
+    for device, share in shares.items():
+        if share.reset is not None:
+            total += share.reset.total if device == setter else 0
+            for mark in share.reset.seen:
+                marks.setdefault(mark.device, []).append(mark)
+    for device in marks.keys() & shares.keys():
+        total -= replaced_by(marks[device], shares[device].mark(device))
+    return total
+
+
+class Counts(Merge):
+    """The counters of one world. Keys are (device, id), with the id in the topic; the reducer bounds their number."""
+
+    def __init__(self, view: View[str, int]) -> None:
+        super().__init__(view)
+        self._counters: JoinMap[PnCounter] = JoinMap()
+        self._shares: dict[Key, KnownShares] = {}
+        self._joined: dict[str, dict[str, Share]] = {}
+        """By id and device: the joined shares that count."""
+        self.with_resets: set[str] = set()
+        """The ids of the counters that have been set."""
+        self.unsettled: dict[Key, KnownShares] = {}
+        """The shares that need repair: their newest message is incomplete, or superseded shares are still retained."""
+
+    def counter(self, name: str) -> PnCounter:
+        """Return the additions to a counter, joined over all devices. They include the difference of each `set`."""
+        return self._counters.get(name) or PnCounter()
+
+    def share(self, key: Key) -> Share:
+        """Return all that a device is known to have counted."""
+        return self._shares[key].joined if key in self._shares else Share()
+
+    def shares(self, counter: str) -> Mapping[str, Share]:
+        """Return the shares of the counter with this id, by device."""
+        return self._joined.get(counter, {})
+
+    def written_by(self, device: str) -> list[str]:
+        """Return the ids of the counters that have a share of a device."""
+        return [counter for counter, shares in self._joined.items() if device in shares]
+
+    def put(self, key: tuple[str, ...], message: Count | None, clock: int) -> None:
+        """Apply the newest message on `count/`, or on `outdone-count/`, whose topics have a third id."""
+        known = self._shares.setdefault(share := (key[0], key[1]), KnownShares())
+        if len(key) == 2:
+            known.message = message
+            known.newest = Share(clock) if message is None else share_of(message, clock)
+            self._update(share, known.newest)
+            return
+        if message is None:
+            known.superseded.pop(key[2], None)
+        else:
+            known.superseded[key[2]] = share_of(message, 0)
+        self._update(share, Share())
+
+    def put_older(self, key: tuple[str, ...], message: Count, clock: int, _newest: object) -> None:
+        """Join a share that is older than the newest one on its device's topic."""
+        if len(key) == 2 and key in self._shares:
+            self._update(key, share_of(message, clock))
+
+    def _update(self, key: Key, seen: Share) -> None:
+        (device, name), known = key, self._shares[key]
+        if known.newest.starts:
+            versions = (known.joined, seen, *known.superseded.values())
+            known.joined = reduce(Share.join, versions).fold(REPLICAS_MAX)
+        else:
+            known.joined = known.newest
+        is_whole = known.joined.sums == known.newest.sums
+        if is_whole and known.joined.reset != known.newest.reset:
+            # Each reset changes the sums, so the newest message has the last one, unless an earlier release wrote it.
+            known.joined = replace(known.joined, reset=known.newest.reset)
+        if is_whole and not known.superseded:
+            self.unsettled.pop(key, None)
+        else:
+            self.unsettled[key] = known
+        replica = None if known.message is None else counter_of(device, known.message)
+        if not is_whole:
+            replica = PnCounter.of({f"{device}:0": known.joined.sums})
+        self._counters.put(name, device, replica)
+        if known.message is None and not (known.superseded or known.newest.folded_until):
+            del self._shares[key]
+        shares = self._joined.setdefault(name, {})
+        if replica is None:
+            shares.pop(device, None)
+        else:
+            shares[device] = known.joined
+        if known.joined.reset is not None:
+            self.with_resets.add(name)
+        if name in self.with_resets and not newest_setter(shares):
+            self.with_resets.remove(name)
+        if (joined := self._counters.get(name)) is None:
+            del self._joined[name]
+            self.show(name, None)
+        else:
+            total = total_of(shares) if name in self.with_resets else joined.value
+            self.show(name, max(-_TOTAL_MAX, min(total, _TOTAL_MAX)), known.message)
+
+
+def counter_of(device: str, message: Count) -> PnCounter:
+    """Return the counter that `device` published."""
+    return PnCounter.of(
+        {f"{device}:{incarnation}": pair for incarnation, pair in message.replicas.items()}
+    )
+
+
+def share_of(message: Count, clock: int) -> Share:
+    """Return the share in a message. Without starts that fit its sums, it covers all starts up to its `clock`."""
+    ups, downs = add_up(message.replicas.values())
+    listed_ups, listed_downs = add_up(message.starts.values())
+    folded = ups - listed_ups, downs - listed_downs
+    if min(folded) < 0 or not (message.starts or message.folded_until):
+        return Share(clock, (ups, downs))
+    reset = None
+    if (given := message.reset) is not None:
+        seen = tuple(map(Mark._make, given.seen))
+        reset = Reset(given.clock, given.total, seen)
+    return Share(message.folded_until, folded, message.starts, message.folded_from, reset)
+
+
+def to_count(share: Share, start: int, incarnation: int, name: str = "") -> Count:
+    """Return the message for a device's own share, in the start with this id and incarnation."""
+    others = (sums for each, sums in share.starts.items() if each != start)
+    earlier = add_up((share.folded, *others))
+    replicas = {str(incarnation - 1): earlier} if any(earlier) else {}
+    replicas[str(incarnation)] = share.starts.get(start, (0, 0))
+    return Count(replicas=replicas, typed_name=unless_id(name), **_history_of(share))
+
+
+def to_superseded_count(share: Share) -> SupersededCount:
+    """Return the message for another device's share. Equal shares give equal messages."""
+    return SupersededCount(replicas={"0": share.sums}, **_history_of(share))
+
+
+def _history_of(share: Share) -> dict[str, Any]:
+    reset = None
+    if (held := share.reset) is not None:
+        reset = CountReset(held.clock, held.total, tuple(each[:] for each in held.seen))
+    return {
+        "starts": dict(sorted(share.starts.items())),
+        "folded_until": share.folded_until,
+        "folded_from": share.folded_from,
+        "reset": reset,
+    }
+
+
+class _Addition(Struct, forbid_unknown_fields=True):
+    amount: float
+    id: Annotated[str, Meta(max_length=64)] | int = ""
+
+
+def _whole(text: str, number: float | None, least: int, most: int) -> int:
+    is_fraction = re.fullmatch(r"[+-]?\d+[.,]\d+", text) if number is None else number % 1 > 0
+    if is_fraction:  # `1.000` may be one or a thousand
+        raise OperationRefused(
+            f"{text!r:.60} is refused: a counter takes whole numbers, without a point or a comma",
+            "count in a smaller unit, such as Wh for kWh, or publish a reading and use sum(sensor/+/NAME/FIELD)",
+        )
+    if number is None or not least <= number <= most:
+        raise ValueError(f"it is not a whole number from {least} to {most}")
+    return int(number)
+
+
+def _read_addition(text: str) -> tuple[int, str]:
+    """Return the amount, and the idempotency key by which the device recognises a repetition; it may be empty."""
+    if not text.startswith("{"):
+        return _whole(text, read_number(text), -AMOUNT_MAX, AMOUNT_MAX), ""
+    addition = read_typed(text, _Addition)
+    return _whole(text, addition.amount, -AMOUNT_MAX, AMOUNT_MAX), str(addition.id)
+
+
+KIND: Final = Kind(
+    "count",
+    {
+        "add": Form(_read_addition, 'a number such as 1 or -3, or {"amount": 1, "id": "rock-17"},'),
+        "set": Form(
+            lambda text: _whole(text, read_number(text), 0, COUNT_MAX), "a number such as 12"
+        ),
+    },
+    field="counts",
+    classes=("count", "outdone-count"),
+    merge=Counts,
+    empty=0,
+    unlisted=(OBSTACLES_COUNT,),
+)

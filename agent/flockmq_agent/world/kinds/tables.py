@@ -1,0 +1,87 @@
+"""Tables: records of any JSON, each retained on `table/{name}/{key}`.
+
+    table/targets/t7/priority      a field of a record; `table/targets/t7` is the whole record
+
+This kind has no `Merge` and no merged value. The mesh merges retained values itself, clients subscribe to the records,
+and `world/tables.py` only indexes them.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated, Any, Final, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.contract.limits import RECORD_TTL_S_MAX
+from flockmq_agent.contract.operations import Form, read_free_form, read_typed
+from flockmq_agent.contract.typed_names import read_name
+from flockmq_agent.world.kinds.base import Kind, Paths
+from flockmq_agent.world.snapshot import Snapshot
+from flockmq_agent.world.tables import TableQuery
+from flockmq_agent.world.values.fields import split_field
+
+
+class PutRecord(NamedTuple):
+    """Puts a record into a table, in place of the one that its key had."""
+
+    table: str
+    key: str
+    record: bytes
+    """JSON."""
+    ttl_s: float | None = None
+
+
+class _Record(msgspec.Struct):
+    ttl_s: Annotated[float, Meta(ge=1, le=RECORD_TTL_S_MAX)] | None = None
+
+
+def _read_record(text: str) -> tuple[bytes, float | None]:
+    """Return a record and its lifetime. JSON stays as it was typed, other text becomes a string, and none an object."""
+    try:
+        value = read_free_form(text or "{}", "ttl_s")
+    except ValueError:
+        if text.startswith(('"', "{", "[")):
+            raise
+        return msgspec.json.encode(text), None
+    if value is None:
+        raise ValueError("null is no record; to remove one, use the verb remove")
+    ttl_s = read_typed(text, _Record).ttl_s if text.startswith("{") else None
+    return text.encode() or b"{}", ttl_s
+
+
+def record_payload(record: object, ttl_s: float | None) -> object:
+    """Return a record with its lifetime. Raises OperationRefused if the record has no place for that."""
+    if ttl_s is None:
+        return record
+    if record is not None and not isinstance(record, Mapping):
+        raise OperationRefused(
+            f"{record!r:.60} has no place for ttl_s", 'pass a dictionary, such as {"value": 4}'
+        )
+    return {**(record or {}), "ttl_s": ttl_s}
+
+
+def _split_path(rest: str) -> tuple[str, str] | None:
+    table, _, rest = rest.partition("/")
+    key, field = split_field(rest, "/") or ("", "")
+    table, key = read_name(table), key if key == "+" else read_name(key)
+    return (f"{table}/{key}", field) if table and key else None
+
+
+def _find(world: Snapshot, name: str, field: str, _now_ns: int) -> Any:
+    table, _, key = name.partition("/")
+    return world.table_values.get(TableQuery(table, key, field))
+
+
+_EXAMPLE: Final = 'JSON such as {"depth_m": 4}, optionally with "ttl_s",'
+_FORMS: Final = "table/NAME/KEY or table/NAME/KEY/FIELD, with + as the key in a function"
+KIND: Final = Kind(
+    "table",
+    {
+        "put": Form(_read_record, _EXAMPLE, "NAME/KEY"),
+        "remove": Form(names="NAME/KEY"),
+        "clear": Form(),
+    },
+    field="tables",
+    paths=Paths("table", _FORMS, _split_path, _find),
+)
