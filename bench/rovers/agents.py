@@ -11,6 +11,7 @@ import json
 import socket
 import ssl
 import time
+from abc import ABC, abstractmethod
 from contextlib import AsyncExitStack
 from importlib import import_module
 from pathlib import Path
@@ -38,7 +39,7 @@ def tls_files(identity: str | Path) -> tuple[str, str, str]:
     return str(folder / AUTHORITY_FILE), str(folder / CERTIFICATE_FILE), str(folder / KEY_FILE)
 
 
-class _Agent(BenchRole):
+class _Agent(BenchRole, ABC):
     """Plays the workload, and notes when timed reports are sent and arrive. All agents share the monotonic clock."""
 
     def __init__(self) -> None:
@@ -82,8 +83,9 @@ class _Agent(BenchRole):
             if self._is_timing or not each.is_new_obstacle:
                 self._publish(each)
 
+    @abstractmethod
     def _publish(self, message: Publish) -> None:
-        raise NotImplementedError
+        """Send a message of the workload, without waiting."""
 
     def _note_arrival(self, rover: str, obstacle: str, payload: bytes) -> None:
         if self._is_timing and is_timed(obstacle):

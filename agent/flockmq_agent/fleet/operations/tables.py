@@ -26,9 +26,10 @@ if TYPE_CHECKING:
 
 __all__ = ["SharedTables"]
 
-SLICE_RECORDS: Final = 32
-SLICE_PAUSE_S: Final = 0.004
-"""A slice takes about a millisecond on every device. With this pause, full tables are cleared in three seconds."""
+SLICE_RECORDS: Final = 8
+SLICE_PAUSE_S: Final = 0.001
+"""An obstacle may wait for one slice on each device, which takes about a millisecond on a slow core. Such a core clears
+full tables in five seconds. Slices of 32 records save a fifth of that time, but double the obstacles' delay."""
 CLEARINGS_MAX: Final = 16
 """Clearings that may be under way. Each holds a copy of its table's index, of up to 0.4 MB."""
 
