@@ -116,9 +116,11 @@ class Capture:
             while True:
                 header, stamps, _, (interface, protocol, *_) = self._tap.recvmsg(20, 64)
                 whole_s, ns = struct.unpack("ll", stamps[0][2])
-                if (at_s := whole_s + ns / 1e9 - self._began_s) > seconds:
+                at_s = whole_s + ns / 1e9 - self._began_s
+                # The kernel takes a moment to begin stamping. The packets before that have the time of this call.
+                if at_s > seconds and transfers:
                     break
-                if at_s >= 0 and protocol == _ETH_P_IP and interface.startswith("port"):
+                if 0 <= at_s <= seconds and protocol == _ETH_P_IP and interface.startswith("port"):
                     size, *ends = struct.unpack("!2xH8x4s4s", header)
                     sender, receiver = map(self._rover_at, ends)
                     # The kernel leaves it to the interface to split a long write.
