@@ -102,7 +102,7 @@ class FleetClient:
         self._here = LocalDevice(inner, site)
         self._records = RecordFeed(inner, self.world)
         inner.subscribe(self._apply_batch)
-        inner.disable_replicas()
+        inner.migration.accepts_replicas = False
         inner.limit_history()
 
     @cached_property
@@ -187,7 +187,7 @@ class FleetClient:
         """Stop the node, first waiting until the device has all published messages: the node's state is temporary."""
         self._changes.close()
         deadline_s = time.monotonic() + LEAVE_S
-        while self._confirming is not None and not self._inner.is_passed_on():
+        while self._confirming is not None and not self._inner.is_replicated():
             if time.monotonic() > deadline_s:
                 logger.warning("the device does not answer; the last messages may be lost")
                 break
@@ -199,7 +199,7 @@ class FleetClient:
 
     def _confirm(self) -> None:
         self._confirming = None
-        if not self._inner.is_passed_on():
+        if not self._inner.is_replicated():
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
     def _apply_batch(self, batch: list[Delivered]) -> None:

@@ -169,8 +169,8 @@ class Node(_Base, Startable):
             )
             self._credentials: CredentialUpdater | None = None
             if tls is not None:
-                node.border.site = site or tls.trust.certificate.site
-                own = node.border.site or "home"
+                node.site_filter.site = site or tls.trust.certificate.site
+                own = node.site_filter.site or "home"
                 self._credentials = CredentialUpdater(node, tls.trust, own, tls.seals)
         except BaseException:
             store.close()  # the program may try again
@@ -182,7 +182,7 @@ class Node(_Base, Startable):
         self._renewal: asyncio.Task[None] | None = None
         self._streams = MessageStreams(node)
         self._link_watch = LinkWatch(node)
-        own_site = node.border.site or site or "home"
+        own_site = node.site_filter.site or site or "home"
         node.show_current(partial(_minimal_world_report, name, own_site))
         Calls(node, own_site)  # answers calls to unknown services with an error
         self._stopping: asyncio.Task[None] | None = None

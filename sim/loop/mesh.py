@@ -104,7 +104,12 @@ class StandInNode:
         self._links, self.device, self.incarnation = links, device, incarnation
         self._on_command, self._clock = on_command, 0
         self._leases = Leases(device, self._to_subscribers, lambda _: None, lambda *_: False)
-        self.own_topic, self.other_writers = self._leases.own, self._leases.other_writers
+        self.leased_topics = SimpleNamespace(
+            own=self._leases.own,
+            other_writers=self._leases.other_writers,
+            publish=self._publish_leased,
+            subscribed=list,  # only the gateway follows the commands of others
+        )
         self.stored_values = SimpleNamespace(restored=lambda _prefix: {})  # a run has no disk
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(
@@ -146,10 +151,6 @@ class StandInNode:
     def has_neighbours(self) -> bool:
         """Return True, since partitions only drop messages."""
         return True
-
-    def subscribed_leases(self) -> list[tuple[str, str]]:
-        """Return nothing, since only the gateway follows the commands of others."""
-        return []
 
     def retained_entries(self, topic_filter: str) -> list[Any]:
         """Return nothing, since no operator has published a setting."""
@@ -232,7 +233,7 @@ class StandInNode:
         self.sent[topic] = now_s(), arrivals_s
         return message.clock
 
-    def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
+    def _publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
         """Publish a command, here and at the gateway."""
         if not self.is_running:
             return

@@ -38,7 +38,7 @@ async def test_release_gets_every_message_of_a_sampled_topic(tmp_path):
 
         async def publish():
             for number in itertools.count():
-                origin.publish_leased("speed", b"%d" % number, 9_000, b"-1")
+                origin.leased_topics.publish("speed", b"%d" % number, 9_000, b"-1")
                 await asyncio.sleep(0.02)
 
         site.stack.callback(asyncio.create_task(publish()).cancel)
@@ -63,7 +63,7 @@ async def test_leaf_relays_for_a_release_that_has_no_other_link(tmp_path, releas
 
         async def publish():
             for number in itertools.count():
-                camera.node.publish_leased("speed", b"%d" % number, 9_000, b"-1")
+                camera.node.leased_topics.publish("speed", b"%d" % number, 9_000, b"-1")
                 await asyncio.sleep(0.02)
 
         site.stack.callback(asyncio.create_task(publish()).cancel)

@@ -61,6 +61,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_puback
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
+from flockmq_broker.server.extension import Extension
 from flockmq_broker.storage.delivery_log.continuity import RunTracker
 from flockmq_broker.storage.delivery_log.readings_call import SERVICE
 
@@ -159,7 +160,7 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
         """Call back with each event of the mesh before it is routed."""
 
 
-class Bridge:
+class Bridge(Extension):
     """This device's attachment to one foreign broker.
 
     Args:
@@ -170,6 +171,8 @@ class Bridge:
         secured: Whether the device belongs to a fleet with identities.
     """
 
+    TASK = "bridge"
+
     def __init__(
         self, device: str, at: BridgeAt, owner: BridgeOwner, random: Random, *, secured: bool
     ) -> None:
@@ -179,7 +182,7 @@ class Bridge:
         self._random = random
         via = _mark(at.name)
         self._lookup = HostLookup(at.address.host, at.address.port)
-        self._claims = GatewayElection(device, time.monotonic_ns())
+        self._election = GatewayElection(device, time.monotonic_ns())
         self._claim_topics = ClaimTopics(at.site, device, at.name)
         self._counters: Counter[str] = Counter()
         # Clients of the foreign broker may publish what a program on this device may.
@@ -262,10 +265,14 @@ class Bridge:
                 )
             await self._connect_forever()
 
+    async def stop(self) -> None:
+        """See `leave`."""
+        self.leave()
+
     def leave(self) -> None:
         """Let another device take over, and disconnect. Call it before the node's last flush."""
         self._outward.settle()
-        self._publish_claim(self._claims.resign(self._progress.next_report(everything=False)))
+        self._publish_claim(self._election.resign(self._progress.next_report(everything=False)))
         self._pending.value = self._outward.unsent_topics()
         self._sent.value = self._progress.ranges()
         self._pending.try_write()
@@ -293,7 +300,7 @@ class Bridge:
 
     def statistics(self) -> BridgeStatistics:
         """Return the bridge's state and counters."""
-        state = "active" if self._claims.active and self._inward.is_subscribed else "standby"
+        state = "active" if self._election.active and self._inward.is_subscribed else "standby"
         self._outward.settle()
         queue = self._outward.queue
         counters = self._counters + self._inward.counters
@@ -303,7 +310,7 @@ class Bridge:
             out_expired=queue.expired,
             out_refused=queue.rejected,
             in_filters_refused=len(self._inward.subscriptions.refused),
-            claims_invalid=self._claims.invalid,
+            claims_invalid=self._election.invalid,
         )
         counters.update({f"out_by_{name}": n for name, n in self._progress.left_to.items()})
         return BridgeStatistics(
@@ -336,7 +343,7 @@ class Bridge:
     # Connection.
 
     async def _connect_forever(self) -> None:
-        await asyncio.sleep(self._claims.listen_s)
+        await asyncio.sleep(self._election.listen_s)
         await reconnect_forever(self._run_connection, self._random)
 
     async def _run_connection(self) -> None:
@@ -353,7 +360,7 @@ class Bridge:
 
     async def _connect_session(self) -> Client:
         """Connect with this device's persistent session, clearing it first if another gateway has its messages."""
-        if self._handover.may_end_session(self._claims.others(time.monotonic_ns())):
+        if self._handover.may_end_session(self._election.others(time.monotonic_ns())):
             await end_session(await self._dialler.connect(self, clean=True))
             self._subscribed = None
         return await self._dialler.connect(self, clean=False)
@@ -432,7 +439,7 @@ class Bridge:
         """Stop exchanging messages, since the connection has closed."""
         if self._client is not None:
             is_refusal = self._client.closed_by_broker and bool(self._outward.queue.sent_ids())
-            if is_refusal and self._claims.active:
+            if is_refusal and self._election.active:
                 # Another gateway would meet the same refusal, and begin anew to collect evidence about it.
                 self._keeps_role_until_ns = time.monotonic_ns() + RETURN_MS * MS
             self._sync.on_lost(self._client)
@@ -457,7 +464,7 @@ class Bridge:
                 self._client.is_idle = not self._terms and not self._outward.queue
                 self._inward.subscriptions.retry(self._client, now_ns)
             asks = self._is_stuck(now_ns) or len(self._outward.queue) > 0 or self._warning != ""
-            if self._claims.is_due(now_ns, asks=asks or self._is_awaited(now_ns)):
+            if self._election.is_due(now_ns, asks=asks or self._is_awaited(now_ns)):
                 self._claim()
             await asyncio.sleep(ROLE_S)
 
@@ -470,12 +477,12 @@ class Bridge:
 
     def _is_awaited(self, now_ns: int) -> bool:
         """Return whether another gateway waits to hear that this one has ended its session."""
-        sessions = (claim.session for claim in self._claims.others(now_ns).values())
+        sessions = (claim.session for claim in self._election.others(now_ns).values())
         return any(each and self._device in {each.awaits, *each.relieved} for each in sessions)
 
     def _claim(self) -> None:
-        has_all = bool(self._claims.others(time.monotonic_ns()))
-        claim = self._claims.claim(
+        has_all = bool(self._election.others(time.monotonic_ns()))
+        claim = self._election.claim(
             connected=self._client is not None,
             behind_ms=self._outward.behind_ms(),
             sent=self._progress.next_report(everything=has_all),
@@ -492,9 +499,9 @@ class Bridge:
         now_ns = time.monotonic_ns()
         client = self._client
         is_attached = client is not None or now_ns < self._keeps_role_until_ns
-        has_changed = self._claims.update(now_ns, connected=is_attached)
+        has_changed = self._election.update(now_ns, connected=is_attached)
         self._role_changes += has_changed
-        others = {} if self._claims.active else self._claims.others(now_ns)
+        others = {} if self._election.active else self._election.others(now_ns)
         active_device = next((name for name in others if others[name].state == "active"), "")
         active = others.get(active_device)
         if active is None and self._syncing is None:
@@ -507,7 +514,7 @@ class Bridge:
                 self._outward.open(client)
         if client is None:
             return
-        if self._claims.active and self._syncing is None:
+        if self._election.active and self._syncing is None:
             self._activate(client)
         elif has_changed:
             self._deactivate()
@@ -575,7 +582,7 @@ class Bridge:
                 self._on_claim(message.origin, message.payload)
 
     def _on_claim(self, device: str, payload: bytes) -> None:
-        claim = self._claims.on_claim(device, payload, time.monotonic_ns())
+        claim = self._election.on_claim(device, payload, time.monotonic_ns())
         if claim is not None:
             self._note_term(device, claim)
             self._handover.on_claim(device, claim, self._client, time.monotonic_ns())
@@ -597,7 +604,7 @@ class Bridge:
     @property
     def _warning(self) -> str:
         """A warning if another gateway has other filters or prefixes. Both then keep claiming, so both report it."""
-        for device, claim in self._claims.others(time.monotonic_ns()).items():
+        for device, claim in self._election.others(time.monotonic_ns()).items():
             if claim.filters is None:
                 continue
             if claim.prefixes != self._at.prefixes:

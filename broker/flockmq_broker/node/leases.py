@@ -146,7 +146,7 @@ class Leases:
             del self.held[topic]
 
     def other_writers(self, topic: str) -> list[str]:
-        """See `Node.other_writers`."""
+        """See `LeasedTopics.other_writers`."""
         held = self.held.get(topic)
         return [] if held is None else held.ownership.other_writers(_now_ms())
 

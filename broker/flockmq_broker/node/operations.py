@@ -35,17 +35,24 @@ ECHOED_MAX: Final = 1_024
 
 
 class Operations:
-    """The operations of one node. `publish` sends a payload on a local topic."""
+    """The operations of one node.
 
-    def __init__(self, publish: Callable[[str, bytes], None], problems: NodeProblems) -> None:
+    `publish` sends a payload on a local topic. `request_sync` makes this turn's acknowledgements wait for a sync.
+    """
+
+    def __init__(
+        self,
+        publish: Callable[[str, bytes], None],
+        problems: NodeProblems,
+        request_sync: Callable[[], None],
+    ) -> None:
         self._publish = publish
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
         """See `Node.serve_operations`."""
         self.unfinished: Future[None] | None = None
         """The end of the last operation, if that goes on in later turns."""
-        self.request_sync: Callable[[], None] = lambda: None
-        """Makes this turn's acknowledgements wait for a sync."""
+        self._request_sync = request_sync
         self._has_unsynced = False
 
     def note_unsynced(self) -> None:
@@ -56,7 +63,7 @@ class Operations:
         """Make this turn's acknowledgements wait until the effects of all operations are synced."""
         if self._has_unsynced:
             self._has_unsynced = False
-            self.request_sync()
+            self._request_sync()
 
     def apply(self, topic: str, payload: bytes, *, is_awaited: bool) -> None:
         """Apply an operation. One that `is_awaited` gets an acknowledgement.

@@ -46,10 +46,6 @@ class TurnSchedule:
     """
 
     def __init__(self) -> None:
-        self.end_turn: Callable[[], None] = lambda: None
-        """Ends a turn. `Turn` sets this."""
-        self.on_timer: Callable[[], None] = lambda: None
-        """Called at the time given to `wake_at`. `Turn` sets this."""
         self.due: asyncio.Handle | None = None
         """The scheduled end of this turn."""
         self.closed = False
@@ -71,15 +67,19 @@ class TurnSchedule:
         self._since_ns = 0
         self._turns = self._messages = self._spent_ns = 0  # totals since `_since_ns`
 
+    def drive(self, end_turn: Callable[[], None], on_timer: Callable[[], None]) -> None:
+        """Say what ends a turn, and what runs at the time given to `wake_at`. Call this before any request."""
+        self._end_turn, self._on_timer = end_turn, on_timer
+
     def request(self) -> None:
         """End this turn soon."""
         if self.due is None and not self.closed:
             loop = asyncio.get_running_loop()
             self._due_has_pause = self.pauses
             if self.pauses:
-                self.due = loop.call_later(PAUSE_S, self.end_turn)
+                self.due = loop.call_later(PAUSE_S, self._end_turn)
             else:
-                self.due = loop.call_soon(self.end_turn)
+                self.due = loop.call_soon(self._end_turn)
 
     def request_after_others(self) -> None:
         """End this turn soon, but after the tasks that are ready now. A turn yields to them only once."""
@@ -114,7 +114,7 @@ class TurnSchedule:
 
     def _wake(self) -> None:
         self._timer = None
-        self.on_timer()
+        self._on_timer()
 
     def close(self) -> None:
         """Stop scheduling."""

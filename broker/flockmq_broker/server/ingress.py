@@ -13,6 +13,7 @@ from flockmq_broker.base.errors import Rejected
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mesh.write_barrier import WriteBarrier
 from flockmq_broker.server.links.padding import ConstantRatePacer
+from flockmq_broker.storage.delivery_log.early_expiry import Correction
 
 
 class TurnResult(NamedTuple):
@@ -110,6 +111,12 @@ class Ingress(Protocol):
 
     def report_rejection(self, topic: str, payload: bytes, rejection: Rejected) -> None:
         """Tell the device's clients and its status of an operation that the broker itself refuses."""
+
+    def report_early_expiry(self, correction: Correction) -> None:
+        """Tell the device's status of messages that have expired early, because the clock was ahead."""
+
+    def review_interest(self) -> None:
+        """Let a new subscription take effect in this turn, also on topics of which only samples have come so far."""
 
     def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
         """Return topic, payload and QoS of the retained messages that match a valid filter."""

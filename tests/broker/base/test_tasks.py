@@ -20,7 +20,7 @@ async def fails(*_):
 @pytest.mark.parametrize(
     ("where", "what"),
     [
-        ("flockmq_broker.node.node.keep_wall_clock", "a clock has failed"),
+        ("flockmq_broker.node.core.keep_wall_clock", "a clock has failed"),
         ("flockmq_broker.server.links.dialler.Dialler.run", "a dial b has failed"),
         (
             "flockmq_broker.services.discovery.neighbourhood.identify_device",

@@ -8,6 +8,6 @@ async def drive(node, count):
     for payload in (payloads := [b"%d" % number for number in range(count)]):
         for topic in ("speed", "other"):
             node.sample(topic, 2_000)
-            node.publish_leased(topic, payload, 500, b"stop")
+            node.leased_topics.publish(topic, payload, 500, b"stop")
         await asyncio.sleep(0.1)
     return payloads

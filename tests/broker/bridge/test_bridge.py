@@ -119,13 +119,13 @@ async def test_leased_message_crosses_without_being_retained_and_its_fallback_fo
         pair(tmp_path, at(broker, outward=outward)) as (a, b),
         outside_client(broker) as outside,
     ):
-        b.publish_leased("out/speed", b"go", 600_000, b"stop")
+        b.leased_topics.publish("out/speed", b"go", 600_000, b"stop")
         await until(lambda: ("out/speed", b"go") in outside.counts, "the value")
         async with outside_client(broker) as late:
             await b.publish("out/last", b"x", qos=1)
             await until(lambda: ("out/last", b"x") in late.counts, "a later message")
             assert ("out/speed", b"go") not in late.counts
-        a.publish_leased("out/speed", b"go", 1, b"stop")
+        a.leased_topics.publish("out/speed", b"go", 1, b"stop")
         await until(lambda: ("out/speed", b"stop") in outside.counts, "the fallback")
 
 
@@ -342,14 +342,14 @@ async def test_each_part_of_a_split_mesh_has_an_active_device(tmp_path, kind):
 @pytest.mark.parametrize("kind", KINDS[:1])
 async def test_message_on_an_exclusive_topic_is_dropped_and_the_next_one_enters(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, _):
-        a.own_topic("in/speed", is_exclusive=True)
+        a.leased_topics.own("in/speed", is_exclusive=True)
         received = Listener(a)
         async with outside_client(broker) as outside:
             for topic in ("in/speed", "in/next"):
                 await outside.publish(topic, b"9")
             await until(lambda: copies(received, "in/next"), "the next message")
         assert not copies(received, "in/speed")
-        assert a.other_writers("in/speed") == ["a bridge of a"]
+        assert a.leased_topics.other_writers("in/speed") == ["a bridge of a"]
 
 
 @pytest.mark.slow

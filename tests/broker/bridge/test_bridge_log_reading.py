@@ -286,7 +286,7 @@ async def test_broker_that_is_away_slows_nobody_when_messages_are_dropped():
         await gateway.work()
         assert not gateway.outward.waiting
         gateway.publish("plain/x", bytes(log.bytes_max))
-        assert not log.pace.topics
+        assert not log.throttle.topics
 
 
 async def test_retained_value_is_sent_once_while_the_log_takes_nothing(monkeypatch):

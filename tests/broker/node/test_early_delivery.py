@@ -71,7 +71,7 @@ async def test_program_gets_no_command_ahead_of_an_earlier_message_on_its_topic(
     pair.b.subscribe((got := []).extend, prefixes=("speed",))
     pair.a.publish_nowait("speed", b"1", qos=1)
     pair.a.send_now()
-    pair.a.publish_leased("speed", b"0", 500, b"0")
+    pair.a.leased_topics.publish("speed", b"0", 500, b"0")
     pair.a.send_now()
     await until(lambda: len(got) == 2, "both messages")
     assert [each.payload for each in got] == [b"1", b"0"]

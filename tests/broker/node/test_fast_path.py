@@ -185,18 +185,18 @@ async def test_report_never_waits_for_the_commit_of_its_scans_events(busy, devic
 @pytest.mark.slow
 async def test_lost_datagram_ends_the_mute_before_the_tick(row):
     secret = bytes(range(SECRET_BYTES))
-    row.a.datagram_sender.add(make_channel("b", secret, is_origin=True), time.monotonic_ns())
-    row.b.datagram_receiver.add(make_channel("a", secret, is_origin=False))
+    row.a.datagrams.sender.add(make_channel("b", secret, is_origin=True), time.monotonic_ns())
+    row.b.datagrams.receiver.add(make_channel("a", secret, is_origin=False))
     row.b.wishes.add("a", REPORT, NEVER_NS)
     row.a.sample(REPORT, 2_000)
-    row.a.send_datagrams_with((air := []).append)
+    row.a.datagrams.send_with((air := []).append)
 
     async def scan(*, is_lost=False):
-        for wish in row.b.datagram_receiver.due_wishes(time.monotonic_ns()):
-            row.a.datagram_sender.receive(wish.data, None, time.monotonic_ns())
+        for wish in row.b.datagrams.receiver.due_wishes(time.monotonic_ns()):
+            row.a.datagrams.sender.receive(wish.data, None, time.monotonic_ns())
         await relay(row)
         if not is_lost:
-            row.b.receive_datagram("a", air[-1].data, None)
+            row.b.datagrams.receive("a", air[-1].data, None)
         await asyncio.sleep(0.005)
 
     mutes = row.a._mesh._state.peers["b"].mutes

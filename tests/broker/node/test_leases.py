@@ -36,7 +36,7 @@ on_virtual_time = pytest.mark.virtual_time
 
 
 def lease(node, payload, left_ms=500, topic=TOPIC):
-    node._node.publish_leased(topic, payload, left_ms, b"stop")
+    node._node.leased_topics.publish(topic, payload, left_ms, b"stop")
 
 
 def test_lease_is_counted_in_milliseconds_and_keeps_other_properties():

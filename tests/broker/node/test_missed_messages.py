@@ -123,8 +123,8 @@ async def test_lists_are_bounded_and_name_bridges(site, monkeypatch):
     for number in range(NAMES_MAX + 1):
         site["a"].clients.log_reader(f"{number}", ["t"], 60)
     for number in range(5):
-        site["a"]._gaps.on_gap(Gap("c", 5, (1, number), (1, number + 1)))
-    lists = list(site["a"]._gaps._gaps.values())
+        site["a"]._gap_subscribers.on_gap(Gap("c", 5, (1, number), (1, number + 1)))
+    lists = list(site["a"]._gap_subscribers._gaps.values())
     assert [each.after[1] for each in lists] == [2, 3, 4]
     assert (len(lists[0].subscribers), lists[0].has_more) == (NAMES_MAX, True)
     assert lists[0].subscribers[0] == "bridge 0"
@@ -133,7 +133,7 @@ async def test_lists_are_bounded_and_name_bridges(site, monkeypatch):
 @pytest.mark.virtual_time
 async def test_loss_that_counts_several_gaps_names_the_subscribers_of_all(site):
     await site.boot("a")
-    gaps = site["a"]._gaps
+    gaps = site["a"]._gap_subscribers
     for name, after in (("early", 1), ("late", 5)):
         client = await site.subscribed("a", name=name, address=LOCAL)
         gaps.on_gap(Gap("c", 5, (1, after), (1, after + 2)))

@@ -40,8 +40,8 @@ of_both_kinds = pytest.mark.parametrize("is_exclusive", [True, False])
 
 
 def claim(node):
-    node._node.own_topic(TOPIC, is_exclusive=True)
-    node._node.publish_leased(TOPIC, b"stop", 600_000, b"stop")
+    node._node.leased_topics.own(TOPIC, is_exclusive=True)
+    node._node.leased_topics.publish(TOPIC, b"stop", 600_000, b"stop")
 
 
 async def command(fleet, name, value=b"go", *, is_exclusive=True, left_ms=500):
@@ -49,15 +49,15 @@ async def command(fleet, name, value=b"go", *, is_exclusive=True, left_ms=500):
 
     async def run(member):
         node, will = member._node, b"stop" if is_exclusive else b"crawl"
-        node.own_topic(TOPIC, is_exclusive=is_exclusive)
-        node.publish_leased(TOPIC, will, 500, will)
+        node.leased_topics.own(TOPIC, is_exclusive=is_exclusive)
+        node.leased_topics.publish(TOPIC, will, 500, will)
         node.clients.wills.client_returned("@command", same_session=False)
         node.clients.wills.hold(
             "@command", name, Will(TOPIC, will, 0, retained=False, properties=with_expiry(1)), 1
         )
         while True:
             await asyncio.sleep(0.25)
-            node.publish_leased(TOPIC, value, left_ms, b"crawl")
+            node.leased_topics.publish(TOPIC, value, left_ms, b"crawl")
 
     fleet.run(name, run)
     await asyncio.sleep(1)
@@ -93,7 +93,10 @@ async def test_nobody_else_writes_an_exclusive_topic(options, writer):
         publish_unchecked(fleet["old"], b"9", **options)
         await asyncio.sleep(1)
         assert list(map(changes, got)) == [[b"go"], [b"go"]]
-        assert fleet["r1"]._node.other_writers(TOPIC) == [f"{writer} old", f"{writer} r1"]
+        assert fleet["r1"]._node.leased_topics.other_writers(TOPIC) == [
+            f"{writer} old",
+            f"{writer} r1",
+        ]
         assert not fleet["b"].retained_value(TOPIC)
 
 
@@ -182,7 +185,10 @@ async def test_stop_button_on_a_shared_topic_is_delivered_and_named():
             fleet["b"]._node.publish_nowait(TOPIC, b"9", properties=FORGED)
         await asyncio.sleep(1)
         assert set(payloads(got)) == {b"go", b"crawl", b"button lost"}
-        assert fleet["r1"]._node.other_writers(TOPIC) == ["a client of b", "a last will at b"]
+        assert fleet["r1"]._node.leased_topics.other_writers(TOPIC) == [
+            "a client of b",
+            "a last will at b",
+        ]
 
 
 @on_virtual_time
@@ -205,8 +211,8 @@ async def test_each_device_follows_one_of_two_commands(is_exclusive):
         got.append(heard(fleet["r2"]))
         await asyncio.sleep(5)
         assert list(map(changes, got)) == [[b"go"], [b"go"], [b"fast"]]
-        assert fleet["r1"]._node.other_writers(TOPIC) == ["the command of r2"]
-        assert fleet["r2"]._node.other_writers(TOPIC) == ["the command of r1"]
+        assert fleet["r1"]._node.leased_topics.other_writers(TOPIC) == ["the command of r2"]
+        assert fleet["r2"]._node.leased_topics.other_writers(TOPIC) == ["the command of r1"]
         await fleet.kill("r2")
         await asyncio.sleep(12)
         assert list(map(changes, got[:2])) == [[b"go"], [b"go"]]
@@ -263,7 +269,7 @@ async def test_replacement_takes_over(is_exclusive):
         got = heard(fleet["b"])
         await asyncio.sleep(10)
         assert changes(got) == [b"new"]
-        assert not fleet["r2"]._node.other_writers(TOPIC)
+        assert not fleet["r2"]._node.leased_topics.other_writers(TOPIC)
 
 
 @on_virtual_time
@@ -327,14 +333,14 @@ async def test_will_does_not_override_a_live_command(is_exclusive):
         publish_unchecked(fleet["old"], will, properties=with_expiry(1), will=77)
         await asyncio.sleep(1)
         assert list(map(changes, got)) == [[b"go"], [b"go"]]
-        assert not fleet["r1"]._node.other_writers(TOPIC)
+        assert not fleet["r1"]._node.leased_topics.other_writers(TOPIC)
 
 
 @on_virtual_time
 async def test_early_will_of_a_dead_owner_still_ends_a_long_lease():
     async with LocalFleet("r1", "b", "old") as fleet:
         got = heard(fleet["b"])
-        fleet["r1"]._node.publish_leased(TOPIC, b"go", 600_000, b"crawl")
+        fleet["r1"]._node.leased_topics.publish(TOPIC, b"go", 600_000, b"crawl")
         await asyncio.sleep(2)
         publish_unchecked(fleet["old"], b"crawl", properties=with_expiry(1), will=77)
         await asyncio.sleep(1.1)
@@ -344,7 +350,7 @@ async def test_early_will_of_a_dead_owner_still_ends_a_long_lease():
 @on_virtual_time
 async def test_will_that_is_not_due_here_still_reaches_a_device_without_the_lease():
     async with LocalFleet("a", "b") as fleet:
-        fleet["a"]._node.own_topic(TOPIC, is_exclusive=False)
+        fleet["a"]._node.leased_topics.own(TOPIC, is_exclusive=False)
         got = [heard(fleet["a"]), heard(fleet["b"])]
         fleet["a"]._node.publish_nowait(TOPIC, b"crawl", properties=with_expiry(1), will=77)
         await asyncio.sleep(1)
@@ -354,7 +360,7 @@ async def test_will_that_is_not_due_here_still_reaches_a_device_without_the_leas
 @on_virtual_time
 async def test_late_message_does_not_change_the_fallback():
     async with LocalFleet("r1", "b") as fleet:
-        fleet["r1"]._node.publish_leased(TOPIC, b"go", 500, b"stop")
+        fleet["r1"]._node.leased_topics.publish(TOPIC, b"go", 500, b"stop")
         await asyncio.sleep(1)
         publish_unchecked(fleet["r1"], b"go", properties=with_lease(Lease(0, 0, b"crawl")))
         await asyncio.sleep(1)
@@ -374,12 +380,12 @@ async def test_release_0_5_0_relays_the_claim_and_follows_the_lease(tmp_path):
             await raw.take(1)
             got = heard(robot)
             raw.send(publish_frame(0, string_field(TOPIC), b"9"))
-            await until(lambda: robot._node.other_writers(TOPIC), "the other writer")
+            await until(lambda: robot._node.leased_topics.other_writers(TOPIC), "the other writer")
             assert b"9" not in payloads(got)
             raw.send(encode_subscribe(1, [(TOPIC, 0)]))
             while (await raw.next_packet())[0] != SUBACK:  # the claim may come again before it
                 pass
-            robot._node.publish_leased(TOPIC, b"go", 500, b"crawl")
+            robot._node.leased_topics.publish(TOPIC, b"go", 500, b"crawl")
             while await raw.take(1) != [b"crawl"]:
                 pass
 
@@ -396,7 +402,7 @@ def test_only_the_recent_writers_are_named():
 async def test_early_will_does_not_prolong_a_short_lease():
     async with LocalFleet("r1", "b", "old") as fleet:
         got = heard(fleet["b"])
-        fleet["r1"]._node.publish_leased(TOPIC, b"go", 500, b"crawl")
+        fleet["r1"]._node.leased_topics.publish(TOPIC, b"go", 500, b"crawl")
         await asyncio.sleep(0.2)
         publish_unchecked(fleet["old"], b"crawl", properties=with_expiry(1), will=77)
         await asyncio.sleep(0.4)
@@ -410,7 +416,7 @@ async def test_command_hides_no_pending_message_from_a_session_that_is_about_to_
     async with LocalFleet("r1") as fleet:
         node, got = fleet["r1"]._node, heard(fleet["r1"], "order")
         node.publish_nowait("order", b"1", qos=1)
-        node.own_topic(TOPIC, is_exclusive=is_exclusive)
-        node.publish_leased(TOPIC, b"stop", 500, b"stop")
+        node.leased_topics.own(TOPIC, is_exclusive=is_exclusive)
+        node.leased_topics.publish(TOPIC, b"stop", 500, b"stop")
         assert node._turn.settle()
         assert payloads(got) == [b"1"]

@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 class Sessions:
     def __init__(self):
-        self.filters = SimpleNamespace(count=1)
+        self.trie = SimpleNamespace(count=1)
         self.shares = SimpleNamespace(has_new_division=False)
         self.router = SimpleNamespace(stamp_users=0)
         self.routed = []
@@ -46,7 +46,8 @@ class Mesh:
 
 
 def publisher():
-    sessions, local = Sessions(), Publisher("a", Mesh(), lambda: None, None, None)
+    requests = dict.fromkeys(("request_flush", "request_send", "request_sync"), lambda: None)
+    sessions, local = Sessions(), Publisher("a", Mesh(), None, None, (), **requests)
     local.serve(sessions)
     return sessions, local
 
@@ -108,7 +109,7 @@ async def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
         await until(lambda: received.payloads("t") == [b"together"], "the message")
         assert one.has_neighbours()  # so clients leave it time
         await other.stop()
-        await until(lambda: not one._publisher.links, "the link to go")
+        await until(lambda: not one.has_neighbours(), "the link to go")
         raw.send(packets.encode_subscribe(1, [("t", 0)]), packets.encode_publish("t", b"alone"))
         assert (await raw.rest())[-1][2].endswith(b"alone")
     await one.stop()
@@ -168,7 +169,7 @@ async def test_command_reaches_the_own_clients_although_the_mesh_is_full(tmp_pat
         await drive.subscribe("speed")
         with monkeypatch.context() as patch:
             patch.setattr(node._mesh, "publish", refuse)
-            node.publish_leased("speed", b"go", 100, b"stop")
+            node.leased_topics.publish("speed", b"go", 100, b"stop")
             await asyncio.sleep(0.2)
         assert [each[2] for each in await drive.messages()] == [b"go", b"stop"]
     await node.stop()
@@ -300,6 +301,6 @@ def test_claim_of_another_device_drops_the_waiting_commands_but_its_release_does
 def test_own_clients_get_a_result_before_the_mesh(kind, is_first):
     (sessions, local), steps = publisher(), []
     sessions.router.writes = SimpleNamespace(write_early=lambda: steps.append("clients"))
-    local.request_send = lambda: steps.append("mesh")
+    local._request_send = lambda: steps.append("mesh")
     local.publish(f"flock/v1/s/{kind}/a/drive", b"{}", 0, retained=False)
     assert steps == ["clients"] * is_first + ["mesh"]

@@ -63,10 +63,10 @@ async def test_command_and_fallback_pass_while_qos_2_waits(row, publisher, clean
         await drive.subscribe("data", qos)
         await stall(row)
         await row.b.publish("data", b"2")
-        getattr(row, publisher).publish_leased("speed", b"go", HOUR_MS, b"stop")
+        getattr(row, publisher).leased_topics.publish("speed", b"go", HOUR_MS, b"stop")
         assert await drive.take(1) == [b"go"]
         await until(lambda: row.at_c.payloads("speed") == [b"go"], "the command behind b")
-        getattr(row, publisher).publish_leased("speed", b"go", 300, b"stop")
+        getattr(row, publisher).leased_topics.publish("speed", b"go", 300, b"stop")
         while (got := await drive.take(1)) != [b"stop"]:
             assert got == [b"go"]
         await until(lambda: b"stop" in row.at_b.payloads("speed"), "the program's fallback")
@@ -82,12 +82,12 @@ async def test_stop_button_at_qos_1_passes_and_holds_up_no_command(row, button, 
     async with client_of(row.b, clean=clean) as drive:
         await drive.subscribe("speed", 1)
         await drive.subscribe("data", 1)
-        row.b.publish_leased("speed", b"go", HOUR_MS, b"stop")
+        row.b.leased_topics.publish("speed", b"go", HOUR_MS, b"stop")
         assert await drive.take(1) == [b"go"]
         await stall(row)
         getattr(row, button).publish_nowait("speed", b"button", qos=1)
         await until(lambda: b"button" in row.at_b.payloads("speed"), "the button")
-        row.b.publish_leased("speed", b"stop", HOUR_MS, b"stop")
+        row.b.leased_topics.publish("speed", b"stop", HOUR_MS, b"stop")
         assert await drive.take(2) == [b"button", b"stop"]
         row.disk.resume()
         assert await drive.take(1) == [b"1"]
@@ -175,10 +175,10 @@ async def test_neighbours_get_qos_2_only_when_it_is_stored(row, is_first):
 async def test_origin_is_not_told_that_an_unwritten_message_is_passed_on(row):
     await stall(row)
     for _ in range(3):
-        assert not row.a.is_passed_on()
+        assert not row.a.is_replicated()
         await pass_pose(row)
     row.disk.resume()
-    await until(row.a.is_passed_on, "the digest")
+    await until(row.a.is_replicated, "the digest")
 
 
 @pytest.mark.parametrize("durability", Durability)
@@ -188,7 +188,7 @@ async def test_publishes_are_acknowledged_when_they_are_stored(
 ):
     disk = StallingDisk(monkeypatch, tmp_path / "a")
     node = await start("a", tmp_path, durability=durability)
-    node.publish_leased("speed", b"go", HOUR_MS, b"stop")
+    node.leased_topics.publish("speed", b"go", HOUR_MS, b"stop")
     async with client_of(node) as sender:
         disk.stall()
         for number in (1, 2):
@@ -215,7 +215,7 @@ async def test_stop_waits_for_the_write_and_delivers_what_was_held(tmp_path, mon
     disk = StallingDisk(monkeypatch, tmp_path)
     node = await start("a", tmp_path)
     here = Listener(node)
-    node.publish_leased("speed", b"go", HOUR_MS, b"stop")
+    node.leased_topics.publish("speed", b"go", HOUR_MS, b"stop")
     disk.stall()
     for payload in (b"1", b"2"):
         node.publish_nowait("data", payload, qos=2)
@@ -253,9 +253,9 @@ async def test_full_barrier_ends_all_leases_and_then_blocks(
 
     monkeypatch.setattr(thread, "wait", resume_if_blocking)
     node = getattr(row, owner)
-    node.own_topic("speed", is_exclusive=is_exclusive)
-    node.publish_leased("speed", b"stop", HOUR_MS, b"stop")
-    node.publish_leased("speed", b"go", HOUR_MS, b"crawl")
+    node.leased_topics.own("speed", is_exclusive=is_exclusive)
+    node.leased_topics.publish("speed", b"stop", HOUR_MS, b"stop")
+    node.leased_topics.publish("speed", b"go", HOUR_MS, b"crawl")
     await until(lambda: b"go" in row.at_b.payloads("speed"), "the command")
     await stall(row)
     await row.a.publish("data", bytes(10_000), qos=1)

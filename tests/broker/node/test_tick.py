@@ -74,7 +74,9 @@ def test_all_values_of_a_datagram_are_delivered_at_once_unless_the_turn_must_com
 ):
     values, early, schedule = [latest_value("x"), latest_value("y")], [], Mock()
     mesh = SimpleNamespace(events=deque(values), muting=SimpleNamespace(needs_review=ends_mute))
-    turn = Mock(tick=Tick(), may_split=lambda: may_split, deliver_early=early.extend)
-    FastPath("b", mesh, schedule, turn).on_datagram()
+    turn = Mock(may_split=lambda: may_split, deliver_early=early.extend)
+    fast_path = FastPath("b", mesh, schedule, Tick())
+    fast_path.drive(turn)
+    fast_path.on_datagram()
     assert (early, list(mesh.events)) == ((values, []) if is_early else ([], values))
     assert schedule.request.called != is_early

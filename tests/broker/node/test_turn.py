@@ -16,6 +16,7 @@ from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
 from flockmq_broker.mesh.wire.frame import encode_credit, encode_frame
+from flockmq_broker.node.tick import Tick
 from flockmq_broker.node.turn import FEW_MESSAGES, Turn
 from flockmq_broker.node.turn_schedule import TURNS_MIN, TurnSchedule
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES
@@ -41,7 +42,7 @@ class Pipe:
 
 def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
     schedule = TurnSchedule()
-    links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request)
+    links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request, schedule.request)
     links._links["h"] = SimpleNamespace(pipe=pipe)
     commits = SimpleNamespace(
         commit=commit,
@@ -61,7 +62,10 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
         claims=Mock(),
         admit=lambda event: event,
     )
-    return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
+    parts = "a", mesh, links, broker or Mock(), publisher, commits, schedule
+    turn = Turn(*parts, Tick(), Mock(), Mock(), ())
+    schedule.drive(turn.flush, lambda: turn.run_timers() and turn.flush())
+    return turn
 
 
 @pytest.mark.virtual_time

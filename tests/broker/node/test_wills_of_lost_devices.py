@@ -40,13 +40,13 @@ def quick(monkeypatch):
 def hurry(*nodes):
     """Let clients be silent for a moment only. Questions to the mesh are answered as late as usual."""
     for node in nodes:
-        copies = node._broker._will_copies
+        copies = node._broker._will_replicator
         copies._limits = replace(copies._limits, reconnect_s=0.2)
 
 
 def copies(node):
     """Return the topics of the wills that a node keeps for its neighbours."""
-    neighbours = node._broker._will_copies._neighbours.values()
+    neighbours = node._broker._will_replicator._neighbours.values()
     return [copy.topic for each in neighbours for copy in each.copies.values()]
 
 

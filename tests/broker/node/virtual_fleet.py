@@ -140,7 +140,7 @@ class VirtualFleet:
         self._network.remove(name, is_silent=True)
         node._turn.close()
         node._broker._router.wills.close()
-        node._broker._will_copies.close()
+        node._broker._will_replicator.close()
         node._commits._store.close()
 
     async def _dial(self):

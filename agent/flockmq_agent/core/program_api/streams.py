@@ -34,7 +34,7 @@ class MessageStreams:
         self._open: WeakKeyDictionary[MessageStream, str] | None = None
         """The open streams, each with the prefix of its topics; None until the first is opened."""
         self._is_closed = False
-        node.border.show = self._show
+        node.site_filter.show = self._show
 
     def messages(self, topic_filter: str, session: str = "") -> MessageStream:
         """See `Node.messages` of flockmq/node.py."""
@@ -95,7 +95,7 @@ class MessageStreams:
 
         is_deferred = node.defer_initial(topic_filter, offer_sample)
         current = [] if is_deferred else self._retained(topic_filter)
-        initial = [(each, node.lease_end_ns(each.topic)) for each in current]
+        initial = [(each, node.leased_topics.end_ns(each.topic)) for each in current]
         retained = [each for each, ends_ns in initial if ends_ns <= now_ns]
         entries = {each.topic: node.retained_entry(each.topic) for each in retained}
         versions = {topic: entry.version for topic, entry in entries.items() if entry}
@@ -125,7 +125,9 @@ class MessageStreams:
         return stream
 
     def _retained(self, topic_filter: str) -> list[Message]:
-        is_leased = self._node.lease_end_ns  # a program that forwards a command must not retain it
+        is_leased = (
+            self._node.leased_topics.end_ns
+        )  # a program that forwards a command must not retain it
         return [
             Message(topic, payload, cast("QoS", qos), not is_leased(topic), self._origin(topic))
             for topic, payload, qos in self._node.retained_matching(topic_filter)
@@ -148,7 +150,7 @@ class MessageStreams:
             qos = cast("QoS", each.qos)
             message = Message(each.topic, each.payload, qos, each.rebuild, each.origin)
             is_leased = each.properties and read_lease(each.properties) is not None
-            ends_ns = self._node.lease_end_ns(each.topic) if is_leased else 0
+            ends_ns = self._node.leased_topics.end_ns(each.topic) if is_leased else 0
             for stream in streams:
                 stream.offer(message, version, ends_ns)
 

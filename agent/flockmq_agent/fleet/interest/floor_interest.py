@@ -93,7 +93,7 @@ class FloorInterest:
         """Renew the wishes. Commands take both ways, since one that is lost may end a lease."""
         node, wanted = self._node, self._wanted
         needed = [(origin, topic, self._wants_twice) for topic, origin in wanted.wishes.items()]
-        needed += [(origin, topic, True) for origin, topic in node.subscribed_leases()]
+        needed += [(origin, topic, True) for origin, topic in node.leased_topics.subscribed()]
         self.without_room = {
             origin
             for origin, topic, twice in needed

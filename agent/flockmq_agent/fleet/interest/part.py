@@ -60,7 +60,7 @@ class InterestPart(Part):
         if node.muted_topics:
             report["sampled_topics"] = node.muted_topics
         if self._client is not None:
-            sender, receiver = node.datagram_sender, node.datagram_receiver
+            sender, receiver = node.datagrams.sender, node.datagrams.receiver
             without_room = sorted(self._interest.without_room) if self._interest else []
             origins = dict.fromkeys(without_room, "this device wants values from too many others")
             report["datagrams"] = DatagramStatus(

@@ -43,7 +43,7 @@ class SitesPart(Part):
         """Topics of the remote readings that the device's model takes as input."""
         self._remote: RemoteSites | None = None
         """None until a client subscribes to another site."""
-        here.node.border.site = here.site
+        here.node.site_filter.site = here.site
         self._backbone: BackboneConnection | None = None
         self._calls = context.calls
         at = next(
@@ -60,7 +60,7 @@ class SitesPart(Part):
         here.node.clients.watch_subscriptions(self._on_subscribed)
 
     def listens(self) -> Listeners:
-        return {"wanted": lambda *_: self._here.node.border.refresh()}
+        return {"wanted": lambda *_: self._here.node.site_filter.refresh()}
 
     async def start(self) -> None:
         """Restore the remote subscriptions of persistent sessions."""

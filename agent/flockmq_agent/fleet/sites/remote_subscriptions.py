@@ -197,7 +197,7 @@ class RemoteSites:
 
     def _receive(self, request: Request) -> bytes:
         """Handle a gateway's delivery: cache the messages and route them to subscribers."""
-        if request.sender not in self._node.border.gateways:
+        if request.sender not in self._node.site_filter.gateways:
             raise NotBelieved(f"{request.sender} is not a gateway of this site")
         now_ns = time.monotonic_ns()
         watched: dict[str, list[SiteMessage]] = {}

@@ -36,6 +36,7 @@ from flockmq_broker.bridge.hubs.session import (
 )
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, UNSENT_HIGH_BYTES
+from flockmq_broker.server.extension import Extension
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES
 from flockmq_broker.topics.topic_names import announcement_topic, frame_topic, is_id
 
@@ -128,7 +129,7 @@ class HubPipe:
         self._session = None
 
 
-class Hub:
+class Hub(Extension):
     """The connection to one hub, and the sessions with the peers there.
 
     Args:
@@ -137,6 +138,8 @@ class Hub:
         owner: The device's links.
         random: Source of jitter.
     """
+
+    TASK = "hub"
 
     def __init__(self, device: str, at: HubAt, owner: HubOwner, random: Random) -> None:
         self._device = device
@@ -198,6 +201,11 @@ class Hub:
         except asyncio.CancelledError:
             self._disconnect()
             raise
+
+    def on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - a callback of `Links.watch`
+        """Follow the device's links, also those that do not pass this hub."""
+        if not up:
+            self.link_lost(peer)
 
     def link_lost(self, peer: str) -> None:
         """Offer a session to a peer to which the last link was lost."""

@@ -244,7 +244,7 @@ class Backlog:
         if sent := [ticket.entry for ticket in done if ticket.is_sent]:
             self._progress.on_sent(sent, is_kept=self.is_kept)
             # Only sent messages count as progress, since messages are also dropped while the broker is down.
-            self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
+            self._log.throttle.on_read(reader, before_bytes - reader.waiting_bytes)
 
     def hold_retained(self, topic: str) -> None:
         """Hold a topic's retained value back until all currently pending messages are taken."""

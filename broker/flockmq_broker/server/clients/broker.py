@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.wills.registry import Wills
     from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
     from flockmq_broker.server.statistics import Counters
+    from flockmq_broker.storage.delivery_log.early_expiry import Correction
     from flockmq_broker.storage.delivery_log.reader import LogReader
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
@@ -150,27 +151,33 @@ class EmbeddedBroker:
             for name, value in (() if log is None else log.values.items())
             if name.startswith(AMQTT_VALUES)
         }
-        self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
+        self._router = Router(
+            ingress,
+            device,
+            limits,
+            secured=tls is not None,
+            log=log,
+            on_corrected=self._on_clock_corrected,
+            on_clock_set=self.on_clock_set,
+        )
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
         persistence.restore(self._router, sessions)
         if log is not None:
             self._router.records.restore(log.values, self._router.sessions)
-        self._will_copies = WillReplicator(
+        self._will_replicator = WillReplicator(
             self._router.wills, links, device, limits, secured=tls is not None
         )
         self.route = self._router.route  # bound directly, to save a call per message
         # mypyc cannot infer the types of these two where compiled modules read them.
-        self.filters: Trie[Session | SharedSubscription | LogReader | MessageTap] = (
-            self._router.trie
-        )
+        self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = self._router.trie
         """The topic filters of all subscribers."""
         self.counters: Counters = self._router.counters
         counters = self.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
         self.proxies = Proxies(proxies, self._connections, is_required=proxy_header_required)
         self._trust = tls.trust if tls is not None else None
-        self._seals = tls.seals if tls is not None else None
+        self._bundle_authenticator = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
         self._users_version = 0  # the version that was applied to the sessions
         self._rights = SessionRights(self._router, self._users, self._trust)
@@ -255,7 +262,7 @@ class EmbeddedBroker:
     def on_link(self, peer: str, *, up: bool) -> None:
         """Note that the link to a neighbour came up or went down."""
         self._router.shares.on_link(up=up)
-        self._will_copies.on_link(peer, up=up)
+        self._will_replicator.on_link(peer, up=up)
 
     def on_replaced(self, event: ValueReplaced) -> None:
         """Note that another device has replaced the retained value on a guarded topic."""
@@ -282,6 +289,11 @@ class EmbeddedBroker:
         if self._taken_log is not None:
             self.log.entries.put_back(self._taken_log)
 
+    def _on_clock_corrected(self, correction: Correction) -> None:
+        self._router.ingress.report_early_expiry(correction)
+        if correction.postponed_ms:
+            persistence.postpone_expiries(self._router, correction.postponed_ms)
+
     def on_clock_set(self) -> None:
         """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
         persistence.on_clock_set(self._router)
@@ -294,8 +306,8 @@ class EmbeddedBroker:
             if self._router.narrows and self._router.crossing is not None:
                 self._router.crossing.own.clear()
         self._router.writes.flush(result)
-        if self._will_copies.due:
-            self._will_copies.send()
+        if self._will_replicator.due:
+            self._will_replicator.send()
 
     def on_synced(self, durable: int) -> None:
         """Acknowledge the publishes of turns up to `durable`, which are now synced to disk."""
@@ -332,8 +344,12 @@ class EmbeddedBroker:
 
     def judge_again(self) -> None:
         """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""
-        for peer in self._seals.revoked_devices() if self._seals is not None else ():
-            self._will_copies.revoke(peer)
+        for peer in (
+            self._bundle_authenticator.revoked_devices()
+            if self._bundle_authenticator is not None
+            else ()
+        ):
+            self._will_replicator.revoke(peer)
         self._rights.check_identities()
 
     def recheck_rights(self) -> None:
@@ -349,7 +365,7 @@ class EmbeddedBroker:
             connections=len(self._connections.open) + at_amqtt,
             clients=count_connected(sessions.values()),
             sessions=len(sessions),
-            subscriptions=self.filters.count - self._router.reader_filters,
+            subscriptions=self.trie.count - self._router.reader_filters,
             log=self._router.backlogs.statistics(sessions.values(), self._router.migration),
             counters=replace(self._router.counters),
             users=None if self._users is None else len(self._users),
@@ -435,7 +451,7 @@ class EmbeddedBroker:
             listener.close()
         self.proxies.close()
         self._router.wills.close()
-        self._will_copies.close()
+        self._will_replicator.close()
         self._router.shares.close()
         if self.amqtt is not None:
             await self.amqtt.close()

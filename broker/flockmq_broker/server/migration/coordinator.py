@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.wire.bundle import START
 from flockmq_broker.mqtt.reason_codes import SESSION_TAKEN_OVER
+from flockmq_broker.server.extension import Extension
 from flockmq_broker.server.migration.channel import MigrationChannel
 from flockmq_broker.server.migration.directory import SessionDirectory
 from flockmq_broker.server.migration.host import wait_until
@@ -56,15 +57,15 @@ if TYPE_CHECKING:
 __all__ = ["SessionMigration"]
 
 
-class SessionMigration:
+class SessionMigration(Extension):
     """Migrates sessions to and from one device. Implements `MigrationHooks` for the device's router."""
 
     def __init__(self, host: MigrationHost) -> None:
         self._host = host
         channel = MigrationChannel(host, self._serve)
-        directory = self.directory = SessionDirectory(host)
+        directory = self.directory = SessionDirectory(host, self._on_notice)
         expiries = self._expiries = ExpiryLosses(host)
-        owner = self.holder = SessionOwner(host, channel, directory, expiries, self._reported)
+        owner = self.owner = SessionOwner(host, channel, directory, expiries, self._reported)
         self.replica_holder = ReplicaHolder(
             host, channel, directory, expiries, owner.lineages.__contains__
         )
@@ -77,33 +78,39 @@ class SessionMigration:
         )
         self._channel = channel
         self.accepts_replicas = True
-        """Whether neighbours may choose this device as their replica holder."""
-        directory.on_notice = self._on_notice
+        """Whether neighbours may choose this device as their replica holder. Unset it if the node joins briefly."""
         self.on_filter, self.on_removed = owner.on_filter, owner.on_removed
-        self.on_expired = owner.on_expired
-        self.defers_reply, self.on_compared = owner.defers_reply, host.compared.note
+        self.on_expired, self.defers_reply = owner.on_expired, owner.defers_reply
 
     # Called by the node.
 
     def start(self) -> None:
         """Resume from the stored state. Call this before any message arrives."""
         self.directory.start()
-        self.holder.start()
+        self.owner.start()
         self.replica_holder.start()
-        sessions = self.holder.sessions.values()
+        sessions = self.owner.sessions.values()
         for hole in self._host.holes():  # a kill may have come before the histories were stored
             self._miss(hole, [each for each in sessions if not each.tracker.history.lacks(hole)])
         for held in sessions:
             self._merger.repair(held)
 
-    async def stop(self) -> list[asyncio.Task[None]]:
-        """Hand the sessions to the replica holder while the links are still up. Return the cancelled tasks."""
-        await self.holder.leave()
-        self.holder.close()
+    async def stop(self) -> None:
+        """Hand the sessions to the replica holder while the links are still up."""
+        await self.owner.leave()
+        self.owner.close()
         self.replica_holder.close()
-        return self._host.close()
+        self._host.close()
 
-    def on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
+    async def wait_closed(self) -> None:
+        """Return when all transfers and merges have ended."""
+        await self._host.wait_closed()
+
+    def on_reconciled(self, topic: str, clock: int) -> None:
+        """Record a reconciled value, which no version vector covers."""
+        self._host.reconciled.note(topic, clock)
+
+    def on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - a callback of `Links.watch`
         """Note that the link to a neighbour came up or went down."""
         host = self._host
         if peer in host.lost_neighbours:
@@ -119,15 +126,15 @@ class SessionMigration:
             host.lost_neighbours.append(peer)
             self.replica_holder.on_link_down(peer)
             self._channel.fail_transfers(peer)
-        self.holder.reports.on_link(peer, up=up)
+        self.owner.reports.on_link(peer, up=up)
 
     def on_gap(self, gap: Gap) -> None:
         """Note that the mesh has skipped messages, and look for them in the sessions' replicas."""
-        self._miss(((gap.origin, gap.lane), gap.after, gap.upto), self.holder.sessions.values())
+        self._miss(((gap.origin, gap.lane), gap.after, gap.upto), self.owner.sessions.values())
 
     def on_loss(self, loss: Loss) -> None:
         """Note that the mesh has given up on skipped messages."""
-        for held in self.holder.sessions.values():
+        for held in self.owner.sessions.values():
             held.tracker.on_given_up(((loss.origin, loss.lane), loss.after, loss.upto))
 
     def _miss(self, gap: StreamGap, sessions: Iterable[OwnedSession]) -> None:
@@ -145,7 +152,7 @@ class SessionMigration:
             (stream, START, position) for stream, position in positions if position > START
         ]:
             self._miss(gap, ())
-            for held in self.holder.sessions.values():
+            for held in self.owner.sessions.values():
                 held.tracker.history.miss(gap)
                 held.tracker.store_soon()
         self._host.is_joining = False
@@ -161,11 +168,11 @@ class SessionMigration:
             await wait_until(lambda: self.directory.is_loaded, START_S)
             if self.directory.is_catching_up:
                 return False
-            if (held := self.holder.with_key(key)) is not None:
+            if (held := self.owner.with_key(key)) is not None:
                 await self._yield_to_newer(held)
             if name not in self._host.router.sessions:
                 self._arrivals.start(name, key, address)
-        return await self._arrivals.wait(name, clean=clean) and not self.holder.is_leaving
+        return await self._arrivals.wait(name, clean=clean) and not self.owner.is_leaving
 
     async def _yield_to_newer(self, held: OwnedSession) -> None:
         """Wait until a superseded session is absorbed and removed. If that does not happen, it absorbs the others."""
@@ -185,8 +192,8 @@ class SessionMigration:
         key = session_key(name, session.client) if address else None
         if key is not None and clean:
             self._end_lineages(key)
-        self.holder.on_connected(session, key, clean=clean)
-        if (held := self.holder.sessions.get(name)) is not None:
+        self.owner.on_connected(session, key, clean=clean)
+        if (held := self.owner.sessions.get(name)) is not None:
             self._conflicts.absorb_other_lineages(held)
 
     def _end_lineages(self, key: int) -> None:
@@ -200,12 +207,12 @@ class SessionMigration:
 
     def on_left(self, session: Session) -> None:
         """Record that a client's connection has ended while its session persists."""
-        if (held := self.holder.sessions.get(session.client_id)) is not None:
-            self.holder.on_left(held)
+        if (held := self.owner.sessions.get(session.client_id)) is not None:
+            self.owner.on_left(held)
 
     def statistics(self) -> MigrationStatistics:
         """Return the numbers of migratable and replicated sessions, and the clients that have several sessions."""
-        replica_holder, sessions = self.directory.replica_holder, self.holder.sessions.values()
+        replica_holder, sessions = self.directory.replica_holder, self.owner.sessions.values()
         is_linked = replica_holder in self._host.linked
         copied = sum(is_linked and held.is_replicated for held in sessions)
         unmerged, duplicates = self._conflicts.open_conflicts()
@@ -248,7 +255,7 @@ class SessionMigration:
             case ReleaseRequest():
                 return source.release(request)
             case FilterOffer():
-                accept_offer(self._host, self.holder.lineages.get(request.line), request)
+                accept_offer(self._host, self.owner.lineages.get(request.line), request)
                 return None
             case _:
                 return await source.continue_transfer(sender, request)
@@ -257,7 +264,7 @@ class SessionMigration:
         """Return the sessions to report. A report would make the replica drop what a repair is about to fetch."""
         return [
             held
-            for held in self.holder.sessions.values()
+            for held in self.owner.sessions.values()
             if not held.session.is_contested
             and not held.tracker.history.unrepaired
             and not self._conflicts.has_moved(held)

@@ -40,13 +40,14 @@ _decode: Final = msgspec.json.Decoder(DirectoryNotice).decode
 
 
 class SessionDirectory:
-    """One device's view of the session lists of all devices."""
+    """One device's view of the session lists of all devices. `on_notice` gets each notice once it is applied."""
 
-    def __init__(self, host: MigrationHost) -> None:
+    def __init__(
+        self, host: MigrationHost, on_notice: Callable[[str, DirectoryNotice], None]
+    ) -> None:
         self.replica_holder: str = dict(host.take_stored("keeper", str)).get("", "")
         """The neighbour that keeps the replicas of this device's sessions; empty if there is none."""
-        self.on_notice: Callable[[str, DirectoryNotice], None] = lambda *_: None
-        """Called with each notice from another device, after its rows have been applied."""
+        self._on_notice = on_notice
         self._host = host
         ended = sorted(
             (row for _, row in host.take_stored("end", DirectoryRow)), key=lambda row: row.epoch
@@ -223,7 +224,7 @@ class SessionDirectory:
             self._expect_lists(LINKED_S)
         if notice.asks and self._own:
             self._host.spawn(self._send_requested_list())
-        self.on_notice(sender, notice)
+        self._on_notice(sender, notice)
 
     async def _send_requested_list(self) -> None:
         """Send the full list on request. All requests within a second share one reply."""

@@ -59,34 +59,34 @@ class MigrationHost:
     """The services of one device, shared by all components of session migration.
 
     Args:
-        router: The device's sessions.
         mesh: The device's mesh.
+        router: The device's sessions.
         values: The values that were stored with the delivery log.
         settle: Ends the turn. Returns whether sessions then have exactly the messages that the mesh has passed.
         saved: Returns when all changes so far survive a power cut, or raises `StoreFailed`.
         gaps: Returns the number of gaps that the mesh has given up repairing.
+        on_merged: Called when a session has taken the messages of another session or of a replica.
     """
 
     def __init__(
         self,
-        router: Router,
         mesh: Mesh,
+        router: Router,
         values: dict[str, bytes],
         settle: Callable[[], bool],
         saved: Callable[[], Awaitable[None]],
         gaps: Callable[[], int],
+        on_merged: Callable[[Session], None],
     ) -> None:
         self.device, self.router, self.log, self.mesh = router.device, router, router.log, mesh
-        self.settle, self.saved, self.gaps = settle, saved, gaps
-        self.compared = ReconciledValues(mesh)
+        self.settle, self.saved, self.gaps, self.on_merged = settle, saved, gaps, on_merged
+        self.reconciled = ReconciledValues(mesh)
         self.linked: set[str] = set()
         """The neighbours whose links are up."""
         self.lost_neighbours: deque[str] = deque(maxlen=LINKS_MAX)
         """The most recent neighbours whose links went down and have not come up again."""
         self.is_joining = False
         """Whether the device is joining a fleet, so that it does not know yet which messages it will skip."""
-        self.on_merged: Callable[[Session], None] = lambda _: None
-        """Called when a session has taken the messages of another session or of a replica."""
         self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
@@ -187,9 +187,12 @@ class MigrationHost:
             task.cancel()
         return task
 
-    def close(self) -> list[asyncio.Task[None]]:
-        """Cancel all tasks, and return them."""
+    def close(self) -> None:
+        """Cancel all tasks."""
         self._is_closed = True
         for task in self._tasks:
             task.cancel()
-        return list(self._tasks)
+
+    async def wait_closed(self) -> None:
+        """Return when the cancelled tasks have ended."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)

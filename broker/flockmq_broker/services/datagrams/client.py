@@ -55,7 +55,7 @@ class _Feed:
         self.task = start_task(self._run(), f"{node.device} datagrams of {origin}")
 
     def works(self) -> bool:
-        return self._node.datagram_receiver.hears(self._origin, time.monotonic_ns())
+        return self._node.datagrams.receiver.hears(self._origin, time.monotonic_ns())
 
     def send(self, datagram: Datagram) -> None:
         if self._socket is not None and self._is_allowed():
@@ -63,7 +63,7 @@ class _Feed:
 
     def _receive(self, data: bytes, address: Address) -> None:
         if self._is_allowed():
-            self._node.receive_datagram(self._origin, data, address)
+            self._node.datagrams.receive(self._origin, data, address)
 
     def _is_allowed(self) -> bool:
         is_valid = self._certificate and not self._trust.is_revoked(self._certificate.serial)
@@ -118,10 +118,10 @@ class _Feed:
         self._close()
         self._socket = DatagramSocket("::" if ":" in channel.address[0] else "", 0, self._receive)
         self._certificate = certificate
-        self._node.datagram_receiver.add(channel)
+        self._node.datagrams.receiver.add(channel)
 
     def _close(self) -> None:
-        self._node.datagram_receiver.remove(self._origin)
+        self._node.datagrams.receiver.remove(self._origin)
         if self._socket is not None:
             self._socket.close()
         self._socket = self._certificate = None
@@ -146,7 +146,7 @@ class DatagramClient:
         try:
             while not self._is_padded:
                 await self._follow(self._node.wishes.origins())
-                for wish in self._node.datagram_receiver.due_wishes(time.monotonic_ns()):
+                for wish in self._node.datagrams.receiver.due_wishes(time.monotonic_ns()):
                     self._feeds[wish.channel.device].send(wish)
                 await asyncio.sleep(POLL_MS / 1000 if self._feeds else CHECK_S)
         finally:

@@ -42,7 +42,7 @@ class DatagramServer:
     """The origin's side of datagrams, for a node that has started."""
 
     def __init__(self, node: Node, calls: Calls, tls: TlsAt) -> None:
-        self._node, self._trust, self._sender = node, tls.trust, node.datagram_sender
+        self._node, self._trust, self._sender = node, tls.trust, node.datagrams.sender
         self._certificates: dict[Channel, Certificate] = {}
         self._socket: DatagramSocket | None = None
         self._why_not = "its links are padded"
@@ -55,7 +55,7 @@ class DatagramServer:
             self._why_not = f"it cannot open UDP port {node.link_port}: {error_text(error)}"
             return
         node.clients.serve_keys(lambda: KeyGrant(self._trust, self._add))
-        node.send_datagrams_with(self._send)
+        node.datagrams.send_with(self._send)
 
     def judge_again(self) -> None:
         """Forget the channels whose certificates are no longer valid."""

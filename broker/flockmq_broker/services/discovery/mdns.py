@@ -94,13 +94,14 @@ class Mdns:
         found: Callable[[Neighbour], None],
         lost: Callable[[str], None],
         clients: ClientEndpoints | None = None,
+        on_medium: Callable[[str, int], None] = lambda _device, _medium: None,
     ) -> None:
         self._service = service
         self._found = found
         self._lost = lost
         self._medium = UNKNOWN
         self._has_new_medium = asyncio.Event()
-        self.on_medium: Callable[[str, int], None] = lambda _device, _medium: None
+        self._on_medium = on_medium
         """Called after `found`, with the device and the medium that it has announced."""
         self._names: dict[str, str] = {}
         """By instance: the device of each announcement that was reported."""
@@ -282,7 +283,9 @@ class Mdns:
             del self._seen_addresses[next(iter(self._seen_addresses))]
         self._seen_addresses[info.name] = info.parsed_addresses(IPVersion.V4Only)
         self._found(found)
-        self.on_medium(found.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN))
+        self._on_medium(
+            found.name, _MEDIA.get(info.decoded_properties.get("medium") or "", UNKNOWN)
+        )
 
     def _report(self, problem: str) -> None:
         if problem != self.problem:

@@ -357,8 +357,7 @@ class Neighbourhood:
             clients = ClientEndpoints(
                 settings.clients_host, node.port, tls_port, settings.mqtt_name
             )
-        self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
-        self._mdns.on_medium = self._on_medium
+        self._mdns = Mdns(service, self._on_found, self._on_lost, clients, self._on_medium)
         self._mdns.set_medium(self._medium)
         await self._mdns.run()
 

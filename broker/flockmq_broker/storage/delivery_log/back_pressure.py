@@ -56,13 +56,15 @@ class PublisherThrottle:
 
     Args:
         bytes_max: Returns the log's current size limit.
+        on_ended: Called at the end of each wait.
     """
 
-    def __init__(self, bytes_max: Callable[[], int]) -> None:
+    def __init__(
+        self, bytes_max: Callable[[], int], on_ended: Callable[[], None] = lambda: None
+    ) -> None:
         self.topics: set[str] = set()
         """The topics whose publishers are waiting. Cleared at the end of each wait."""
-        self.on_ended: Callable[[], None] = lambda: None
-        """Called at the end of each wait."""
+        self._on_ended = on_ended
         self._ended = asyncio.Event()
         self._bytes_max = bytes_max
         self._timer: asyncio.TimerHandle | None = None
@@ -128,4 +130,4 @@ class PublisherThrottle:
         self.topics.clear()
         self._ended.set()
         self._ended, self._timer = asyncio.Event(), None
-        self.on_ended()
+        self._on_ended()

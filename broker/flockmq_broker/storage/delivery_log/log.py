@@ -65,9 +65,29 @@ _encode: Final = msgspec.msgpack.encode
 
 
 class DeliveryLog:
-    """The delivery log. Without `stored`, it is held in memory only."""
+    """The delivery log.
 
-    def __init__(self, stored: StoredLog | None = None) -> None:
+    Args:
+        stored: The stored log; with None, the log is held in memory only.
+        device: This device's id. Only messages with this origin are throttled.
+        on_lost: Called with kind and name of a reader, how many messages it has lost, and why.
+        on_released: Called when throttled publishers may continue.
+        on_corrected: Called with what a step of the wall clock means for messages from before the last reboot.
+        on_clock_set: Called after such a step, so that other stored times are corrected in the same commit.
+    """
+
+    def __init__(
+        self,
+        stored: StoredLog | None = None,
+        device: str = "",
+        *,
+        on_lost: Callable[[ReaderKind, str, int, LossCause], None] = lambda *_: None,
+        on_released: Callable[[], None] = lambda: None,
+        on_corrected: Callable[[Correction], None] = lambda _: None,
+        on_clock_set: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.device = device
+        self._on_lost, self._on_corrected, self._on_clock_set = on_lost, on_corrected, on_clock_set
         empty = StoredLog(SegmentFiles(Path()), {}, [])
         segments, values, batches, resumed, shutdown = stored or empty
         states = _stored_readers(values)
@@ -81,23 +101,15 @@ class DeliveryLog:
         self.entries = LogEntries(segments, batches, clock, end)
         if stored is not None and clock.stored != resumed:
             self.entries.set_value(CLOCK, _encode(clock.stored))
-        self.on_clock_set: Callable[[], None] = lambda: None
-        """Called after a step of the wall clock, so that other stored times are corrected in the same commit."""
         expiries = _decode(values, EARLY_EXPIRY, StoredExpiries)
         self.early_expiry = EarlyExpiry(self.entries, expiries, shutdown)
-        self.on_corrected: Callable[[Correction], None] = lambda _: None
-        """Called before `on_clock_set`, with what the step means for messages from before the last reboot."""
         self.bytes_max = segments.bytes_max
         """The current size limit on disk."""
-        self.pace = PublisherThrottle(lambda: self.bytes_max)
+        self.throttle = PublisherThrottle(lambda: self.bytes_max, on_released)
         self.stalled_turn = 0
         """The turn whose write is stalled, so that no position is stored; 0 if there is none."""
-        self.device = ""
-        """This device's id. Only messages with this origin are throttled."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
         """The recent losses, the newest last."""
-        self.on_lost: Callable[[ReaderKind, str, int, LossCause], None] = lambda *_: None
-        """Called with kind and name of a reader, and how many messages it has lost."""
         self.readers = {
             (kind, name): LogReader(kind, name, state, self.entries, self.lose)
             for (kind, name), state in states.items()
@@ -135,7 +147,7 @@ class DeliveryLog:
         if reader.is_stored:  # so that positions continue even if no segment is left
             self.entries.set_value(_END, _encode(self.entries.end))
         reader.forget()
-        self.pace.forget(reader)
+        self.throttle.forget(reader)
         if not self.readers:
             self.entries.release(self.entries.end)
 
@@ -192,7 +204,7 @@ class DeliveryLog:
             is_behind = is_behind or reader.waiting_bytes > FEW_BYTES
         for entry in group if is_behind else ():
             if entry.qos and entry.origin == self.device:
-                self.pace.on_published(readers, entry.topic, entry.size_bytes)
+                self.throttle.on_published(readers, entry.topic, entry.size_bytes)
 
     def lose(
         self,
@@ -203,7 +215,7 @@ class DeliveryLog:
         cause: LossCause,
     ) -> None:
         """Record that a reader has lost messages. `times_ms` has the times of the first and the last of them."""
-        self.on_lost(kind, name, messages, cause)
+        self._on_lost(kind, name, messages, cause)
         if (reader := self.readers.get((kind, name))) is not None:
             reader.lost += messages
             reader.on_lost(times_ms[1], cause)
@@ -267,7 +279,7 @@ class DeliveryLog:
                 entries.set_value(_END, _encode(entries.end))
             entries.set_value(CLOCK, _encode(clock.stored))
             self._correct_expiries()
-            self.on_clock_set()
+            self._on_clock_set()
         elif self.early_expiry.needs_correction:
             self._correct_expiries()
 
@@ -276,7 +288,7 @@ class DeliveryLog:
             times_ms = 0, self.entries.clock.now_ms()
             for (kind, name), messages in correction.lost.items():
                 self.lose(kind, name, messages, times_ms, LossCause.CLOCK_AHEAD)
-            self.on_corrected(correction)
+            self._on_corrected(correction)
 
     def store_counts(self) -> None:
         """Store each reader's number of pending entries, so that the next start notices if some are missing."""

@@ -84,6 +84,8 @@ class Commits:
         durability: What a message survives once it is acknowledged.
         flush: Requests the end of a turn. Called when a sync has failed, or `committed` waits.
         tell: Called with the text of each problem.
+        is_turn_due: Returns whether another commit follows at once.
+        on_durable: Called with `acknowledged` when a sync has ended.
     """
 
     def __init__(
@@ -92,11 +94,16 @@ class Commits:
         durability: Durability,
         flush: Callable[[], None],
         tell: Callable[[str], None],
+        *,
+        is_turn_due: Callable[[], bool] = lambda: False,
+        on_durable: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._store = store
         self._durability = durability
         self._flush = flush
         self._report = tell
+        self._is_turn_due = is_turn_due
+        self._on_durable = on_durable
         self._unstored: MeshChanges | None = None
         """Changes of turns whose commit has failed."""
         self._background = BackgroundSync(store, self._on_sync_end)
@@ -152,10 +159,6 @@ class Commits:
         """The paths of the damaged state files that are kept."""
         self.problem = ""
         """Why nothing can be stored at present; empty if the store works."""
-        self.is_turn_due: Callable[[], bool] = lambda: False
-        """Returns whether another commit follows at once."""
-        self.on_durable: Callable[[int], None] = lambda _: None
-        """Called with `acknowledged` when a sync has ended."""
         self.on_synced: Callable[[float], None] | None = None
         """Called with the duration of each sync, in seconds."""
 
@@ -385,7 +388,7 @@ class Commits:
 
     def _start_sync(self) -> None:
         self._scheduled = None
-        self._waits_for_turn = not (self._waits_for_turn or self.is_stalled) and self.is_turn_due()
+        self._waits_for_turn = not (self._waits_for_turn or self.is_stalled) and self._is_turn_due()
         if self._waits_for_turn:
             self._is_syncing = False  # the due turn's commit will start the sync
             return
@@ -413,7 +416,7 @@ class Commits:
             self._complete_waiters()
             self._busy_syncs = self._busy_syncs + 1 if self._sync_upto > self.durable else 0
             self._acknowledge_or_sync()
-            self.on_durable(self.acknowledged)
+            self._on_durable(self.acknowledged)
         else:
             self.syncs_failed += 1
             self._sync_failed = self.is_unsafe = True

@@ -64,11 +64,11 @@ class SessionChanges(NamedTuple):
 class SessionJournal:
     """The changes of all sessions of one broker since they were last taken."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_expired: Callable[[str, int, int], None] | None = None) -> None:
         self.binding = False
         self.changes: list[Change] = []
         self.whole = False
-        self.on_expired: Callable[[str, int, int], None] = lambda *_: None
+        self.on_expired: Callable[[str, int, int], None] = on_expired or (lambda *_: None)
         """Called with the session name and serial of an expired message, and by how many ms it is overdue."""
         self.last_serial = FIRST_SERIAL
         self._front = FIRST_SERIAL

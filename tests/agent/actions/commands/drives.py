@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import msgspec
 
@@ -55,13 +56,14 @@ class Drive:
         if floor.body:
             self.world.floor_state.set_own_body(floor.body.kind, floor.body.radius_m)
         self._fields = make("robot", {"inputs": {"x": inputs}})
-        self.command = Command(config, floor, self.world, self)
+        node = SimpleNamespace(leased_topics=SimpleNamespace(publish=self._publish))
+        self.command = Command(config, floor, self.world, node)
         self._runner = CurveRunner(self.command, self.world) if config.curve else None
         if not self._runner:
             self._fields.look(self.world, time.monotonic_ns())
         self.command.start()
 
-    def publish_leased(self, _topic, payload, left_ms, fallback):
+    def _publish(self, _topic, payload, left_ms, fallback):
         self.sent.append((round(float(payload), 2), left_ms, round(float(fallback), 2)))
 
     @property

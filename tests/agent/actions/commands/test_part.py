@@ -177,7 +177,7 @@ async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the
             desk.request_flush()
             await motor.gets(1)
         assert robot.world.reading("r1", "gap").made_ns <= made_ns
-        assert robot.node.lease_end_ns(TOPIC) < made_ns + (LONG_MS + 500) * 10**6
+        assert robot.node.leased_topics.end_ns(TOPIC) < made_ns + (LONG_MS + 500) * 10**6
 
 
 @pytest.mark.slow

@@ -50,7 +50,7 @@ class Site:
         async def drive():
             for number in itertools.count():
                 if not device.node.has_stopped:
-                    device.node.publish_leased(TOPIC, b"%d" % number, 60_000, b"-1")
+                    device.node.leased_topics.publish(TOPIC, b"%d" % number, 60_000, b"-1")
                 await asyncio.sleep(0.05)
 
         self.stack.callback(asyncio.create_task(drive()).cancel)

@@ -63,7 +63,7 @@ class Hall:
                 self.fleet.device(name).node.publish_nowait(
                     f"flock/v1/home/tracks/{name}/door", encode(report)
                 )
-            self.fleet.device("far").node.publish_leased(SPEED, self.speed, 300, b"0.2")
+            self.fleet.device("far").node.leased_topics.publish(SPEED, self.speed, 300, b"0.2")
             await asyncio.sleep(0.1)
         return self.heard
 

@@ -55,9 +55,9 @@ async def test_commands_come_once_go_on_without_the_relay_and_obey_the_owner_of_
     await relay.stop()
     await more(got)
     assert got == sorted(set(got))
-    robot.node.own_topic(TOPIC, is_exclusive=True)
+    robot.node.leased_topics.own(TOPIC, is_exclusive=True)
     got.clear()
-    await until(lambda: robot.node.other_writers(TOPIC), "the refusal")
+    await until(lambda: robot.node.leased_topics.other_writers(TOPIC), "the refusal")
     assert got == []
 
 
@@ -97,7 +97,7 @@ async def test_device_with_padded_links_has_no_channel(site, padded):
     camera, _, robot, got = await row(site, **{padded: {"steady_kbit_s": 400}})
     await until(lambda: "links are padded" in why_not(robot), "the reason")
     await more(got)
-    assert not camera.node.datagram_sender.receivers
+    assert not camera.node.datagrams.sender.receivers
 
 
 @pytest.mark.slow_cases
@@ -111,11 +111,11 @@ async def test_only_valid_devices_get_keys_and_only_from_the_device_that_they_me
     for name in ("viewer", "operator", "relay"):
         with pytest.raises(ConnectionError):
             await fetch_keys(identities.trust(name), "camera", *place)
-    assert not camera.node.datagram_sender.receivers
+    assert not camera.node.datagrams.sender.receivers
     with pytest.raises(NotAdmitted, match="expected device other"):
         await fetch_keys(identities.trust("robot"), "other", *place)
     channel, _ = await fetch_keys(identities.trust("robot"), "camera", *place)
-    assert list(camera.node.datagram_sender.receivers) == [channel.number]
+    assert list(camera.node.datagrams.sender.receivers) == [channel.number]
 
 
 def test_own_address_follows_from_the_route_to_a_neighbour():

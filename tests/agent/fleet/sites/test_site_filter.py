@@ -91,7 +91,7 @@ async def test_broker_with_many_topics_looks_less_often(monkeypatch):
     monkeypatch.setattr(asyncio, "sleep", sleep)
     monkeypatch.setattr(time, "monotonic_ns", lambda: 0)  # pauses are rounded to this clock's ticks
     with pytest.raises(asyncio.CancelledError):
-        await SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print).keep()
+        await SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print).run()
     assert pauses[0] >= 10
 
 

@@ -188,7 +188,7 @@ async def for_one_device(stage):
 async def of_another_site(stage):
     a = await stage.node()
     a.publish_nowait(GATEWAY[0], GATEWAY[1], qos=1, retained=True)
-    await until(lambda: a.border.gateways, "the gateway")
+    await until(lambda: a.site_filter.gateways, "the gateway")
     await stage.client("panel", ("flock/v1/+/sensor/#", 1))
 
 

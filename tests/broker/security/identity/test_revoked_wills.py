@@ -35,7 +35,7 @@ async def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(
     thief, honest = (client_context(fleet, name, Role.OPERATOR) for name in ("bert", "anna"))
 
     async with running(*members) as (a, b):
-        heard, copies = Listener(a), a._broker._will_copies
+        heard, copies = Listener(a), a._broker._will_replicator
         a.dial(Neighbour("b", "127.0.0.1", b.link_port))
         sockets = [
             await with_will(b.port, "door/back"),

@@ -147,6 +147,8 @@ class Device:
     def has_neighbours(self):
         return any(self.fleet.connected(self, other) for other in self.fleet.devices)
 
+    def review_interest(self): ...
+
     def request_flush(self):
         if not self.flushing:
             self.flushing = True

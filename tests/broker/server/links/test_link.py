@@ -412,7 +412,7 @@ async def test_dialling_may_stop_while_the_neighbours_name_is_checked(stops):
 
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     mesh, pipe = CheckingMesh(), Pipe()
-    links = Links("a", mesh, FaultSwitch(), Random(1), None, lambda: None)
+    links = Links("a", mesh, FaultSwitch(), Random(1), None, lambda: None, lambda: None)
     links.dial(Neighbour("b", *server.sockets[0].getsockname()))
     links.link_dialled("b", pipe)
     links.link_frame("b", pipe, boot_frame(2, taken=False))

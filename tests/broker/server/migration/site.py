@@ -55,7 +55,7 @@ class Site:
         for client in self.clients:
             if client.device == name:
                 client.close()
-        node._moving._host.linked.clear()
+        node.migration._host.linked.clear()
         await node.stop()
         shutil.rmtree(state)
         left.rename(state)
@@ -95,7 +95,7 @@ class Site:
         return end
 
     def keeper_of(self, name):
-        return self[name]._moving.directory.replica_holder
+        return self[name].migration.directory.replica_holder
 
     def other_than(self, *names):
         return next(name for name in self.nodes if name not in names)
@@ -106,7 +106,8 @@ class Site:
     def replicas(self):
         """Return by device how many messages its copies have."""
         keepers = {
-            name: node._moving.replica_holder.replicas.values() for name, node in self.nodes.items()
+            name: node.migration.replica_holder.replicas.values()
+            for name, node in self.nodes.items()
         }
         return {
             name: [c.waiting for c in replicas] for name, replicas in keepers.items() if replicas
@@ -142,7 +143,7 @@ class Site:
         for client in self.clients:
             client.close()
         for name in list(self.nodes):
-            self[name]._moving._host.linked.clear()
+            self[name].migration._host.linked.clear()
             await self.stop(name)
 
     def _connect(self):

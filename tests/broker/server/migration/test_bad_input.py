@@ -46,7 +46,7 @@ async def test_malformed_messages_are_ignored(site):
         b'{"sessions":[[1,2,3,9]]}',
         b'{"sessions":[[1,2,3,0]],"asks":true}',
     ):
-        site["b"]._moving._host.send(payload)
+        site["b"].migration._host.send(payload)
     await asyncio.sleep(0.1)
     assert await client.connect("b")
 
@@ -56,7 +56,7 @@ async def test_clients_can_neither_write_nor_read_messages_about_sessions(site):
     await site.boot("ab")
     other = await site.subscribed("b", topic_filter="#", name="other", address=HERE)
     await (await site.subscribed("a")).leave()
-    name = site["a"]._moving.holder.sessions["c"].name
+    name = site["a"].migration.owner.sessions["c"].name
     ended = msgspec.json.encode({"sessions": [[name.key, name.line, name.epoch + 1, 3]]})
     other.send(packets.encode_publish(CLIENTS_TOPIC, ended, 1, packet_id=1))
     await asyncio.sleep(1)
@@ -68,8 +68,8 @@ async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(
     await site.boot("abc")
     await site.subscribed("a")
     await site.subscribed("a", name="local", address=HERE)
-    name = site["a"]._moving.holder.sessions["c"].name
-    call, call_of_c = site["b"]._moving._channel.call, site["c"]._moving._channel.call
+    name = site["a"].migration.owner.sessions["c"].name
+    call, call_of_c = site["b"].migration._channel.call, site["c"].migration._channel.call
     for session, key in (("local", name.key), ("c", name.key + 1)):
         assert (
             await call("a", OpenRequest(session, key, name.line, None), OpenResponse | None) is None
@@ -93,12 +93,12 @@ async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(
 async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
     await site.boot("ab")
     await site.subscribed("a")
-    name, call = site["a"]._moving.holder.sessions["c"].name, site["b"]._moving._channel.call
+    name, call = site["a"].migration.owner.sessions["c"].name, site["b"].migration._channel.call
     opened = await call("a", OpenRequest("c", name.key, name.line, None), OpenResponse)
     await call("a", CutRequest(opened.loan, {}), object)
     assert site["a"].clients.sessions["c"].pauses == 1
     await asyncio.sleep(32)
-    assert (site["a"].clients.sessions["c"].pauses, site["a"].clients.filters.count) == (0, 1)
+    assert (site["a"].clients.sessions["c"].pauses, site["a"].clients.trie.count) == (0, 1)
 
 
 @pytest.mark.slow
@@ -118,7 +118,7 @@ async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answe
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()
-    channel = site["a"]._moving._channel
+    channel = site["a"].migration._channel
     serve, kind = channel._serve, ReadRequest if isinstance(answer, BacklogPage) else OpenRequest
     channel._serve = lambda sender, request: (
         asyncio.sleep(0, answer) if isinstance(request, kind) else serve(sender, request)

@@ -36,7 +36,7 @@ async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
         return fetched
 
     monkeypatch.setattr(SessionFetch, "run", counted)
-    site["a"]._moving.on_gap(Gap("gone", 1, (1, 1), (1, 2)))  # no replica has anything of it
+    site["a"].migration.on_gap(Gap("gone", 1, (1, 1), (1, 2)))  # no replica has anything of it
     await asyncio.sleep(10)
     assert sum(copied) == 0
 

@@ -405,7 +405,7 @@ async def test_programs_hear_nothing_of_it_and_visitors_keep_no_copies(site):
     await site.boot("av")
     heard = []
     site["a"].subscribe(heard.extend)
-    site["v"].disable_replicas()
+    site["v"].migration.accepts_replicas = False
     await site.subscribed("a")
     assert site.replicas() == {}
     await site.boot("b")
@@ -475,7 +475,7 @@ async def test_device_that_is_stopping_takes_no_session(site):
     client = await site.subscribed("a")
     await client.leave()
     device = site.other_than("a", site.keeper_of("a"))
-    site[device]._moving.holder.is_leaving = True
+    site[device].migration.owner.is_leaving = True
     with pytest.raises(Refusal):
         await client.connect(device)
     await asyncio.sleep(1)

@@ -211,14 +211,14 @@ async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()
-    site["a"]._moving._transfer_source.continue_transfer = lambda *_: asyncio.Event().wait()
+    site["a"].migration._transfer_source.continue_transfer = lambda *_: asyncio.Event().wait()
     with pytest.raises(Refusal, match="3"):
         await client.connect("b")
     began_s = time.monotonic()
     assert await client.connect("b", clean=True) is False
     assert time.monotonic() - began_s < 0.1
     await client.leave()
-    assert (site.holders(), site.replicas(), site["b"].clients.filters.count) == ([], {}, 0)
+    assert (site.holders(), site.replicas(), site["b"].clients.trie.count) == ([], {}, 0)
 
 
 @pytest.mark.virtual_time
@@ -265,7 +265,7 @@ async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
     await site.heal(8)
     await site.publish("a", [b"0"])
     assert (one.got, other.got) == ([b"0"], [b"0"])
-    lines = {site[name]._moving.holder.sessions["c"].name.line for name in "ab"}
+    lines = {site[name].migration.owner.sessions["c"].name.line for name in "ab"}
     assert len(lines) == 2
     assert site.replicas().keys() == {"a", "b"}
 
@@ -309,7 +309,7 @@ async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site
     await client.leave()
     await site.publish("a", numbers(0, 10), each_s=0.1)
     replica_holder = site[site.keeper_of("a")]
-    (copy,) = replica_holder._moving.replica_holder.replicas.values()
+    (copy,) = replica_holder.migration.replica_holder.replicas.values()
     await copy.reader.skip_to(copy.reader.position + 4, LossCause.LOG_FULL)
     (first,) = replica_holder.clients.log.losses
     await site.kill("a")
@@ -374,7 +374,7 @@ async def test_device_that_is_killed_before_it_claims_a_session_drops_it_when_it
     await site.boot("abc")
     client, device = await site.subscribed("a"), target(site, "other")
     await client.leave()
-    site[device]._moving._host.saved = asyncio.Event().wait
+    site[device].migration._host.saved = asyncio.Event().wait
     with pytest.raises(Refusal, match="3"):
         await client.connect(device)
     await site.kill(device)

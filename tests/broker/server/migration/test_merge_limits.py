@@ -147,7 +147,7 @@ async def test_backlog_from_before_an_upgrade_is_merged(site, monkeypatch, relea
     await site.publish("a", numbers(0, 3))
     if release == "0.4.0":
         key = session_key("c", site["a"].clients.sessions["c"].client)
-        site["a"]._moving._host.store("session", "c", SessionIdentity(key, 77, 5))
+        site["a"].migration._host.store("session", "c", SessionIdentity(key, 77, 5))
     await asyncio.sleep(0.1)
     await site.stop("a")
     assert await client.connect("b") is False  # while its device is being upgraded
@@ -246,7 +246,7 @@ async def test_client_that_once_had_a_twin_gets_its_old_backlog(site):
     one, twin = await site.subscribed("a"), site.client()
     await twin.connect("b")
     await asyncio.sleep(5)
-    marked = next(d for d in "ab" if site[d]._moving.holder.sessions["c"].name.is_duplicate)
+    marked = next(d for d in "ab" if site[d].migration.owner.sessions["c"].name.is_duplicate)
     client, other = (one, twin) if marked == "a" else (twin, one)
     device = other.device
     await other.leave()  # the twin gets an id of its own, and its session is ended
@@ -313,7 +313,7 @@ async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
     await asyncio.sleep(60)
     for name in "abc":
         assert (site[name].clients.router.stamp_users, site[name].clients.log.readers) == (0, {})
-        assert not site[name]._moving._merger._running
+        assert not site[name].migration._merger._running
 
 
 @pytest.mark.slow
@@ -395,7 +395,7 @@ async def test_old_list_that_comes_by_repair_names_no_loss(site):
     site.cut("a")
     await site.boot("b", 4)
     assert await client.connect("b")
-    site["b"]._moving.on_message(b'{"sessions":[],"whole":true,"merges":true}', "a")
+    site["b"].migration.on_message(b'{"sessions":[],"whole":true,"merges":true}', "a")
     await asyncio.sleep(0.1)
     assert site.lost("b") == []
     await site.heal()

@@ -463,10 +463,10 @@ async def test_attempt_that_finds_no_session_does_not_end_the_wait_for_the_merge
             return await run(self, *arguments)
         attempts.append(self)
         await asyncio.sleep(0.5)  # repair brings the messages meanwhile
-        asyncio.get_running_loop().call_later(0.2, site["a"]._moving.directory.repeat, old.row)
+        asyncio.get_running_loop().call_later(0.2, site["a"].migration.directory.repeat, old.row)
         return None
 
-    old = site["a"]._moving.holder.sessions["c"]
+    old = site["a"].migration.owner.sessions["c"]
     monkeypatch.setattr(SessionFetch, "run", find_nothing_at_first)
     await site.heal(6)
     assert (client.got, site.holders()) == (numbers(0, 5), ["b"])
@@ -480,7 +480,7 @@ async def test_client_that_claims_its_session_after_an_upgrade_waits_for_the_mer
     site.cut("a")
     await site.kill("b")
     await site.boot("b", 4)
-    site["b"]._moving.replica_holder.remove(*site["b"]._moving.replica_holder.replicas.values())
+    site["b"].migration.replica_holder.remove(*site["b"].migration.replica_holder.replicas.values())
     assert await client.connect("b") is False
     await client.subscribe("t", 1)
     await site.publish("b", [b"new"])

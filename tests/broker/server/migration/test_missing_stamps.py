@@ -16,7 +16,7 @@ RETAIN_AS_PUBLISHED = 8
 
 
 def lose_stamps(node):
-    node._moving.holder.sessions["c"].tracker.stamps.by_serial.clear()
+    node.migration.owner.sessions["c"].tracker.stamps.by_serial.clear()
 
 
 @pytest.mark.parametrize("is_connected", [True, False])
@@ -38,7 +38,7 @@ async def test_message_without_a_stamp_does_not_hide_what_was_acknowledged(
     assert await client.connect("b")
     await client.leave()
     # The merge begins only after repair has brought the messages to b.
-    async with site["b"]._moving.holder.sessions["c"].merge_lock:
+    async with site["b"].migration.owner.sessions["c"].merge_lock:
         await site.heal(0.8)
         if is_connected:
             assert await client.connect("b")
@@ -69,7 +69,7 @@ async def test_merge_that_is_repeated_takes_messages_without_a_stamp_once(
         raise StoreFailed("the disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(site[device]._moving._host, "saved", full_disk)
+        patch.setattr(site[device].migration._host, "saved", full_disk)
         await site.kill(site.keeper_of("a"))
         await site.heal(10)
         if restarts:
@@ -97,7 +97,7 @@ async def test_own_copy_of_a_superseded_retained_message_is_not_dropped(site):
     await leave_with_two_retained_messages(site, client)
     assert await client.connect("b")
     await client.leave()
-    async with site["b"]._moving.holder.sessions["c"].merge_lock:
+    async with site["b"].migration.owner.sessions["c"].merge_lock:
         await site.heal(2)
     await asyncio.sleep(4)
     assert await client.connect("b")
@@ -122,7 +122,7 @@ async def test_current_value_without_a_stamp_does_not_hide_what_was_acknowledged
     client.ignores, client.got = set(), []
     assert await client.connect("b")
     await client.leave()
-    async with site["b"]._moving.holder.sessions["c"].merge_lock:
+    async with site["b"].migration.owner.sessions["c"].merge_lock:
         await site.heal(2)
     await asyncio.sleep(4)
     assert await client.connect("b")
@@ -163,7 +163,7 @@ async def test_kill_just_after_the_backlog_was_rewritten_loses_nothing(site, mon
     await asyncio.sleep(15)
     assert site.keeper_of(second) == third
     await site.publish(second, numbers(0, 5), each_s=0.3)
-    held, read = site[second]._moving.holder.sessions["c"], LogReader.read
+    held, read = site[second].migration.owner.sessions["c"], LogReader.read
 
     async def slow_read(self, *arguments):  # a slow disk, or a long backlog
         if self is held.session.reader:

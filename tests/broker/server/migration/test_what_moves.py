@@ -158,7 +158,7 @@ async def test_worker_without_the_right_to_read_destroys_no_jobs(site):
 
 async def test_abandoned_session_makes_room_for_the_filters_of_one_that_arrives(site):
     await site.boot("ab")
-    site["b"].disable_replicas()
+    site["b"].migration.accepts_replicas = False
     client, abandoned = await site.subscribed("a"), site.client("abandoned", HERE)
     await abandoned.connect("b")
     for name in "uvw":

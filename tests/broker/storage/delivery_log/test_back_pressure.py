@@ -71,7 +71,7 @@ async def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
         await as_client(node)
         node.publish_nowait("t", b"later", qos=1)
         await node.committed()
-        assert not log.pace.topics
+        assert not log.throttle.topics
         await until(lambda: log.losses, "a full log")
         assert [(each.name, each.cause) for each in log.losses] == [("all", LossCause.LOG_FULL)]
 
@@ -80,7 +80,7 @@ async def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
 @pytest.mark.virtual_time
 async def test_publishers_on_other_topics_do_not_wait(tmp_path):
     async with small_node(tmp_path) as (node, _):
-        pace, loop = node.clients.log.pace, asyncio.get_running_loop()
+        pace, loop = node.clients.log.throttle, asyncio.get_running_loop()
         async with client(SimpleNamespace(port=node.port, broker=node), "lamp") as raw:
             publishing = asyncio.create_task(as_program(node))
             await asyncio.sleep(3)  # at first all wait once, since its queue is full

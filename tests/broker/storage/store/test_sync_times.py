@@ -20,8 +20,9 @@ def own(number):
 async def test_sync_covers_the_turn_that_is_due(tmp_path):
     store = Store(tmp_path)
     store.boot()
-    commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
-    commits.is_turn_due = lambda: True
+    commits = Commits(
+        store, Durability.POWER, lambda: None, lambda _: None, is_turn_due=lambda: True
+    )
     for number in (1, 3):
         commits.commit(own(number))
         await asyncio.sleep(0)

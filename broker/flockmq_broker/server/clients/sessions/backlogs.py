@@ -156,7 +156,7 @@ class Backlogs:
             queued = len(session.queue.messages)
             # At the first check the client is assumed to be consuming, since it may not have had time yet.
             if queued < self._queued.get(session, queued + 1):
-                self._log.pace.on_read(session.reader, 0)
+                self._log.throttle.on_read(session.reader, 0)
             self._queued[session] = queued
         if session.wants_more and session not in self._filling:
             task = self._filling[session] = start_task(self._fill(session), "reading the log")
@@ -182,7 +182,7 @@ class Backlogs:
 
     def close(self) -> None:
         """Stop reading from the log."""
-        self._log.pace.close()
+        self._log.throttle.close()
         for task in self._filling.values():
             task.cancel()
 
@@ -222,7 +222,7 @@ class Backlogs:
             entries = [entry for entry in batch.entries if entry.position >= reader.position]
             before_bytes = reader.waiting_bytes
             reader.advance(entries)
-            self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
+            self._log.throttle.on_read(reader, before_bytes - reader.waiting_bytes)
             self._deliver(session, entries)
         is_drained = session.reader is None or not session.reader.waiting
         if is_drained and session.output is not None and not session.pauses:

@@ -71,6 +71,7 @@ from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices
+from flockmq_broker.storage.delivery_log.early_expiry import Correction
 from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
@@ -107,6 +108,8 @@ class Router:
         limits: The broker's limits.
         secured: Whether the fleet has identities.
         log: The stored delivery log.
+        on_corrected: See `DeliveryLog`.
+        on_clock_set: See `DeliveryLog`.
     """
 
     def __init__(
@@ -117,23 +120,38 @@ class Router:
         *,
         secured: bool = False,
         log: StoredLog | None = None,
+        on_corrected: Callable[[Correction], None] = lambda _: None,
+        on_clock_set: Callable[[], None] = lambda: None,
     ) -> None:
         self.ingress = ingress
         self.device = device
         self.limits = limits
         self.counters = Counters()
-        self.journal = SessionJournal()
         self.sessions: dict[str, Session] = {}  # by name
+        self.log = DeliveryLog(
+            log,
+            device,
+            on_lost=self._count_lost,
+            on_released=self._release_slowed,
+            on_corrected=on_corrected,
+            on_clock_set=on_clock_set,
+        )
+        self.journal = SessionJournal(self.log.early_expiry.on_queued_dropped)
         self.publisher = ClientPublisher(
             ingress, device, limits, self.counters, self.sessions, secured=secured
         )
         self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
-        self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = Trie()
-        self.sys_topics, self.shared_ids = SysTopics(self), DuplicateIdDetector(self.counters)
+        self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = Trie(
+            ingress.review_interest
+        )
+        self.sys_topics, self.duplicate_ids = SysTopics(self), DuplicateIdDetector(self.counters)
         self.connected = self.connected_max = 0  # connected sessions: current and peak
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
-        self.writes: WriteScheduler = WriteScheduler(ingress.request_flush, self.slices)
+        self.backlogs = Backlogs(self.log, ingress, self.trie.match, self.flush_session)
+        self.writes: WriteScheduler = WriteScheduler(
+            ingress.request_flush, self.slices, self.backlogs.fill, self.log.throttle.topics
+        )
         self.shares = SharedSubscriptions(
             device,
             limits,
@@ -145,13 +163,7 @@ class Router:
             clock=ingress.clock,
             has_neighbours=ingress.has_neighbours,
         )
-        self.log = DeliveryLog(log)
-        self.log.on_lost, self.log.device = self._count_lost, device
-        self.journal.on_expired = self.log.early_expiry.on_queued_dropped
         self.records = SessionRecords(self.log.entries)
-        self.backlogs = Backlogs(self.log, ingress, self.trie.match, self.flush_session)
-        self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
-        self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
         self.stamp_users = 0  # trackers and taps; while there are any, messages must carry stamps
         self.last_remark = ""  # the last problem with a filter that was logged
@@ -358,6 +370,9 @@ class Router:
             tracker = session.tracker if session is not None and messages else None
             if tracker is not None and cause is not LossCause.STAYED:
                 tracker.on_lost()
+
+    def _release_slowed(self) -> None:
+        self.writes.release_slowed()
 
     def _record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
         """Record the loss of a session's oldest messages."""

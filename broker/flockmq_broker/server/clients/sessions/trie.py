@@ -40,15 +40,14 @@ class _Node(Generic[T]):
 
 
 class Trie(Generic[T]):
-    """The filters of all subscribers."""
+    """The filters of all subscribers. `on_added` is called after each new subscription."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_added: Callable[[], None] | None = None) -> None:
         self._root: _Node[T] = _Node()
         self._cache: dict[str, tuple[Targets[T], bytes]] = {}
         self.site = ""
         """The site filter: other sites' topics match only if `named` is given. Empty: all sites match."""
-        self.on_added: Callable[[], None] = lambda: None
-        """Called with each new subscription."""
+        self._on_added = on_added
         self.count = 0
         """Number of subscriptions."""
         # Counts nodes by shape: their depth and the positions of `+` above them, as binary digits after a leading 1. A
@@ -101,7 +100,8 @@ class Trie(Generic[T]):
         self.count += subscriber not in node.subscribers
         node.subscribers[subscriber] = options
         self._cache.clear()
-        self.on_added()
+        if self._on_added is not None:
+            self._on_added()
 
     def remove(self, topic_filter: str, subscriber: T) -> None:
         """Remove a subscription, if there is one, and the nodes that only it needed."""

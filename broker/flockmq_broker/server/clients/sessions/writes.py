@@ -23,16 +23,20 @@ class WriteScheduler:
     Args:
         request_flush: Asks for a flush at the end of this turn.
         slices: The time slices of clients.
+        fill: Reads the delivery log for a session.
+        slowed_topics: The topics whose publishers wait for the log; see `PublisherThrottle`.
     """
 
-    def __init__(self, request_flush: Callable[[], None], slices: TimeSlices) -> None:
-        self.lagging: set[SessionOutput] = (
-            set()
-        )  # connections that publishers wait for; see `Session`
-        self.slowed_topics: set[str] = (
-            set()
-        )  # topics whose publishers wait for the log; see `PublisherThrottle`
-        self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
+    def __init__(
+        self,
+        request_flush: Callable[[], None],
+        slices: TimeSlices,
+        fill: Callable[[Session], None],
+        slowed_topics: set[str],
+    ) -> None:
+        self.lagging: set[SessionOutput] = set()  # connections that publishers wait for
+        self._fill = fill
+        self._slowed_topics = slowed_topics
         self._request_flush = request_flush
         self._slices = slices
         self.dirty: list[Session] = []  # the sessions that the next flush writes
@@ -111,14 +115,14 @@ class WriteScheduler:
         for number, session in enumerate(dirty):
             session.dirty = False
             messages = not number or not self._slices.is_over()
-            is_slowed = self._hold_if_slowed(session) if self.slowed_topics else False
+            is_slowed = self._hold_if_slowed(session) if self._slowed_topics else False
             session.flush(result, acknowledge=not (hold_back or is_slowed), messages=messages)
             if session.replies.held_back and not is_slowed:
                 self._held_back.append(session)
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
             if session.uses_log or session.pasts or session.late_topics:
-                self.fill(session)
+                self._fill(session)
             if session.held is not None:
                 self._at_barrier[session] = None
             if session.can_write_more or (session.held is not None and not messages):
@@ -138,7 +142,7 @@ class WriteScheduler:
         hold_back = self._is_congested or bool(self.lagging)
         waiting, self._awaiting_sync = self._awaiting_sync, {}
         for session in waiting:
-            is_slowed = self._hold_if_slowed(session) if self.slowed_topics else False
+            is_slowed = self._hold_if_slowed(session) if self._slowed_topics else False
             session.replies.end_sync(durable, acknowledge=not (hold_back or is_slowed))
             session.write_replies()
             if session.replies.held_back and not is_slowed:
@@ -160,7 +164,7 @@ class WriteScheduler:
 
     def _hold_if_slowed(self, session: Session) -> bool:
         """Return whether a client has published on a slowed topic, and if so, remember its session."""
-        if self.slowed_topics.isdisjoint(session.writable_topics):
+        if self._slowed_topics.isdisjoint(session.writable_topics):
             return False
         self._slowed[session] = None
         return True

@@ -225,7 +225,7 @@ class BacklogMerge:
             for topic in self._outdated
             if (value := retained.get(topic)) is not None
         }
-        for entry in host.compared.entries(values):
+        for entry in host.reconciled.entries(values):
             if is_transferable(entry.topic):
                 host.log.append([host.router.backlogs.reader_of(self._held.session)], entry)
 

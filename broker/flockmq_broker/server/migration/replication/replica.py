@@ -273,7 +273,7 @@ class SessionReplica:
 
     def _collect(self, entry: LogEntry) -> LogReader | None:
         unsure = self.state.unsure
-        if self._host.compared.has(entry):  # reports do not cover reconciled values
+        if self._host.reconciled.has(entry):  # reports do not cover reconciled values
             if entry.topic in unsure or len(unsure) < RECONCILED_MAX:
                 unsure[entry.topic], self._is_stored = (entry.clock, bool(entry.payload)), False
                 return None

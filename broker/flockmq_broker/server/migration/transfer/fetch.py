@@ -104,9 +104,9 @@ class SessionFetch:
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
         reader = host.log.open(ReaderKind.ARRIVING, title, stored=False)
         try:
-            values = host.compared.recent(tap.matches)
+            values = host.reconciled.recent(tap.matches)
             if request.merge is not None:
-                values |= host.compared.deletions(tap.matches)
+                values |= host.reconciled.deletions(tap.matches)
             cut = CutRequest(opened.loan, host.vector(), values)
             snapshot: CutResponse = await self._channel.call(
                 self._source, cut, CutResponse, CATCH_UP_S + CALL_S
@@ -115,7 +115,7 @@ class SessionFetch:
             ordered_end = host.log.entries.end
             is_caught_up = await host.catch_up_to(snapshot.vector, REPEATS_S)
             for entry in self._new_entries(snapshot):
-                if is_replica and host.compared.has(entry):
+                if is_replica and host.reconciled.has(entry):
                     snapshot.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
                 else:
                     host.log.append([reader], copy(entry))

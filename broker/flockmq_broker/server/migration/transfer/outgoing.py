@@ -101,7 +101,7 @@ class SessionTransfer:
         state.is_whole &= has_all and self._host.gaps() == self._gaps
         if (history := state.history) is not None:
             state.holes = [each for each in self._host.holes() if history.lacks(each)]
-        state.unsure = state.unsure | self._host.compared.lacking(request.compared)
+        state.unsure = state.unsure | self._host.reconciled.lacking(request.compared)
         response = CutResponse(state, self._host.vector(), bytes(self._seen), self._values)
         if state.incoming and isinstance(source, OwnedSession):
             await self._store_incoming(state)

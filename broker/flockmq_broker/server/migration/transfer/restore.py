@@ -49,7 +49,7 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
         expiry_s=state.standing.expiry_s,
     )
     host.log.rename(reader, ReaderKind.CLIENT, name)
-    for entry in host.compared.entries(state.unsure):
+    for entry in host.reconciled.entries(state.unsure):
         if is_transferable(entry.topic):
             host.log.append([reader], entry)
     session = persistence.adopt(host.router, stored)

@@ -50,7 +50,7 @@ async def test_message_that_stays_inside_cannot_pose_as_one_that_the_fleet_check
     table = {"in": [], "out": only("flock/#", "speed")}
     async with node_with(tmp_path, amqtt=table) as device, client_at(device, "#") as client:
         for topic in "speed", "hidden":
-            device.node.own_topic(topic, is_exclusive=True)
+            device.node.leased_topics.own(topic, is_exclusive=True)
         client.send(*(publish(each, b"mine") for each in (*forged, "hidden", "plain")))
         await asyncio.sleep(0.1)
     assert [each[0] for each in client.got if each[1] == b"mine"] == ["hidden", "plain"]
@@ -171,7 +171,7 @@ async def test_command_is_exempt_from_the_rate(tmp_path):
         client_at(device, "speed") as motor,
     ):
         for payload in b"1", b"2", b"3":
-            device.node.publish_leased("speed", payload, 500, b"stop")
+            device.node.leased_topics.publish("speed", payload, 500, b"stop")
             await asyncio.sleep(0.01)
         await asyncio.sleep(0.6)
         assert motor.payloads("speed") == [b"1", b"2", b"3", b"stop"]

@@ -260,7 +260,7 @@ async def test_will_on_a_topic_that_does_not_cross_stays_among_amqtts_clients(tm
             client_at(a, will=("open/gone", b"1", 1, False)),
         ):
             await asyncio.sleep(2)
-            replicas = b.node.clients._will_copies._neighbours["a"].copies.values()
+            replicas = b.node.clients._will_replicator._neighbours["a"].copies.values()
             assert [each.topic for each in replicas] == ["open/gone"]
         await asyncio.sleep(5)
     assert sorted(each[0] for each in inside.got) == ["open/gone", "shut/gone"]
