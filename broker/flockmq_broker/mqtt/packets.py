@@ -340,14 +340,14 @@ def read_publish(
     try:
         end = (body[0] << 8 | body[1]) + 2
         topic_data = body[2:end]
-        if flags & 0x06:
+        if flags & 0x06:  # QoS 1 or 2
             packet_id = body[end] << 8 | body[end + 1]
             end += 2
             if not packet_id:
                 raise MalformedPacket("a PUBLISH at QoS 1 or 2 without a packet id")
-        elif end > len(body):
+        elif end > len(body):  # a slice does not raise IndexError
             raise MalformedPacket("an incomplete PUBLISH")
-        if resolve is not None:
+        if resolve is not None:  # MQTT 5
             size, end = body[end], end + 1  # the length of the properties
             if size >= 128 and 0 < body[end] < 128:  # two bytes: inlined to save a call
                 size, end = size & 127 | body[end] << 7, end + 1
@@ -355,11 +355,12 @@ def read_publish(
                 size, end = properties.decode_variable(body, end - 1)
     except IndexError:
         raise MalformedPacket("an incomplete PUBLISH") from None
+    # Aliases come before the limits: a message that is dropped still sets its alias for later ones.
     if resolve is not None and (size or not topic_data):
         start, end, alias = end, end + size, 0
         if end > len(body) and not skipped:
             raise MalformedPacket("properties that are longer than their packet")
-        if size > PROPERTIES_BYTES_MAX:
+        if size > PROPERTIES_BYTES_MAX:  # too long to parse; an alias may hide in the unread part
             alias = properties.find_topic_alias(body[start : start + PROPERTIES_BYTES_MAX])
             if not alias and not resolve(topic_data, UNKNOWN_ALIAS):
                 raise OversizedPublishError(_long_properties(size), packet_id)
@@ -367,6 +368,7 @@ def read_publish(
             passed_on, alias = properties.parse_message_properties(body[start:end])
         if alias or not topic_data:
             topic_data = resolve(topic_data, alias)
+    # A refusal names the packet id, to be acknowledged, and the topic, whose retained value is now outdated.
     try:
         topic = _decoded_topics.get(topic_data) or decode_topic(topic_data)  # a hit saves the call
     except OversizedPublishError as oversized:
@@ -482,11 +484,11 @@ class PacketParser:
             self.feed(data)
         elif data:  # nothing is left from the last read, so no copy is needed
             self._buffer, self._position, self.has_rest = data, 0, True
-        if self._oversized is not None:
+        if self._oversized is not None:  # a skipped PUBLISH is reported when its last byte has come
             if self._skip_bytes:
                 return
             yield self._take_oversized()
-        if self._needed_bytes:
+        if self._needed_bytes:  # join the chunks of a long packet once, not after each read
             if self.buffered_bytes < self._needed_bytes:
                 return
             self._needed_bytes = 0
@@ -497,6 +499,7 @@ class PacketParser:
             self._chunks_bytes = 0
         buffer = self._buffer
         end_of_buffer = len(buffer)
+        # The position is stored before each packet is yielded, since the caller may stop and return later.
         while (start := self._position) < end_of_buffer:
             first = buffer[start]
             if first not in self._first_bytes:

@@ -113,7 +113,7 @@ class Ingress(Protocol):
         """Tell the device's clients and its status of an operation that the broker itself refuses."""
 
     def report_early_expiry(self, correction: Correction) -> None:
-        """Tell the device's status of messages that have expired early, because the clock was ahead."""
+        """Tell the device's status of stored messages that may expire early, because the clock was ahead."""
 
     def review_interest(self) -> None:
         """Let a new subscription take effect in this turn, also on topics of which only samples have come so far."""

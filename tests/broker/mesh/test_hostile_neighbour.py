@@ -17,7 +17,7 @@ from flockmq_broker.mesh.limits import (
     WORK_MAX,
     WORK_REQUEST,
 )
-from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.peer.record_dispatcher import RecordDispatcher
 from flockmq_broker.mesh.wire import control, frame
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
 from flockmq_broker.mesh.wire.control import (
@@ -259,9 +259,9 @@ def test_neighbour_with_wrong_name_is_disconnected_once_and_then_ignored():
 @pytest.mark.interpreted
 def test_records_after_the_one_that_closed_the_link_are_ignored(monkeypatch):
     """They may be hundreds of bundles, each with a signature to check."""
-    driver, handled, original = Driver(Random(1)), [], Mesh._receive_record
+    driver, handled, original = Driver(Random(1)), [], RecordDispatcher.dispatch
     monkeypatch.setattr(
-        Mesh, "_receive_record", lambda *given: (handled.append(given), original(*given))
+        RecordDispatcher, "dispatch", lambda *given: (handled.append(given), original(*given))
     )
     driver.link_up("h")
     driver.receive_records("h", Hello(1, "x", 1, 0, 1, True), *[Ping(1, 0, 0)] * 50)

@@ -86,9 +86,9 @@ def test_only_messages_for_local_sessions_bypass_the_mesh():
     local.publish("t", b"3", 1, retained=True)
     assert not bypasses("t", b"4")  # it would overtake
     local.on_turn_end()
-    local.links = 1
+    local._link_count = 1
     assert not bypasses("t", b"5")
-    local.links, local.subscribed = 0, ("t",)
+    local._link_count, local.subscribed = 0, ("t",)
     assert bypasses("unread", b"6")
     assert not bypasses("t", b"7")
 

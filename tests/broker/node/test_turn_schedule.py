@@ -115,6 +115,7 @@ def test_pauses_are_tried_again_after_a_quiet_time() -> None:
 def test_turn_that_pauses_does_not_end_at_once(pauses) -> None:
     async def scenario():
         schedule = TurnSchedule()
+        schedule.drive(print, print)
         assert not schedule.ends_at_once()
         schedule.pauses = pauses
         schedule.request()

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 __all__ = ["candidates_for", "is_redundant", "near_names"]
 
 DETOURS_NEEDED: Final = 2
-"""One detour may be the way that has failed."""
+"""The number of detours that make a link redundant. One is not enough: its failure may be the reason why a bundle is
+missing, and another must then announce that bundle."""
 
 
 def near_names(device: str, peers: list[Peer]) -> list[str]:

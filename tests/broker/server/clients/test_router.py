@@ -65,7 +65,7 @@ def router_with(**limits):
 async def test_acknowledgements_wait_for_the_commit_the_sync_and_a_slowed_topic():
     router = router_with()
     slowed, other = Client(router, "slowed"), Client(router, "other")
-    router.writes.slowed_topics.add("busy")
+    router.log.throttle.topics.add("busy")
     for client, topic in (slowed, "busy"), (other, "calm"):
         client.session.writable_topics.add(topic)
         client.session.replies.acknowledge(packets.PUBACK, 1)
@@ -73,7 +73,7 @@ async def test_acknowledgements_wait_for_the_commit_the_sync_and_a_slowed_topic(
         assert (slowed.take(result), other.take(result)) == ([], [])
     router.writes.on_synced(2)
     assert (len(slowed.packets), len(other.packets)) == (0, 1)
-    router.writes.slowed_topics.clear()
+    router.log.throttle.topics.clear()
     router.writes.release_slowed()
     assert len(slowed.packets) == 1
 
@@ -489,11 +489,11 @@ async def test_returning_client_lags_when_its_queue_grows_again_after_it_has_cau
 async def test_acknowledgement_of_a_stored_message_still_waits_for_its_slowed_topic():
     router = router_with()
     client = Client(router, "c")
-    router.writes.slowed_topics.add("busy")
+    router.log.throttle.topics.add("busy")
     client.session.writable_topics.add("busy")
     client.session.replies.acknowledge(packets.PUBACK, 1)
     assert client.take() == []
-    router.writes.slowed_topics.clear()
+    router.log.throttle.topics.clear()
     router.writes.release_slowed()
     assert len(client.packets) == 1
 

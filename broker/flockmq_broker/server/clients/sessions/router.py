@@ -205,43 +205,50 @@ class Router:
         through which the message came in. Work queues get no history, since those jobs were done on other devices.
         The `stamp` is for the sessions' `DeliveryTracker`. `to` replaces the topic's subscribers.
         """
+        # 1. Find the subscribers. The rules of amqtt's port may narrow them.
         targets, field = self.trie.match(topic, named)
         if to is not None:
             targets = to
         elif self.narrows and (targets or retained) and self.crossing is not None:
             targets = self.crossing.select(targets, topic, payload, qos, retained, source)
         if not targets:
-            if topic == CLIENTS_TOPIC:
+            if topic == CLIENTS_TOPIC:  # no filter matches it: brokers talk to each other there
                 self._on_notice(payload, source or ("", 0, False))
             return
-        frame: bytes | None = None  # the QoS 0 packet, encoded once per MQTT version
+
+        # 2. Prepare what the sessions share. A packet is encoded when the first of them needs it.
+        frame: bytes | None = None  # the QoS 0 packet of each MQTT version
         frame5: bytes | None = None
         message: RoutedMessage | None = None
         flags5, block, expires = 0, b"\0", 0  # for sessions of MQTT 5
         if properties:
             flags5, block = HAS_PROPERTIES, encode_variable(len(properties)) + properties
-            if properties[0] == MESSAGE_EXPIRY:
+            if properties[0] == MESSAGE_EXPIRY:  # the parser puts it first
                 expires = expires_flags(properties)
+
+        # 3. Give it to each subscriber, or note that the subscriber takes it from the delivery log.
         readers: list[LogReader] = []
         taps: tuple[MessageTap, ...] = ()
         is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
-                if isinstance(session, LogReader):
+                if isinstance(session, LogReader):  # a bridge, or the log for `$past/`
                     if session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
                         readers.append(session)  # calls are not logged: they are useless later
-                elif not isinstance(session, SharedSubscription):
+                elif not isinstance(session, SharedSubscription):  # a `MessageTap`
                     taps += (session,)
                 elif not is_history:
                     flags = qos << 1 | retained | expires
                     self.shares.offer(session, flags, field, payload, properties, source)
                 continue
-            if session.is_removed or (  # the last filters of a removed session may be left
+            # A removed session's last filters may be left, and a migrated one may have brought the message along.
+            if session.is_removed or (
                 stamp is not None
                 and session.tracker is not None
                 and not session.tracker.admits(topic, payload, stamp, source)
             ):
                 continue
+            # The log keeps the order behind a backlog, and needs only one copy for many absent clients.
             if (
                 qos
                 and granted
@@ -254,14 +261,14 @@ class Router:
                 continue
             if not session.early_write_queued:
                 self.writes.queue_early_write(session)
-            if options or session.is_special:
+            if options or session.is_special:  # it needs a packet of its own
                 if message is None:
                     message = RoutedMessage(
                         field, payload, qos, retained=retained, passed_on=properties
                     )
                 is_own = session.skips_own and self.publisher.is_own(session, source)
                 message.deliver(session, granted, options, is_own=is_own, stamp=stamp)
-            elif qos and granted:
+            elif qos and granted:  # the session adds a packet id
                 flags = min(qos, granted) << 1 | expires | WAS_RETAINED * retained
                 if session.mqtt5:
                     content = block + payload if properties else payload
@@ -276,6 +283,8 @@ class Router:
                 if frame is None:
                     frame = publish_frame(0, field, payload)
                 session.deliver_qos0(frame, expires)
+
+        # 4. Log it once for all readers. Sum the queues only when they may have grown by 1/64 of their limit.
         if readers or taps:
             origin, clock, _ = source or (self.device, self.ingress.clock(), False)
             entry = LogEntry(

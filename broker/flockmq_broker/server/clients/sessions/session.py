@@ -484,9 +484,34 @@ class Session:
         return self._qos0_queue.size_bytes > 0 and not self._congested
 
     def _fill_next_write(self) -> None:
-        """Move queued messages to the next write, as far as window and socket allow."""
-        if self.window.to_resend:  # no newer value may overtake these messages
+        """Move queued messages to the next write, as far as window and socket allow.
+
+        No newer value may overtake an older one. So messages to resend go first, then the retained and past values of
+        new subscriptions, and only then the live messages.
+        """
+        if self.window.to_resend:
             return
+        if self._replay:
+            self._take_replayed()
+        if self._replay or self.pasts:
+            return
+        self._set_replaying(replaying=False)
+        if self._waiting:
+            self._take_waiting()
+        self.queue.note_length()
+        if self._is_lagging and self.queue.backlog() < 3 / 4:
+            self._set_lagging(lagging=False)
+        if self._congested:
+            return
+        if self.access is not None:
+            self._take_allowed_qos0(self.access)
+            return
+        while self._qos0_queue:
+            self._ready += self._qos0_queue.take(mqtt5=self.mqtt5)
+        self._blocked = False
+
+    def _take_replayed(self) -> None:
+        """Move retained values to the next write, up to the first that has no room or waits for the plugins."""
         limits, access = self._limits, self.access
         while self._replay and self._ready_bytes < limits.unsent_bytes_high:
             flags, topic_field, payload = self._replay[0]
@@ -508,9 +533,10 @@ class Session:
                 frame = encode_queued(flags, topic_field, payload, 0, mqtt5=self.mqtt5)
                 self._ready.append(frame)
                 self._ready_bytes += len(frame)
-        if self._replay or self.pasts:
-            return
-        self._set_replaying(replaying=False)
+
+    def _take_waiting(self) -> None:
+        """Move QoS 1 and 2 messages to the next write, until the window is full or one waits for the plugins."""
+        limits, access = self._limits, self.access
         queue, waiting = self.queue, self._waiting
         while waiting and self.window.has_room:
             flags, topic_field, payload, serial = waiting.popleft()
@@ -527,17 +553,6 @@ class Session:
             if flags & WAS_RETAINED and len(self.late_topics) < limits.replay_messages_max:
                 self.late_topics.add(topic_field)
             self._ready.append(self.window.send(flags, topic_field, payload, serial))
-        queue.note_length()
-        if self._is_lagging and self.queue.backlog() < 3 / 4:
-            self._set_lagging(lagging=False)
-        if self._congested:
-            return
-        if access is not None:
-            self._take_allowed_qos0(access)
-            return
-        while self._qos0_queue:
-            self._ready += self._qos0_queue.take(mqtt5=self.mqtt5)
-        self._blocked = False
 
     def _is_obsolete(self, flags: int, topic_field: bytes, content: bytes, serial: int) -> bool:
         """Return whether a queued message has expired, or exceeds the client's current maximum packet size."""
