@@ -29,7 +29,7 @@ from flockmq_agent.fleet.network.node_factory import identity_from, make_node, u
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_free_ports
 from flockmq_agent.fleet.operations.part import OperationsPart
-from flockmq_agent.fleet.operations.tables_part import TablesPart
+from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
 from flockmq_agent.sensors.capabilities import SeesBoxes
@@ -105,7 +105,7 @@ PARTS: Final = (
     _PartSpec("agents", "fleet.operations.agents:LocalAgents"),
     _PartSpec("obstacles", "fleet.operations.obstacles:ReportedObstacles"),
     _PartSpec("sets", "fleet.operations.sets:SharedSets"),
-    _PartSpec("tables", "fleet.operations.tables_part:TablesPart"),
+    _PartSpec("tables", "fleet.operations.tables:SharedTables"),
     _PartSpec("power", "fleet.power:PowerPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
     _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
@@ -417,7 +417,7 @@ class Device(Startable):
 
     def records(self, table: str) -> dict[str, Any]:
         """Return the records of a table by key."""
-        return self._parts.require(TablesPart).records.of_table(table)
+        return self._parts.require(SharedTables).feed.of_table(table)
 
     async def heartbeat(self, agent: str, *, timeout_s: float = AGENT_TIMEOUT_S) -> None:
         """Say that an agent is alive. All devices show it as lost after `timeout_s` without a heartbeat or goodbye."""

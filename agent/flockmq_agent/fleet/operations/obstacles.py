@@ -104,7 +104,7 @@ class ReportedObstacles(Writer):
         """The difference between the wall clock and the monotonic one."""
 
     def listens(self) -> Listeners:
-        return {"obstacle": self._on_event}
+        return {"obstacle": self.resume}
 
     def apply(self, operation: Operation) -> None:
         """Report or remove an obstacle. Unlike other kinds, this one depends on who has sent the operation."""
@@ -178,12 +178,10 @@ class ReportedObstacles(Writer):
             raise OperationRefused(reason, remedy) from None
         return x_m, y_m, frame
 
-    def _on_event(self, message: Delivered, _: object) -> None:
-        if message.rebuild and message.origin == self._here.device:
-            self.resume(message)
-
-    def resume(self, message: Delivered) -> None:
+    def resume(self, message: Delivered, _: object) -> None:
         """Take over an obstacle from before this device's start, after the world has applied its event."""
+        if not (message.rebuild and message.origin == self._here.device):
+            return
         held = self._world.obstacle_event(message.topic)
         obstacle = message.topic.rpartition("/")[2]
         if held is None or not held[0].reported_by:

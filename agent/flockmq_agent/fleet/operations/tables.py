@@ -7,6 +7,8 @@ Clearing removes the records that the device knows at that moment. A large table
 other messages pass, and a record that is written again meanwhile stays.
 """
 
+# ruff: noqa: D102 - `Writer` documents the overridden methods
+
 from __future__ import annotations
 
 import asyncio
@@ -15,14 +17,18 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import OperationRefused
+from flockmq_agent.core.parts.events import RecordsChangedEvent
+from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.fleet.operations.record_feed import RecordFeed
+from flockmq_agent.world.kinds.tables import KIND
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import RETAINED_RECORDS_BYTES_MAX, RETAINED_RECORDS_MAX, with_expiry
 
 if TYPE_CHECKING:
-    from flockmq_agent.fleet.operations.record_feed import RecordFeed
-    from flockmq_agent.world.kinds.tables import PutRecord
-    from flockmq_agent.world.tables import StoredRecord, Tables
-    from flockmq_broker.api.node import Node
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.world.tables import StoredRecord
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["SharedTables"]
 
@@ -41,41 +47,43 @@ class _Clearing(NamedTuple):
     done: asyncio.Future[None]
 
 
-class SharedTables:
+class SharedTables(Writer):
     """The tables, for the agents of one device."""
 
-    def __init__(self, node: Node, tables: Tables, feed: RecordFeed) -> None:
-        self._node, self._tables, self._feed = node, tables, feed
+    def __init__(self, context: PartContext) -> None:
+        super().__init__(context, KIND)
+        self._node, self._tables = context.node, context.world.tables
+        self.feed = RecordFeed(self._node, self._world, self._on_record_ended)
         self._clearings: deque[_Clearing] = deque()
         self._has_clearings = asyncio.Event()
 
-    def put(self, put: PutRecord) -> None:
-        """Write a record.
+    def subscribes(self) -> tuple[str]:
+        return (self.feed.prefix,)
 
-        Raises:
-            OperationRefused: The tables are full.
-            Refused: The mesh is full; try again later.
-        """
-        topic = self._topic(put.table, put.key)
-        properties = b"" if put.ttl_s is None else with_expiry(put.ttl_s)
-        if not self._node.can_retain(topic, put.record, properties):
+    def listens(self) -> Listeners:
+        return {"other": self._on_other}
+
+    def runs(self) -> PartTasks:
+        return {"clearing tables": self._keep_clearing}
+
+    def put(self, table: str, key: str, given: tuple[bytes, float | None]) -> None:
+        """Write a record, which is given with its lifetime."""
+        topic, (record, ttl_s) = self._topic(table, key), given
+        properties = b"" if ttl_s is None else with_expiry(ttl_s)
+        if not self._node.can_retain(topic, record, properties):
             raise OperationRefused(
                 f"the fleet's tables are full, with {RETAINED_RECORDS_MAX:,} records or "
                 f"{RETAINED_RECORDS_BYTES_MAX // 2**20} MiB together",
                 "remove records, give them a ttl_s, or clear a table",
             )
-        self._write(topic, put.record, properties)
+        self._write(topic, record, properties)
 
     def remove(self, table: str, key: str) -> None:
-        """Remove a record. Raises Refused if the mesh is full."""
+        """Remove a record."""
         self._write(self._topic(table, key), b"")
 
     def clear(self, table: str) -> asyncio.Future[None] | None:
-        """Remove the known records of a table. Return a future if that takes further turns.
-
-        Raises:
-            Refused: Too many tables are being cleared; try again later.
-        """
+        """Remove the known records of a table. Return a future if that takes further turns."""
         if len(self._clearings) >= CLEARINGS_MAX:
             raise Refused(f"{CLEARINGS_MAX} tables are being cleared")
         done = asyncio.get_running_loop().create_future()
@@ -87,7 +95,7 @@ class SharedTables:
         self._has_clearings.set()
         return done
 
-    async def keep_clearing(self) -> None:
+    async def _keep_clearing(self) -> None:
         """Finish the clearings in their order, until cancelled."""
         try:
             while await self._has_clearings.wait():
@@ -113,9 +121,19 @@ class SharedTables:
                     self._write(topic, b"")
                 clearing.left.popitem()
 
+    def _on_other(self, message: Delivered, _: object) -> None:
+        if message.topic.startswith(self.feed.prefix):
+            self.feed.follow(message.topic)
+            self._emit(RecordsChangedEvent())
+
+    def _on_record_ended(self, topic: str) -> None:
+        """Tell subscribers of an expired record as of a removed one. MQTT itself tells them nothing."""
+        self._node.tell_subscribers(topic, b"")
+        self._emit(RecordsChangedEvent())
+
     def _write(self, topic: str, record: bytes, properties: bytes = b"") -> None:
         self._node.publish_effect(topic, record, retained=True, properties=properties)
-        self._feed.follow(topic)
+        self.feed.follow(topic)
 
     def _topic(self, table: str, key: str) -> str:
-        return f"{self._feed.prefix}{table}/{key}"
+        return f"{self.feed.prefix}{table}/{key}"

@@ -32,7 +32,7 @@ from flockmq_agent.contract.typed_names import unless_id
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.resets import Mark, Reset, replaced_by
-from flockmq_agent.world.crdt.shares import Share, add_up
+from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.kinds.base import Kind, Merge
 from flockmq_agent.world.view import Key, View
 
@@ -146,9 +146,9 @@ class Counts(Merge):
             self.unsettled.pop(key, None)
         else:
             self.unsettled[key] = known
-        replica = None if known.message is None else counter_of(device, known.message)
+        replica = None if known.message is None else _counter_of(device, known.message.replicas)
         if not is_whole:
-            replica = PnCounter.of({f"{device}:0": known.joined.sums})
+            replica = _counter_of(device, {"0": known.joined.sums})
         self._counters.put(name, device, replica)
         if known.message is None and not (known.superseded or known.newest.folded_until):
             del self._shares[key]
@@ -169,11 +169,8 @@ class Counts(Merge):
             self.show(name, max(-_TOTAL_MAX, min(total, _TOTAL_MAX)), known.message)
 
 
-def counter_of(device: str, message: Count) -> PnCounter:
-    """Return the counter that `device` published."""
-    return PnCounter.of(
-        {f"{device}:{incarnation}": pair for incarnation, pair in message.replicas.items()}
-    )
+def _counter_of(device: str, sums: Mapping[str, Sums]) -> PnCounter:
+    return PnCounter.of({f"{device}:{incarnation}": pair for incarnation, pair in sums.items()})
 
 
 def share_of(message: Count, clock: int) -> Share:

@@ -17,7 +17,6 @@ from flockmq_agent.contract.typed_names import id_for, normal_text, read_name, u
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.kinds.base import Kind, Merge, Paths
-from flockmq_agent.world.snapshot import Snapshot
 from flockmq_agent.world.view import View
 
 HAS: Final = "has."
@@ -122,10 +121,10 @@ def field_of(elements: Collection[str], field: str) -> int | bool:
     return len(elements) if field == "size" else field.removeprefix(HAS) in elements
 
 
-def _find(world: Snapshot, name: str, field: str, _now_ns: int) -> int | bool:
-    return field_of(world.tasks.get(name, ()), field)
-
-
+_PATHS: Final = Paths(
+    "set", "set/NAME/size or set/NAME/has.ELEMENT", split_path,
+    lambda world, name, field, _: field_of(world.tasks.get(name, ()), field),
+)  # fmt: skip
 _ELEMENT: Final = Form(_read_element, "one element as text, such as dig")
 KIND: Final = Kind(
     "set",
@@ -134,5 +133,5 @@ KIND: Final = Kind(
     classes=("task",),
     merge=Sets,
     empty=frozenset(),
-    paths=Paths("set", "set/NAME/size or set/NAME/has.ELEMENT", split_path, _find),
+    paths=_PATHS,
 )

@@ -7,7 +7,7 @@ and `world/tables.py` only indexes them.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -20,16 +20,6 @@ from flockmq_agent.world.kinds.base import Kind, Paths
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_agent.world.tables import TableQuery
 from flockmq_agent.world.values.fields import split_field
-
-
-class PutRecord(NamedTuple):
-    """Puts a record into a table, in place of the one that its key had."""
-
-    table: str
-    key: str
-    record: bytes
-    """JSON."""
-    ttl_s: float | None = None
 
 
 class _Record(msgspec.Struct):

@@ -38,9 +38,3 @@ FLEET_PATHS: Final = {
     for paths in (*(kind.paths for kind in KINDS.values()), _SETTING, _RETAINED)
     if paths
 }
-
-
-def join_path(kind: str, name: str, field: str) -> str:
-    """Return the text of a path."""
-    mark = "#" if kind == "retained" else "/"
-    return f"{kind}/{name}{mark if field else ''}{field}"

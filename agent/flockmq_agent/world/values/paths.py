@@ -11,7 +11,6 @@ A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested
     count/entry                           the total of the fleet, without device and field; 0 if nothing was counted
     floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
     set/tasks/size                        shared state, settings and retained values (`fleet_values.py`)
-    table/targets/t7/priority             a field of a table's record
     mean(sensor/+/battery/percent, 100)   a function of several values (`aggregates.py`), with an optional default
 
 A function takes the values of the living devices that are fresh, or those of a table's records. `{device}` stands for
@@ -42,7 +41,7 @@ from flockmq_agent.world.values.aggregates import (
     number_in,
 )
 from flockmq_agent.world.values.fields import value_at
-from flockmq_agent.world.values.fleet_values import FLEET_PATHS, join_path
+from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
 from flockmq_broker.api.topics import is_id
 
@@ -160,7 +159,8 @@ class ValuePath(NamedTuple):
             default = "" if self.default is None else f", {self.default:.15g}"
             return f"{self.function}({self.argument}{default})"
         if self.is_fleet_value:
-            return join_path(self.kind, self.name, self.field)
+            mark = "#" if self.kind == "retained" else "/"
+            return f"{self.kind}/{self.name}{mark if self.field else ''}{self.field}"
         if self.kind == "count":
             return f"count/{self.name}"
         if self.kind == "floor":
