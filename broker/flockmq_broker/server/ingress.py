@@ -36,21 +36,22 @@ class TurnResult(NamedTuple):
 
 
 class Pipe(Protocol):
-    """This device's end of a link to a neighbour."""
+    """This device's end of a link to a neighbour, over any transport. CONTRIBUTING.md says how to add one."""
 
     ahead_bytes: int
-    """The number of unsent bytes that the pipe buffers before the mesh holds back further frames."""
+    """The number of unsent bytes that the pipe buffers before the mesh holds back further frames: usually
+    `LINK_AHEAD_BYTES`."""
 
     @property
     def unsent_bytes(self) -> int:
         """Written bytes that the kernel has not accepted yet; 0 on a closed pipe.
 
-        Once this has exceeded `Limits.link_unsent_bytes_low`, `Ingress.request_flush` is called when it falls to half
-        of that limit.
+        Once this has exceeded `Limits.link_unsent_bytes_low`, the pipe calls `Links.request_flush` when it falls to
+        half of that limit.
         """
 
     def send(self, frames: list[bytes]) -> None:
-        """Write each frame (at most 64 KiB) as one QoS 0 PUBLISH, all of them in one write.
+        """Write frames of at most 64 KiB each, without blocking. Each must arrive whole, as one QoS 0 PUBLISH does.
 
         Does nothing on a closed pipe, which `LinkIngress.link_detached` has reported.
         """
