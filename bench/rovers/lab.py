@@ -111,7 +111,7 @@ class Capture:
 
     def end(self) -> tuple[list[Transfer], float]:
         """Return the packets, and the length of the capture in seconds."""
-        seconds, transfers = time.time() - self._began_s, []
+        seconds, transfers = time.time() - self._began_s, list[Transfer]()
         with self._tap, suppress(BlockingIOError):
             while True:
                 header, stamps, _, (interface, protocol, *_) = self._tap.recvmsg(20, 64)
