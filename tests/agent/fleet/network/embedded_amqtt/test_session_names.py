@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from flockmq_broker.server.clients import connection
+from flockmq_broker.server.clients import arrival
 from tests.agent.fleet.network.embedded_amqtt.devices import client_at, device_with
 
 pytestmark = pytest.mark.virtual_time
@@ -34,7 +34,7 @@ async def test_one_id_serves_a_client_at_each_port(tmp_path, caplog, clean):
 async def test_session_follows_its_client_to_another_device_only_if_guarded(
     tmp_path, monkeypatch, table, follows
 ):
-    monkeypatch.setattr(connection, "is_local", lambda _: False)
+    monkeypatch.setattr(arrival, "is_local", lambda _: False)
     async with device_with(tmp_path, amqtt=table) as a:
         near = [{"name": "a", "host": "127.0.0.1", "port": a.port}]
         async with device_with(tmp_path, "b", amqtt=table, neighbour=near) as b:
