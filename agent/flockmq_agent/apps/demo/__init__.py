@@ -12,5 +12,12 @@
     measure/    the figures: deliveries, latencies, healing, memory and CPU time, and the final result
 
 The devices are real (`flockmq.Device`). All figures come from what their agents published and received, and from the
-kernel. `apps/hall` uses `process`, `ports` and `fleet/` too.
+kernel.
+
+The demos that tell a story, `apps/swarm` and `apps/hall`, use `process`, `ports` and `fleet/` too, and these modules:
+
+    audience    who watches
+    captions    what the terminal and the page say
+    clients     MQTT clients that outlast their device
+    steps       what a story claims, and the waiting for it
 """

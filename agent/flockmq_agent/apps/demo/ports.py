@@ -22,6 +22,7 @@ __all__ = [
     "PortUnavailableError",
     "amqtt_port",
     "first_port",
+    "is_free",
 ]
 
 HOST: Final = "127.0.0.1"
@@ -62,11 +63,17 @@ def first_port(devices: Sequence[str], wanted: int | None) -> int:
 
 def amqtt_port(plain_port: int) -> int:
     """Return the port for a device's amqtt; 0, for any free one, if the usual one is invalid or in use."""
+    usual = plain_port + AMQTT_PORT_OFFSET
+    return usual if is_free(usual) else 0
+
+
+def is_free(port: int) -> bool:
+    """Return whether a device could listen at a port."""
     try:
-        _check(plain_port + AMQTT_PORT_OFFSET, "amqtt", 1)
+        _check(port, "a device", 1)
     except PortUnavailableError:
-        return 0
-    return plain_port + AMQTT_PORT_OFFSET
+        return False
+    return True
 
 
 def _check(port: int, name: str, devices: int) -> None:

@@ -1,7 +1,6 @@
 """`flockmq demo hall`: three robots and two cameras in a warehouse, each device in its own process.
 
     command     the command itself, and its result
-    audience    who watches
     story       the chapters, each with its captions and its check
     fleet       the devices' folder and processes, and the operator who publishes models
     hardware    the sensors and drives, as MQTT clients of their devices

@@ -1,9 +1,9 @@
 """Implements `flockmq demo hall`.
 
-After the story, a live demo prints its summary, and runs on while somebody watches (`audience.py`). A headless demo, or
-one that nobody watches, repeats the opening with robots that are on their own, to compare the close calls. The exit
-status is 0 only if every step has happened, and no command has violated an invariant. Ctrl-C ends a live demo with 0;
-other signals end it as they end the city (`apps/demo/command.py`).
+After the story, a live demo prints its summary, and runs on while somebody watches (`apps/demo/audience.py`). A
+headless demo, or one that nobody watches, repeats the opening with robots that are on their own, to compare the close
+calls. The exit status is 0 only if every step has happened, and no command has violated an invariant. Ctrl-C ends a
+live demo with 0; other signals end it as they end the city (`apps/demo/command.py`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
+from flockmq_agent.apps.demo.audience import Audience
 from flockmq_agent.apps.demo.ports import HOST, HTTP_PORT_OFFSET, first_port
 from flockmq_agent.apps.demo.process import (
     SignalHandler,
@@ -22,18 +23,19 @@ from flockmq_agent.apps.demo.process import (
     run_until_one_ends,
     write_line,
 )
-from flockmq_agent.apps.hall.audience import Audience
 from flockmq_agent.apps.hall.fleet import FILES, HallFleet
 from flockmq_agent.apps.hall.hardware import Hardware
 from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS
 from flockmq_agent.apps.hall.narrator import Narrator
 from flockmq_agent.apps.hall.referee import INVARIANTS, Referee, Violation
 from flockmq_agent.apps.hall.simulation import CLOSE_M, CLOSE_MPS, Hall
-from flockmq_agent.apps.hall.story import Step, Story, get_ready, run_until
+from flockmq_agent.apps.hall.story import Story, get_ready, run_until
 from flockmq_agent.core.config.paths import temporary_folder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
+
+    from flockmq_agent.apps.demo.steps import Step
 
 __all__ = ["HallOptions", "demo"]
 
@@ -129,7 +131,9 @@ class _Demo:
                 await fleet.processes.stop()
 
     async def _play(self, fleet: HallFleet, hall: Hall, hardware: Hardware) -> None:
-        narrator, audience = Narrator(self.port), Audience(fleet)
+        # Each device has its hardware as a client, and the first one also the narrator.
+        own_clients = dict.fromkeys(DEVICES, 1) | {DEVICES[0]: 2}
+        narrator, audience = Narrator(self.port), Audience(fleet, own_clients)
         story = Story(fleet, hall, narrator, self.referees[-1], self.steps)
 
         async def tell() -> None:

@@ -9,80 +9,40 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import math
-import socket
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-import aiomqtt
 import orjson
 
-from flockmq_agent.apps.demo.ports import HOST
+from flockmq_agent.apps.demo.clients import keep_connected
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.hall.layout import SITE
 from flockmq_agent.apps.hall.timeline import Scan
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Mapping
 
-    from paho.mqtt.client import Client as PahoClient
+    import aiomqtt
 
     from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
 
-__all__ = ["Hardware", "keep_connected", "speed_topic"]
+__all__ = ["Hardware", "speed_topic"]
 
 SCAN_S: Final = 0.1
 STEP_S: Final = 0.02
 """The simulation's time step. A robot moves at most 3 cm in it."""
-CONNECT_S: Final = 10.0
-"""Timeout for connecting. A device answers at once, unless it is killed meanwhile."""
-RECONNECT_S: Final = 0.3
-"""The pause between attempts to connect. A device takes a few seconds to start."""
 ECHO_TOPIC: Final = "local/demo/echo"
 """A sensor measures its device's lag on this topic (`timeline.py`)."""
 _REPORTS: Final = f"flock/v1/{SITE}/tracks/"
-_SILENT: Final = logging.Logger("mqtt", logging.CRITICAL)  # noqa: LOG001 - outside the tree of loggers
-"""The clients' logger. They would report each killed device as an error."""
 
 
 def speed_topic(robot: str) -> str:
     """Return the topic of a robot's command, as in its device.toml."""
     return f"robots/{robot}/speed"
-
-
-class _Client(aiomqtt.Client):
-    """A client whose device may be killed at any moment."""
-
-    def _on_socket_register_write(self, client: PahoClient, userdata: object, sock: Any) -> None:  # noqa: ARG002 - paho's signature
-        # aiomqtt 2.5 also watches a socket that was closed meanwhile, and asyncio prints a traceback.
-        def watch() -> None:
-            if sock.fileno() >= 0:
-                self._loop.add_writer(sock.fileno(), client.loop_write)
-
-        self._loop.call_soon_threadsafe(watch)
-
-
-async def keep_connected(
-    port: int, name: str, *uses: Callable[[aiomqtt.Client], Coroutine[None, None, None]]
-) -> None:
-    """Run functions with a client of a device, and again with a new one whenever the connection has ended."""
-    no_delay = socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
-    task = asyncio.current_task()
-    assert task is not None, "this runs in a task"
-    while not task.cancelling():  # an error while disconnecting replaces the cancellation
-        # aiomqtt's own timeouts use `wait_for`, which can swallow a cancellation in Python 3.11.
-        client = _Client(
-            HOST, port, identifier=name, timeout=math.inf, socket_options=[no_delay], logger=_SILENT
-        )
-        with contextlib.suppress(aiomqtt.MqttError, TimeoutError):
-            async with asyncio.timeout(CONNECT_S) as connecting, client:
-                connecting.reschedule(None)
-                await run_until_one_ends(*(use(client) for use in uses))
-        await asyncio.sleep(RECONNECT_S)
 
 
 class Hardware:

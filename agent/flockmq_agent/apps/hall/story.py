@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
 from flockmq_agent.apps.demo.scenario import FaultInjection
+from flockmq_agent.apps.demo.steps import Step, until
 from flockmq_agent.apps.hall.fleet import MODEL
 from flockmq_agent.apps.hall.hardware import speed_topic
 from flockmq_agent.apps.hall.layout import CAMERAS, ROBOTS, SITE
@@ -27,13 +28,13 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
 
-__all__ = ["Step", "Story", "get_ready", "run_until"]
+__all__ = ["Story", "get_ready", "run_until"]
 
 FAST_MPS: Final = 1.3
 SLOW_MPS: Final = 1.1
 """A robot has been slowed down if it has fallen below FAST_MPS, and its command is below this."""
 START_S: Final = 120.0
-"""Timeout for starting. Five devices need ten seconds on two cores, and more under load."""
+"""Timeout for the first commands. They take a few seconds on two cores, and more under load."""
 EFFECT_S: Final = 120.0
 """Timeout for the effect of a step. A robot may need half a minute to come to a corner, and more under load."""
 READ_S: Final = 4.0
@@ -42,32 +43,12 @@ INTRODUCTION_S: Final = 6.0
 """The time for a browser to draw the map, and for its user to read the first caption."""
 MOMENT_S: Final = 10.0
 """How long a chapter waits for a telling moment, before it begins anyway."""
-CHECK_S: Final = 0.05
 KILLED: Final = "robot-2"
 KILLED_CAMERA: Final = "camera-2"
 CUT_OFF: Final = ("camera-2", "robot-3")
 """The devices on one side of the network partition. Each side lacks a camera."""
 OBJECTS: Final = f"local/flockmq/floor/{SITE}/objects"
 INVITATION: Final = 'Try "Kill a device" or "Cut the network" at the top of the page.'
-
-
-class Step(NamedTuple):
-    """Something that the story claims."""
-
-    name: str
-    happened: bool
-    after_s: float
-    """The time from its cause until it was observed, or until the story gave up."""
-
-
-async def _until(condition: Callable[[], object], timeout_s: float) -> bool:
-    """Wait for a condition, and return whether it came true in time."""
-    deadline_s = asyncio.get_running_loop().time() + timeout_s
-    while not condition():
-        if asyncio.get_running_loop().time() > deadline_s:
-            return False
-        await asyncio.sleep(CHECK_S)
-    return True
 
 
 def _follow_models(hall: Hall, robots: Iterable[str] = ROBOTS) -> bool:
@@ -81,16 +62,12 @@ async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> 
     Raises:
         DeviceCommandError: That takes too long.
     """
-    if not await _until(lambda: fleet.ready == fleet.ports.keys(), START_S):
-        late = ", ".join(sorted(fleet.ports.keys() - fleet.ready))
-        raise DeviceCommandError(
-            f"{late} did not start within {START_S:g} s; the machine may be too busy"
-        )
+    await fleet.wait_until_ready()
     for device in publish_at:
         await fleet.set_hall(device)
         await fleet.publish("1", device)
     # A robot stands until its first result with full evidence. No model of the hall commands 0.
-    if not await _until(lambda: all(each.command_mps for each in hall.robots.values()), START_S):
+    if not await until(lambda: all(each.command_mps for each in hall.robots.values()), START_S):
         late = ", ".join(name for name, each in hall.robots.items() if not each.command_mps)
         raise DeviceCommandError(
             f"the model did not command {late} within {START_S:g} s; the machine may be too busy"
@@ -99,7 +76,7 @@ async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> 
 
 async def run_until(hall: Hall, time_s: float) -> None:
     """Wait until the hall's time has reached a value."""
-    await _until(lambda: hall.time_s >= time_s, time_s + EFFECT_S)
+    await until(lambda: hall.time_s >= time_s, time_s + EFFECT_S)
 
 
 class Story:
@@ -169,7 +146,7 @@ class Story:
         await asyncio.sleep(READ_S)
         self._were_fast.clear()
         drills = self._fleet.processes.drills
-        await _until(lambda: not drills.empty() or self._tell_of_hidden_person(), timeout_s)
+        await until(lambda: not drills.empty() or self._tell_of_hidden_person(), timeout_s)
         await self._perform_drills()
 
     def _tell_of_hidden_person(self) -> bool:
@@ -209,7 +186,7 @@ class Story:
 
     async def _kill_camera(self) -> None:
         # The worst moment is when a robot depends on the camera for a person.
-        await _until(lambda: KILLED_CAMERA in map(self._hall.hidden_witness, ROBOTS), MOMENT_S)
+        await until(lambda: KILLED_CAMERA in map(self._hall.hidden_witness, ROBOTS), MOMENT_S)
         text = f"{KILLED_CAMERA} dies. It has watched the east aisle, so robots will crawl there, and only there."
         self._say(text, speed_topic("+"))
         self._fleet.kill(KILLED_CAMERA)
@@ -345,7 +322,7 @@ class Story:
     async def _expect(self, name: str, condition: Callable[[], bool]) -> bool:
         """Wait for the effect of a step, record the step, and return whether it happened."""
         began_s = self._hall.time_s
-        if not await _until(condition, EFFECT_S):
+        if not await until(condition, EFFECT_S):
             self._fail(name, f"it did not happen within {EFFECT_S:g} s", EFFECT_S)
             return False
         self._steps.append(Step(name, happened=True, after_s=round(self._hall.time_s - began_s, 1)))

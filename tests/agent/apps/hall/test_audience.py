@@ -11,10 +11,10 @@ import aiohttp
 import aiomqtt
 import pytest
 
+from flockmq_agent.apps.demo.audience import ABSENT_S, Audience
+from flockmq_agent.apps.demo.steps import Step
 from flockmq_agent.apps.hall import command
-from flockmq_agent.apps.hall.audience import ABSENT_S, Audience
 from flockmq_agent.apps.hall.layout import DEVICES
-from flockmq_agent.apps.hall.story import Step
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from tests.support.waiting import until
@@ -28,7 +28,7 @@ def keyboard(monkeypatch):
     reading, writing = os.pipe()
     with os.fdopen(reading) as terminal, os.fdopen(writing, "wb", buffering=0) as keys:
         streams = Mock(stdin=Mock(fileno=terminal.fileno))
-        monkeypatch.setattr("flockmq_agent.apps.hall.audience.sys", streams)
+        monkeypatch.setattr("flockmq_agent.apps.demo.audience.sys", streams)
         yield keys
 
 
@@ -40,7 +40,7 @@ def fleet_with(reports):
         )
         for name, report in reports.items()
     }
-    return Mock(ports=reports, amqtt_ports={}, ready=set(reports), processes=Mock(running=running))
+    return Mock(amqtt_ports={}, ready=set(reports), processes=Mock(running=running))
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ async def test_loaded_page_and_further_clients_of_a_real_device_are_an_audience(
     path.write_text('device = "camera-1"\n[broker]\nport = 0\n[http]\nport = 0\n')
     async with Device(load(path)) as device, neighbour_of(device, tmp_path):
         await until(lambda: device.report()["links"], "the link, which is no client")
-        audience = Audience(fleet_with({DEVICES[0]: device.report}))
+        audience = Audience(fleet_with({DEVICES[0]: device.report}), {DEVICES[0]: 2})
         audience.has_terminal = False
         hardware, narrator, watcher = (aiomqtt.Client("127.0.0.1", device.port) for _ in range(3))
         async with hardware, narrator:

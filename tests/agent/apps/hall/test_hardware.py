@@ -6,7 +6,8 @@ from paho.mqtt.client import MQTT_ERR_CONN_LOST
 
 import flockmq
 from flockmq.testing import until
-from flockmq_agent.apps.hall.hardware import Hardware, keep_connected, speed_topic
+from flockmq_agent.apps.demo.clients import keep_connected
+from flockmq_agent.apps.hall.hardware import Hardware, speed_topic
 from flockmq_agent.apps.hall.referee import Referee
 from flockmq_agent.apps.hall.simulation import Hall
 

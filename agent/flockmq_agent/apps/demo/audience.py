@@ -1,6 +1,6 @@
 """Who watches a live demo: a person at its terminal, a browser, or an MQTT client.
 
-At a terminal, the demo waits for its audience, since the main event comes within the first four seconds.
+At a terminal, the demo waits for its audience, since its story begins within the first seconds.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from flockmq_agent.apps.demo.device_messages import GetStatus
 from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
 from flockmq_agent.apps.demo.process import write_line
-from flockmq_agent.apps.hall.layout import DEVICES
 
 if TYPE_CHECKING:
-    from flockmq_agent.apps.hall.fleet import HallFleet
+    from collections.abc import Mapping
+
+    from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 
 __all__ = ["Audience"]
 
@@ -26,10 +27,16 @@ ABSENT_S: Final = 10.0
 
 
 class Audience:
-    """The people who watch a fleet."""
+    """The people who watch a fleet.
 
-    def __init__(self, fleet: HallFleet) -> None:
+    Args:
+        fleet: The devices.
+        own_clients: By device: how many of its MQTT clients belong to the demo. The first device serves the page.
+    """
+
+    def __init__(self, fleet: OperatedFleet, own_clients: Mapping[str, int]) -> None:
         self._fleet = fleet
+        self._own_clients = own_clients
         self.has_terminal = all(each and each.isatty() for each in (sys.stdin, sys.stdout))
         """Whether somebody can read the captions and press Enter."""
 
@@ -54,12 +61,11 @@ class Audience:
                 seen_s = clock()
 
     async def _has_browser(self) -> bool:
-        status = await self._status_of(DEVICES[0])
+        status = await self._status_of(next(iter(self._own_clients)))
         return bool(status and status["http"]["is_page_open"])
 
     async def _has_mqtt_client(self) -> bool:
-        for device in self._fleet.ports:
-            own = 2 if device == DEVICES[0] else 1  # the device's hardware, and the narrator
+        for device, own in self._own_clients.items():
             if (status := await self._status_of(device)) and status["clients"] > own:
                 return True
         return False

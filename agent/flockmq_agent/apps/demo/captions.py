@@ -1,0 +1,44 @@
+"""Shows a demo's captions in the terminal, and above the map of the page."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from typing import TYPE_CHECKING, Final
+
+import orjson
+
+from flockmq_agent.apps.demo.process import write_line
+
+if TYPE_CHECKING:
+    import aiomqtt
+
+__all__ = ["INDENT", "Captions"]
+
+CAPTION_TOPIC: Final = "demo/caption"
+"""The page shows the retained value of this topic above its map."""
+INDENT: Final = " " * 9
+"""The width of the time before a caption."""
+
+
+class Captions:
+    """The newest caption, and its way to the page."""
+
+    def __init__(self) -> None:
+        self._caption = b""
+        self._has_news = asyncio.Event()
+
+    def show(self, time_s: float, text: str, port: int, *topics: str) -> None:
+        """Show a caption, with the command that subscribes to the topics on which it can be seen."""
+        filters = " ".join(f"-t {shlex.quote(topic)}" for topic in topics)
+        command = f"mosquitto_sub -p {port} -v {filters}"
+        write_line(f"{time_s:5.1f} s  {text}\n{INDENT}$ {command}")
+        self._caption = orjson.dumps({"text": text, "command": command})
+        self._has_news.set()
+
+    async def publish(self, client: aiomqtt.Client) -> None:
+        """Publish the newest caption, and then each further one, until cancelled."""
+        while True:
+            self._has_news.clear()
+            await client.publish(CAPTION_TOPIC, self._caption, qos=1, retain=True)
+            await self._has_news.wait()

@@ -1,0 +1,142 @@
+"""The devices of a demo with a story: fresh identities, a process for each, and an operator.
+
+The operator runs commands of `flockmq`, as a user would, so all that it publishes is signed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import time
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.apps.demo.device_messages import DeviceReady, ModelActive
+from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq_agent.apps.demo.fleet.process_group import POLL_S, ProcessGroup
+from flockmq_agent.apps.demo.ports import HOST
+from flockmq_agent.apps.demo.scenario import OUTAGE_S
+from flockmq_agent.apps.demo.steps import until
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+__all__ = ["OperatedFleet", "run_flockmq"]
+
+START_S: Final = 120.0
+"""Timeout for starting. Five devices need ten seconds on two cores, and more under load."""
+
+
+async def run_flockmq(*arguments: str) -> None:
+    """Run `flockmq` with these arguments.
+
+    Raises:
+        DeviceCommandError: The command failed.
+    """
+    command = [sys.executable, "-P", "-m", "flockmq", *arguments]
+    process = await asyncio.create_subprocess_exec(
+        *command,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        start_new_session=True,
+    )
+    try:
+        _, errors = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    if process.returncode:
+        raise DeviceCommandError(errors.decode(errors="replace").strip())
+
+
+class OperatedFleet:
+    """The devices. A subclass writes `{name}.toml` of each into the directory.
+
+    Args:
+        directory: The folder for all files.
+        site: The fleet's site.
+        tls_ports: By device: the port at which its neighbours and the operator connect.
+        revive: Whether the user may kill a device, which then restarts after OUTAGE_S.
+    """
+
+    def __init__(
+        self, directory: Path, site: str, tls_ports: Mapping[str, int], *, revive: bool
+    ) -> None:
+        self.directory = directory
+        self._tls_ports = tls_ports
+        self.processes = ProcessGroup(tuple(tls_ports), directory)
+        self.ready: set[str] = set()
+        """The devices that have started."""
+        self.versions: dict[str, str] = {}
+        """By device: the model version that it runs."""
+        self.versions_run: set[str] = set()
+        """All versions that any device has run."""
+        self._revive = revive
+        self._restarts_s: dict[str, float] = {}
+        """By device that the user has killed: when it restarts."""
+        make_fleet(directory, site, tls_ports)
+
+    async def run(self) -> None:
+        """Start the devices, and follow their records until cancelled. The caller stops `processes` afterwards.
+
+        Raises:
+            DeviceStartError: A device cannot start.
+            DeviceExitedError: A device ended by itself.
+        """
+        self.processes.start(*self.processes.names)
+        while True:
+            for name, record in self.processes.poll():
+                if isinstance(record, DeviceReady):
+                    self.ready.add(name)
+                elif isinstance(record, ModelActive):
+                    self.versions[name] = record.version
+                    self.versions_run.add(record.version)
+            for name in self.processes.killed_by_user(is_allowed=self._revive):
+                self.kill(name)
+                self._restarts_s[name] = time.monotonic() + OUTAGE_S
+            for name in [
+                name for name, at_s in self._restarts_s.items() if at_s < time.monotonic()
+            ]:
+                self.restart(name)
+            await asyncio.sleep(POLL_S)
+
+    async def wait_until_ready(self) -> None:
+        """Wait until all devices have started.
+
+        Raises:
+            DeviceCommandError: That takes too long.
+        """
+        names = set(self.processes.names)
+        if not await until(lambda: self.ready == names, START_S):
+            late = ", ".join(sorted(names - self.ready))
+            raise DeviceCommandError(
+                f"{late} did not start within {START_S:g} s; the machine may be too busy"
+            )
+
+    def kill(self, name: str) -> None:
+        """Kill a device with SIGKILL. It stays down until `restart` is called."""
+        self._restarts_s.pop(name, None)
+        if name in self.processes.running:
+            self.processes.kill(name)
+        self.ready.discard(name)
+        self.versions.pop(name, None)
+
+    def restart(self, name: str) -> None:
+        """Start a device that was killed."""
+        self._restarts_s.pop(name, None)
+        self.processes.start(name)
+
+    async def operate(self, device: str, *arguments: str) -> None:
+        """Run `flockmq` with these arguments, as an operator who is connected to a device.
+
+        Raises:
+            DeviceCommandError: The command failed.
+        """
+        address = "--host", HOST, "--port", str(self._tls_ports[device])
+        await run_flockmq(
+            *arguments, *address, "--identity", str(identity_of(self.directory, DESK))
+        )
