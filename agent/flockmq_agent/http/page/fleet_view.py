@@ -114,6 +114,7 @@ class FleetView:
             "observers": ViewSection(floor_records.observer_record),
             "zones": ViewSection(floor_records.zone_record),
             "halls": ViewSection(floor_records.hall_record),
+            "scanned": ViewSection(floor_records.scanned_record),
             "places": ViewSection(floor_records.place_record),
             "agreement": ViewSection(_unchanged),
             "commands": ViewSection(_unchanged),

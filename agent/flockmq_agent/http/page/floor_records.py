@@ -9,7 +9,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flockmq_agent.http.page.limits import OBJECTS_MAX
-from flockmq_agent.http.page.map_objects import MapObjects, Objects
+from flockmq_agent.http.page.map_objects import MapObjects, Objects, ReportedObjects
 from flockmq_agent.world.floor.own_pose import body_id
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ __all__ = [
     "object_record",
     "observer_record",
     "place_record",
+    "scanned_record",
     "zone_record",
 ]
 
@@ -46,6 +47,7 @@ class FloorSources:
 
     def __init__(self) -> None:
         self._frames: dict[str, MapObjects] = {}
+        self._reported = ReportedObjects()
         self.left_out = 0
         """The number of objects beyond `OBJECTS_MAX`."""
 
@@ -64,6 +66,7 @@ class FloorSources:
             },
             "zones": zones,
             "halls": {(at, "hall"): floor.hall for at, floor in floors if not floor.hall.is_open},
+            "scanned": {(at, "scanned"): True for at, floor in floors if floor.needs_scans},
             "places": {
                 (at, device): _Place(pose, (at, device) in fixed)
                 for at, floor in floors
@@ -74,6 +77,7 @@ class FloorSources:
     def _objects(self, world: Snapshot) -> Steps[Objects]:
         """Return the objects for which there is room: people first, then all else in sight, then remembered ones."""
         self._frames = {at: self._frames.get(at) or MapObjects(at) for at in world.floors}
+        yield from self._reported.follow(world.obstacles)
         all_seen: Objects = {}
         all_remembered: Objects = {}
         for at, floor in world.floors.items():
@@ -81,7 +85,9 @@ class FloorSources:
             # A robot is drawn once: as a place, with its name and heading.
             for device in floor.poses:
                 seen.pop((at, body_id(device)), None)
-            all_seen |= seen
+            for key, each in seen.items():
+                all_seen[key] = self._reported.named(each)
+                yield
             all_remembered |= remembered
         people = {key: each for key, each in all_seen.items() if each.kind == "person"}
         objects = people | all_seen | all_remembered
@@ -90,10 +96,14 @@ class FloorSources:
 
 
 def object_record(key: _Key, found: FloorObject) -> tuple[str, Any]:
-    """Return the page's key and record of an object. `at` is the time from which the browser predicts its place."""
+    """Return the page's key and record of an object.
+
+    `at` is the time from which the browser predicts its place. `label` is the id that agents have given it, if any.
+    """
     velocity = _rounded(found.vx_mps, found.vy_mps)
     return _record(
         key,
+        **({} if found.id == key[1] else {"label": found.id}),
         kind=found.kind,
         position=_rounded(found.x_m, found.y_m),
         velocity=velocity,
@@ -130,6 +140,11 @@ def hall_record(key: _Key, hall: Hall) -> tuple[str, Any]:
         walls=_flat(hall.walls or ()),
         shelves=[_flat(each.outline) for each in hall.shelves],
     )
+
+
+def scanned_record(key: _Key, _: object) -> tuple[str, Any]:
+    """Return the page's key and record of a frame in which only scans can show that ground is free."""
+    return _record(key)
 
 
 def place_record(key: _Key, place: _Place) -> tuple[str, Any]:

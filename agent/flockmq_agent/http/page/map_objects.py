@@ -8,12 +8,15 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from flockmq_agent.world.floor.objects import (
     SAME_PLACE_M,
     FloorObject,
     fused_objects,
     seniority,
 )
+from flockmq_agent.world.floor.state import stand_in_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -21,8 +24,9 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.http.page.steps import Steps
     from flockmq_agent.world.floor.view import Floor
+    from flockmq_agent.world.view import Seen
 
-__all__ = ["MapObjects", "Objects"]
+__all__ = ["MapObjects", "Objects", "ReportedObjects"]
 
 Objects = dict[tuple[str, str], FloorObject]
 """By frame and id."""
@@ -86,3 +90,31 @@ class MapObjects:
             is_alike = each.kind == found.kind and each.id != found.id
             if is_alike and math.dist(place, (each.x_m, each.y_m)) <= SAME_PLACE_M:
                 yield each
+
+
+class ReportedObjects:
+    """Finds the agents' reports behind objects. An object's own id is a hash, which means nothing to a reader."""
+
+    def __init__(self) -> None:
+        self._obstacles: Mapping[tuple[str, str], Seen] = {}
+        self._reports: dict[str, list[Seen]] = {}
+        """By object id."""
+
+    def follow(self, obstacles: Mapping[tuple[str, str], Seen]) -> Steps[None]:
+        """Take over the present obstacles."""
+        if obstacles is self._obstacles:
+            return
+        reports: dict[str, list[Seen]] = {}
+        for (device, obstacle), seen in obstacles.items():
+            if not seen.event.tracked:
+                owner = "" if seen.event.has_fleet_id else device
+                reports.setdefault(stand_in_id((owner, obstacle)), []).append(seen)
+                yield
+        self._obstacles, self._reports = obstacles, reports
+
+    def named(self, found: FloorObject) -> FloorObject:
+        """Return an object under the id that its agents gave it, with all their devices among its observers."""
+        if (reports := self._reports.get(found.id)) is None:
+            return found
+        observers = {*found.observers, *(each.device for each in reports)}
+        return replace(found, id=reports[0].name, observers=tuple(sorted(observers)))

@@ -4,6 +4,7 @@ import aiohttp
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.http.page import plan
 from flockmq_agent.http.page.caption import CAPTION_TOPIC, read_caption
 from flockmq_agent.http.part import HttpPart
@@ -36,6 +37,21 @@ async def test_object_that_several_observers_see_is_sent_once(tmp_path):
     (found,) = fleet["objects"].values()
     assert (found["name"], found["position"], found["observers"]) == ("1-a", [1, 2], ["b", "c"])
     assert fleet["obstacles"].keys() == {"d o-2"}
+
+
+async def test_reported_objects_have_the_ids_of_their_agents_and_all_reporters(tmp_path):
+    place = {"x_m": 1, "y_m": 2, "frame": "field"}
+    async with served(tmp_path) as here:
+        for device in "bc":
+            shared = {"has_fleet_id": True, "typed_name": "Grün_2"}
+            here.node.publish_nowait(*obstacle(device, id_for("Grün_2"), **place, **shared))
+            here.node.publish_nowait(*obstacle(device, "7", **place))
+        await until(lambda: len(here.world.snapshot().obstacles) == 4, "the obstacles")
+        async with here.open() as feed:
+            fleet = (await feed.receive_json())["fleet"]
+    found = sorted((each["label"], each["observers"]) for each in fleet["objects"].values())
+    assert found == [("7", ["b"]), ("7", ["c"]), ("Grün_2", ["b", "c"])]
+    assert not fleet["scanned"]
 
 
 async def test_page_gets_the_hall_and_its_end(tmp_path):

@@ -130,6 +130,32 @@ def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_
     run(story, tmp_path)
 
 
+def test_ground_is_hatched_only_on_a_map_that_has_had_scans(run, tmp_path):
+    is_hatched = """canvas => {
+        const { data } = canvas.getContext("2d").getImageData(20, 20, 20, 20);
+        return data.some(Boolean);
+    }"""
+
+    async def story(here, page):
+        for device in "bc":
+            here.node.publish_nowait(*obstacle(device, "7", x_m=1, y_m=2, frame="hall"))
+        await page.goto("/")
+        await page.locator("#map .objects").get_by_text("7 of b and 7 of c").wait_for()
+        await page.locator("#map .objects").get_by_role("button").click()
+        await page.locator("#map .picked", has_text="car 7reported by").wait_for()
+        assert await page.locator("#map .legend .unwatched").is_hidden()
+        assert not await page.locator("#map canvas").evaluate(is_hatched)
+
+        # A page that is opened after the last scanner has failed must not show its ground as free.
+        here.world.floor_state.note_scanned("hall")
+        here.node.publish_nowait(*obstacle("b", "8", x_m=2, y_m=2, frame="hall"))
+        await page.reload()
+        await page.locator("#map .legend .unwatched").wait_for()
+        await page.wait_for_function(is_hatched, arg=await page.query_selector("#map canvas"))
+
+    run(story, tmp_path)
+
+
 def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tmp_path):
     async def story(here, page):
         here.node.publish_nowait(*obstacle("b", "o-1"))

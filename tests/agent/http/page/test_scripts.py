@@ -1,5 +1,6 @@
 """The page's words, ages and viewport, without a browser."""
 
+import json
 import shutil
 
 import pytest
@@ -32,6 +33,28 @@ def test_page_repeats_neither_names_nor_problems_and_has_no_negative_zero(tmp_pa
     print([nameOf("inference/a/speed/outputs.speed.0.0")[0], textOf(-0), title, others.length]);
     """
     assert run_script(tmp_path, BROWSER + program) == ["speed", "0", "a and b: refused", 1]
+
+
+def test_readings_have_the_digits_that_a_person_wants(tmp_path):
+    cases = [
+        ("x_m", -4.752367, "m", "-4.75 m"),
+        ("x_m", -3.6e-16, "m", "0 m"),
+        ("depth_m", 0.004, "m", "0.004 m"),
+        ("heading_rad", 4.055771, "", "4.06"),
+        ("outputs.speed.0.0", 0.06224593, "", "0.0622"),
+        ("volts", 3.297, "V", "3.297 V"),
+        ("kwh", 123456.78912, "", "123,456.79"),
+        ("gps.lat", 53.54123456, "", "53.541235"),
+        ("latency", 53.54123456, "", "53.54"),
+        ("leak", 1.2345e-12, "", "1.23e-12"),
+        ("count", 123456789, "", "123,456,789"),
+    ]
+    program = f"""
+    const {{ glanceOf, textOf }} = await import("./readings.js");
+    const shown = {json.dumps(cases)}.map(([field, value, unit]) => glanceOf(`sensor/a/b/${{field}}`, value, unit));
+    print([shown, textOf(53.54123456)]);
+    """
+    assert run_script(tmp_path, BROWSER + program) == [[text for *_, text in cases], "53.54123456"]
 
 
 def test_feed_whose_frames_have_waited_is_not_live(tmp_path):

@@ -5,7 +5,7 @@ import { h, show, write } from "./dom.js";
 import { ask } from "./feed.js";
 import { CHARTS, small } from "./history.js";
 import { Polled } from "./polled.js";
-import { dated, nameOf, textOf } from "./readings.js";
+import { dated, glanceOf, nameOf } from "./readings.js";
 
 const EVERY_MS = 2000;
 const CHARTS_MS = 60_000; // a new point comes each minute
@@ -57,7 +57,7 @@ export class Chosen extends Polled {
     this.known = dated(rows, units, askedAt);
     show(this.list, this.paths, (path) => path, (path) => this.make(path), (item, path) => {
       const [now, at, unit] = this.known.get(path) ?? [];
-      write(item.querySelector("b"), textOf(now, unit));
+      write(item.querySelector("b"), glanceOf(path, now, unit));
       writeAge(item.querySelector("small"), at, now == null ? "not heard yet" : "");
     });
     if (!this.records || Date.now() - this.charted < CHARTS_MS) return;

@@ -94,18 +94,18 @@ export const count = (number, one, several = `${one}s`) => `${whole(number)} ${n
 
 // Numbers and times are formatted in the browser's locale.
 const NUMBER = new Intl.NumberFormat();
-const VALUE = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 7 });
+const VALUE = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 17 });
 const POINT = new Intl.NumberFormat().formatToParts(0.5).find(({ type }) => type === "decimal").value;
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 const DAY = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short" });
 const fixed = (number, digits) => number.toFixed(digits).replace(".", POINT); // Intl takes ten times as long
 
 /** Format a measured value with all significant digits. */
-export const value = (number) => (Number.isInteger(number) ? NUMBER : VALUE).format(number + 0); // the sum turns -0 into 0
+export const value = (number) => VALUE.format(number + 0); // the sum turns -0 into 0
 
 /** Format a mean or an axis limit, with a precision that suits the range of all values. */
 export function rounded(number, range) {
-  if (!(range > 0)) return value(number);
+  if (!(range > 0)) return value(Number(number.toPrecision(7)));
   const digits = Math.min(Math.max(2 - Math.floor(Math.log10(range)), 0), 100); // the limit of toFixed
   return value(Number(number.toFixed(digits)));
 }

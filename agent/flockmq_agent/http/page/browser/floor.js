@@ -20,6 +20,7 @@ export class Floor {
     this.remembered = []; // the others, which do not move
     this.sides = new Map(); // by label: on which side of its mark it was last written
     this.observers = new Map();
+    this.isScanned = false; // only a frame that has had scans has unwatched ground
     this.places = new Map();
     this.zones = new Map();
     this.links = []; // between placed devices, as `[a, b, state]`
@@ -32,7 +33,8 @@ export class Floor {
   /** Take over the fleet's records. `now` is the browser's clock. */
   update(fleet, now) {
     const before = new Map(this.places);
-    this.follow(this.objects, fleet.objects, (object, { position, velocity, at }) => {
+    this.follow(this.objects, fleet.objects, (object, { position, velocity, at, label }) => {
+      object.label = label;
       object.trail = (object.trail ?? []).filter(([time]) => now - time < TRAIL_MS);
       object.glide.aim(position, now, velocity, at + fleet.offset);
       extend(object.trail, [now, ...object.glide.at(now)]);
@@ -42,6 +44,7 @@ export class Floor {
     this.seen = objects.filter(({ observers }) => observers.length).sort((a, b) => (order(a) < order(b) ? -1 : 1));
     this.remembered = objects.filter(({ observers }) => !observers.length);
     this.follow(this.observers, fleet.observers, ({ glide }, { outline }) => glide.aim(outline, now));
+    this.isScanned ||= this.observers.size > 0 || fleet.scanned.has(`${this.frame} scanned`);
     this.follow(this.places, fleet.places, ({ glide }, { pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
     this.follow(this.zones, fleet.zones, () => {});
     const hall = fleet.halls.get(`${this.frame} hall`) ?? NO_HALL;

@@ -52,7 +52,7 @@ const parts = [
   [{ update: ({ isAlone }) => document.body.classList.toggle("alone", isAlone) }, ["states"]],
   [verdict, [...DEVICE, "models"]],
   [new Caption(at("caption")), ["captions"]],
-  [new Stops(at("stops"), map), ["objects", "observers", "places", "zones", "halls", "states", "agreement", "commands", "links", "running", "seconds"]],
+  [new Stops(at("stops"), map), ["objects", "observers", "places", "zones", "halls", "scanned", "states", "agreement", "commands", "links", "running", "seconds"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],

@@ -135,7 +135,7 @@ export class FloorMap {
     const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are left out` : "";
     const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "nothing is known";
     const solids = floor.hall.shelves.length ? `; ${count(floor.hall.shelves.length, "solid")}` : "";
-    const summary = `${seen}${left}; ${count(floor.observers.size, "observer")}${solids}`;
+    const summary = `${seen}${left}${floor.isScanned ? `; ${count(floor.observers.size, "observer")}` : ""}${solids}`;
     write(this.part("about"), summary);
     this.canvas.setAttribute("aria-label", `Map of ${floor.frame}: ${summary}`);
     const agreement = fleet.agreed();
@@ -146,7 +146,7 @@ export class FloorMap {
     this.list("placed", [...devices].sort(byName).sort((a, b) => fleet.commands.has(b) - fleet.commands.has(a)), (name) => {
       const sees = floor.seen.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
       const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
-      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `sees ${sees}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
+      return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `${floor.isScanned ? "sees" : "reports"} ${sees}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
     this.countKinds();
@@ -163,7 +163,7 @@ export class FloorMap {
       const who = [...new Set(objects.flatMap(({ observers }) => observers.map(deviceOf)))].sort(byName);
       const unseen = objects.filter(({ observers }) => !observers.length).length;
       const text = [who.length > 2 ? count(who.length, "device") : names(who), unseen && `${who.length ? `${whole(unseen)} ` : ""}remembered`].filter(Boolean).join("; ");
-      return { title: `${whole(objects.length)} × ${kind}`, text, isCurrent: this.floor.objects.get(this.chosen)?.kind === kind };
+      return { title: `${whole(objects.length)} × ${kind}`, text, why: idsOf(objects), isCurrent: this.floor.objects.get(this.chosen)?.kind === kind };
     }, (kind) => {
       const ids = of(kind).map(({ name }) => name);
       this.choose(ids[ids.indexOf(this.chosen) + 1] ?? null);
@@ -186,6 +186,7 @@ export class FloorMap {
       link: links.some(([, , state]) => state === "up"),
       broken: links.some(([, , state]) => state === "down"),
       watched: observers.some(({ outline }) => outline.length),
+      unwatched: this.floor.isScanned,
     };
     for (const [name, isThere] of Object.entries(has)) this.part(`legend .${name}`).hidden = !isThere;
     write(this.part("thing span"), things.length === 1 ? things[0] : "other object");
@@ -207,12 +208,21 @@ export class FloorMap {
   details() {
     if (this.chosen == null) return [];
     const object = this.floor.objects.get(this.chosen);
-    if (!object) return [h("span", { text: `${this.chosen} is no longer on the map.` })];
-    const { kind, name, position, velocity, error, observers } = object;
-    const who = observers.length ? `seen by ${names(observers, 12)}` : "remembered: nobody sees it now";
+    if (!object) return [h("span", { text: "That object is no longer on the map." })];
+    const { kind, name, label, position, velocity, error, observers } = object;
+    const isTracked = !label || observers.some((each) => this.floor.observers.has(each)); // a report has no error or speed
+    const who = observers.length ? `${isTracked ? "seen" : "reported"} by ${names(observers, 12)}` : "remembered: nobody sees it now";
     const [x, y, speed] = [...position, Math.hypot(...velocity)].map((number) => rounded(number, 10));
-    return [h("b", { text: `${kind} ${name}` }), h("span", { text: who }), h("small", { text: `x ${x} m, y ${y} m, ± ${rounded(error, 1)} m; ${speed} m/s` })];
+    const estimate = isTracked ? `, ± ${rounded(error, 1)} m; ${speed} m/s` : "";
+    return [h("b", { text: `${kind} ${label ?? name}` }), h("span", { text: who }), h("small", { text: `x ${x} m, y ${y} m${estimate}` })];
   }
+}
+
+/** List the ids that agents have given some objects. Equal ids differ by their devices. */
+function idsOf(objects) {
+  const reported = objects.filter(({ label }) => label).sort((a, b) => byName(a.label, b.label));
+  const ids = reported.map(({ label }) => label);
+  return names(ids.map((id, at) => (ids[at - 1] === id || ids[at + 1] === id ? `${id} of ${reported[at].observers[0]}` : id)).sort(byName), 8);
 }
 
 /** Return the versions that a device runs, and its newest result. */

@@ -13,6 +13,7 @@ const PAUSE_MS_MAX = 5000; // one slow answer must not halt the panel
 const CHARTS_MS = 60_000; // a new point comes each minute
 const CHARTS_MAX = 200; // maximum number of values in one history query
 const QUIET_MS = 60_000;
+const DEGREES = /(?<![a-z])(lat|lon|lng|long)(?![a-z])|(lat|long)itude/i; // six decimals are 10 cm
 
 /** Return the display name of a value, and its device. */
 export function nameOf(path) {
@@ -28,6 +29,14 @@ export const dated = (rows, units, askedAt) => new Map(rows.map(([path, now, age
 
 /** Format a value. null means that it has only a history, and was not received since the device started. */
 export const textOf = (now, unit = "") => (typeof now === "number" ? `${value(now)}${unit && ` ${unit}`}` : String(now ?? "–"));
+
+/** Format a value briefly. Up to three decimals are the publisher's choice, and stay. */
+export function glanceOf(path, now, unit = "") {
+  if (typeof now !== "number" || Number(now.toFixed(3)) === now) return textOf(now, unit);
+  const size = unit === "m" ? 1 : Math.abs(now); // lengths have centimetres
+  if (size < 1e-6) return `${now.toExponential(2)} ${unit}`.trim();
+  return textOf(Number(DEGREES.test(path.split("/").at(-1)) ? now.toFixed(6) : size < 1 ? now.toPrecision(3) : now.toFixed(2)), unit);
+}
 
 export class Readings {
   /** `onOpen(path)` shows the details of a value; `chosen` holds the pinned values. */
@@ -108,7 +117,7 @@ export class Readings {
     const isFiltered = find || device || only;
     write(this.about, total ? `${count(total, "value")}${isFiltered ? " found" : ` from ${count(devices.length, "device")}`}` : isFiltered ? "no value matches" : "no readings yet");
     show(this.body, rows, ([path]) => path, ([path]) => this.make(path), (row, [path, now, age]) => {
-      const text = textOf(now, units[path]);
+      const text = glanceOf(path, now, units[path]);
       row.querySelector(".star").setAttribute("aria-pressed", this.chosen.has(path));
       write(row.cells[2], text);
       row.cells[2].title = text.length > 20 ? text : "";

@@ -9,6 +9,7 @@ const LABELS_MAX = 24; // with more than this in view, only the followed robot a
 const SIDES = [[0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, -1]];
 const NARROW = 520; // pixels; on a narrower map, labels are smaller and give no reasons
 const WHY_MAX = 48; // characters of a reason on the map; the list beside it has all
+const ID_MAX = 16;
 const TURN = 2 * Math.PI;
 
 export class Scene {
@@ -46,7 +47,7 @@ export class Scene {
     const isCrowded = seen.length > CROWD;
     const people = seen.filter(({ kind }) => kind === "person");
     const small = Math.min(Math.max(this.scale * 0.25, 0.5), this.unit);
-    this.drawGround();
+    if (floor.isScanned) this.drawGround();
     this.drawHall();
     this.drawLinks();
     if (remembered.length > CROWD) this.drawStock(remembered, small);
@@ -60,6 +61,7 @@ export class Scene {
       const device = deviceOf(name);
       if (pose && !floor.places.has(device)) this.drawDevice(name, [pose[0], pose[1], Math.cos(pose[2]), Math.sin(pose[2])], { fixed: true }, describe(device));
     }
+    this.labelObjects(seen.filter(({ label }) => label));
     this.writeLabels(people);
     for (const object of people) this.drawObject(object, isCrowded ? 0.75 * this.unit : this.unit); // last, so that nothing hides a person
     if (this.chosen) this.drawObject(this.chosen, this.unit);
@@ -234,9 +236,19 @@ export class Scene {
     context.restore();
     const lines = [[name, colours.text, 600]];
     if (note) lines.push([note.text, note.isBad ? colours.bad : colours.good, 600]);
-    if (note?.why && this.surface.width >= NARROW) lines.push([note.why.length > WHY_MAX ? `${note.why.slice(0, WHY_MAX - 1)}…` : note.why, colours.bad, 400]);
+    if (note?.why && this.surface.width >= NARROW) lines.push([shortened(note.why, WHY_MAX), colours.bad, 400]);
     this.labels.push({ key: name, x, y, reach: [1.9 * unit, 1.5 * unit], lines, isUrgent: note?.isBad || name === this.followed });
     this.targets.push({ x, y, device: deviceOf(name) });
+  }
+
+  /** Add the ids that agents have given their objects. They give way to all other labels. */
+  labelObjects(objects) {
+    if (this.labels.length + objects.length > LABELS_MAX) return;
+    const reach = [this.unit + 4, this.unit + 4];
+    for (const { name, label, glide } of objects) {
+      const [x, y] = this.pixel(glide.at(this.now));
+      this.labels.unshift({ key: name, x, y, reach, lines: [[shortened(label, ID_MAX), this.colours.soft, 600]] });
+    }
   }
 
   /** Write each label beside its mark, clear of other labels and of people. It keeps its side while that is free. */
@@ -311,6 +323,8 @@ export class Scene {
     this.context.globalAlpha = 1;
   }
 }
+
+const shortened = (text, most) => (text.length > most ? `${text.slice(0, most - 1)}…` : text);
 
 /** Return the middle, nearest to `middle`, at which something of a length lies between 0 and `end`. */
 const within = (middle, length, end) => Math.min(Math.max(middle, length / 2), end - length / 2);

@@ -1,6 +1,6 @@
 // The sheet with details and actions that opens beside the page.
 
-import { ago, duration, fill, h, span, value, whole } from "./dom.js";
+import { ago, duration, fill, h, rounded, span, whole } from "./dom.js";
 import { ask } from "./feed.js";
 import { History } from "./history.js";
 import { role, runsOn, stateOf } from "./panels.js";
@@ -251,4 +251,4 @@ export class Sheet {
 
 /** The mean error of each version of a model, once they have been compared. */
 const forecastErrors = ({ name, errors }) =>
-  Object.entries(errors ?? {}).map(([version, error]) => `${value(error)} by ${name} ${version}`);
+  Object.entries(errors ?? {}).map(([version, error]) => `${rounded(error, 0)} by ${name} ${version}`);
