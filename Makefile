@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
 
 help:
-	@echo "make demo      three robots and two cameras on this machine; at a terminal, Ctrl-C ends them"
+	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C ends them"
 	@echo "make bench     all benchmarks, beside Mosquitto, zenoh and NATS; half an hour"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; about four minutes on two cores"
@@ -74,7 +74,7 @@ $(DEVELOPED): pyproject.toml constraints.txt
 	@touch $(INSTALLED) $@
 
 demo: $(INSTALLED)
-	$(BIN)/flockmq demo hall $(OPTIONS)
+	$(BIN)/flockmq demo swarm $(OPTIONS)
 
 bench: develop
 	$(MAKE) compiled || echo "its rows are left out"

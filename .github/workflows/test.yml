@@ -36,7 +36,7 @@ jobs:
       - run: .ci/run ${{ matrix.check }}
         env:
           PYTHON: python
-      - run: make demo
+      - run: make demo OPTIONS=--headless
         if: matrix.check == 'test-slow'
 
   # Left out: the job above covers `newer-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.

@@ -1,4 +1,7 @@
-"""A rover's agent. It drives in a circle at the speed that the model gives, and reports the rocks that it passes."""
+"""A rover's agent. It drives in a circle at the speed that the model gives, and reports the rocks that it passes.
+
+`agent.py r1 1883` connects to the device's amqtt at that port. Without a port, it takes the socket that Compose shares.
+"""
 
 import asyncio
 import json
@@ -18,7 +21,7 @@ async def step(mqtt: aiomqtt.Client, x: float, y: float, heading: float) -> floa
     await mqtt.publish(f"flock/v1/swarm/sensor/{ROVER}/pose", pose)
     for name, (x_m, y_m) in ROCKS.items():
         if math.dist((x, y), (x_m, y_m)) < 3:
-            rock = json.dumps({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 5, "shared": True})
+            rock = json.dumps({"kind": "rock", "x_m": x_m, "y_m": y_m, "ttl_s": 60, "shared": True})
             await mqtt.publish(f"local/flockmq/obstacle/{name}/report", rock)
             once = json.dumps({"amount": 1, "id": name})  # a repeated id counts once
             await mqtt.publish("local/flockmq/count/sightings/add", once, qos=1)
@@ -27,12 +30,29 @@ async def step(mqtt: aiomqtt.Client, x: float, y: float, heading: float) -> floa
     return json.loads(results[-1].payload)["outputs"]["speed"][0][0] if results else 0
 
 
+def client() -> aiomqtt.Client:
+    """Return a client of the rover's own device."""
+    name = f"driver-{ROVER}"
+    if len(sys.argv) > 2:
+        return aiomqtt.Client("127.0.0.1", int(sys.argv[2]), identifier=name)
+    return aiomqtt.Client(f"/run/amqtt/{ROVER}", transport="unix", identifier=name)
+
+
+async def last_angle(mqtt: aiomqtt.Client) -> float:
+    """Return the rover's place on its circle. After a restart, the device still has its last pose."""
+    await mqtt.subscribe(topic := f"flock/v1/swarm/sensor/{ROVER}/pose")
+    await asyncio.sleep(0.2)
+    await mqtt.unsubscribe(topic)
+    poses = [json.loads((await anext(mqtt.messages)).payload) for _ in range(len(mqtt.messages))]
+    return math.atan2(poses[-1]["y_m"], poses[-1]["x_m"]) if poses else 1.25 * int(ROVER[1:])
+
+
 async def main() -> None:
     """Drive, and connect again whenever the device has restarted."""
-    angle = 1.25 * int(ROVER[1:])
     while True:
         try:
-            async with aiomqtt.Client(f"/run/amqtt/{ROVER}", transport="unix") as mqtt:
+            async with client() as mqtt:
+                angle = await last_angle(mqtt)
                 await mqtt.subscribe(f"flock/v1/swarm/inference/{ROVER}/drive")
                 while True:
                     x, y = 6 * math.cos(angle), 6 * math.sin(angle)

@@ -1,1 +1,1 @@
-"""Applications built on a device: the road traffic scenario, the demo that runs it, and the demo of a warehouse."""
+"""Applications built on a device: the road traffic scenario, and the demos of a city, a swarm and a warehouse."""

@@ -24,6 +24,7 @@ NOT_FILES = {
     "sim/scenarios/rule_NN.py",
     "detector.py",
     "drive.py",
+    "scout.py",
     "train.py",
 }
 """Created by the reader, and a placeholder."""

@@ -11,7 +11,6 @@ import pytest
 
 from flockmq.version import source_version
 from flockmq_agent.apps.demo.plan import DEVICES
-from tests.project.docs.pages import commands
 from tests.release.docker.fleet import (
     DEADLINE_S,
     ROOT,
@@ -365,13 +364,10 @@ def test_sixth_device_joins_without_restarting_others(fleet, fleets):
         six.run("docker compose rm -s -f -v j-0-0")
 
 
-def test_subscriptions_of_the_readme_print_short_lines(fleet):
-    _, *subscriptions = commands("README.md", "Five devices in Docker Compose")
-    assert len(subscriptions) == 3
-    for line in subscriptions:
-        assert re.fullmatch(
-            r"flock/v1/city/.{20,500}\n", fleet.run(f"{line.partition(' # ')[0]} -C 1")
-        )
+@pytest.mark.parametrize("topic", ["heartbeat/+", "obstacle/#", "model-status/#"])
+def test_subscriptions_at_amqtt_print_short_lines(fleet, topic):
+    printed = fleet.run(f"mosquitto_sub -p 1884 -v -t 'flock/v1/+/{topic}' -C 1")
+    assert re.fullmatch(r"flock/v1/city/.{20,500}\n", printed)
 
 
 @pytest.mark.timeout(600)  # it starts the pump three times

@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
+from flockmq_agent.apps.demo.steps import Step
 from flockmq_agent.apps.hall.command import HallOptions, _Demo
 from flockmq_agent.apps.hall.referee import Referee, Violation
 from flockmq_agent.apps.hall.simulation import Hall
-from flockmq_agent.apps.hall.story import Step
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM
 
@@ -42,6 +42,8 @@ def refusal(*arguments):
     [
         (["hall", "--stages"], "flockmq demo city"),
         (["hall", "--speed", "2"], "flockmq demo city"),
+        (["swarm", "--stages"], "flockmq demo city"),
+        (["swarm", "--seed", "2"], "flockmq demo hall"),
         (["--seed", "2"], "flockmq demo hall"),
         (["hal"], "hall"),
     ],

@@ -1,6 +1,7 @@
 """The page in a real Chromium: the demos, a killed device, a rollout, and a payload that looks like a script.
 
-With README_PICTURE=1 in the environment, the picture in README.md is made again. That needs a quiet machine.
+With README_PICTURE=1 in the environment, the pictures of the demos in docs/ are made again.
+That needs a quiet machine.
 """
 
 import contextlib
@@ -23,7 +24,7 @@ playwright = pytest.importorskip(
     "playwright.sync_api", reason="Playwright is not installed: pip install playwright"
 )
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
-PICTURE = ROOT / "docs" / "page.png"
+PICTURES = ROOT / "docs"
 PICTURE_BYTES_MAX = 200_000
 WITHIN_MS = 2_000 * DEADLINE_S
 """Five devices and a browser start at the same time."""
@@ -38,8 +39,8 @@ pytestmark = [
 
 @contextlib.contextmanager
 def running(folder, *demo):
-    """Run a demo without faults, and return the address of its page."""
-    command = [sys.executable, "-m", "flockmq_agent.cli", "demo", *demo, "--calm"]
+    """Run a demo, and return the address of its page."""
+    command = [sys.executable, "-m", "flockmq_agent.cli", "demo", *demo]
     if not os.environ.get("README_PICTURE"):  # the picture shows the README's port
         command.append(f"--port={free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)}")
     with started(command, env={**os.environ, "TMPDIR": str(folder)}) as process:
@@ -54,14 +55,24 @@ def running(folder, *demo):
 
 @pytest.fixture
 def city(tmp_path):
-    with running(tmp_path, "city", "--speed=1") as address:
+    with running(tmp_path, "city", "--calm", "--speed=1") as address:
         yield address
 
 
 @pytest.fixture
 def hall(tmp_path):
-    with running(tmp_path, "hall", "--seconds=900") as address:  # the opening's caption stays
+    with running(
+        tmp_path, "hall", "--calm", "--seconds=900"
+    ) as address:  # the opening's caption stays
         yield address
+
+
+@pytest.fixture
+def swarm(page, tmp_path):  # the browser starts first, so that it misses nothing of the story
+    options = [] if os.environ.get("README_PICTURE") else ["--calm", "--seconds=900"]
+    with running(tmp_path, "swarm", *options) as address:
+        yield address
+        page.close()  # or it would report that its device has gone
 
 
 @pytest.fixture
@@ -139,8 +150,22 @@ def test_hall_has_its_shelves_robots_with_their_speeds_and_devices_that_agree(ha
     if os.environ.get("README_PICTURE"):  # wait for a moment that fits the caption
         robot = page.locator("#caption p").inner_text().split()[0]
         page.locator("#map .placed li", has_text=re.compile(rf"{robot}speed 0\.[1-6]")).wait_for()
-        page.screenshot(path=PICTURE, clip={"x": 0, "y": 0, "width": 1440, "height": 880})
-    assert PICTURE.stat().st_size <= PICTURE_BYTES_MAX
+        page.screenshot(
+            path=PICTURES / "hall.png", clip={"x": 0, "y": 0, "width": 1440, "height": 880}
+        )
+    assert (PICTURES / "hall.png").stat().st_size <= PICTURE_BYTES_MAX
+
+
+def test_swarm_has_its_three_rocks_under_their_ids(swarm, page):
+    page.set_viewport_size({"width": 1200, "height": 776})
+    page.goto(swarm)
+    if os.environ.get("README_PICTURE"):
+        page.locator("#caption").get_by_text("has not seen the boulder").wait_for()
+        page.locator("#map .objects").get_by_text("boulder").wait_for()
+        page.screenshot(path=PICTURES / "swarm.png")
+    page.locator("#map .objects li", has_text=re.compile("^3 \u00d7 rock.*a, b and c$")).wait_for()
+    assert page.locator("#map .legend .unwatched").is_hidden()
+    assert (PICTURES / "swarm.png").stat().st_size <= PICTURE_BYTES_MAX
 
 
 def test_ages_count_on_while_no_answer_comes(run, tmp_path):

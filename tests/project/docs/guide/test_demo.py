@@ -1,5 +1,6 @@
-"""The demo and the two brokers of docs/guide/try.md are run as printed, but for ports and running times."""
+"""The demos and the two brokers of docs/guide/try.md are run as printed, but for ports and running times."""
 
+import contextlib
 import json
 import re
 import shlex
@@ -9,9 +10,10 @@ import subprocess
 import pytest
 
 from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, TLS_PORT_OFFSET
-from tests.project.docs.pages import blocks, commands, section
+from tests.project.docs.pages import commands, section
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM, started
+from tests.support.waiting import DEADLINE_S
 
 PAGE = "docs/guide/try.md"
 FIRST_PORT = 18_831
@@ -21,7 +23,8 @@ pytestmark = [
 ]
 
 
-_, *HALL, HALL_CHECK = commands(PAGE, "The demo")
+_, SWARM_CHECK = commands(PAGE, "The demo")
+_, *HALL, HALL_CHECK = commands(PAGE, "Robots among people")
 SERVING = commands(PAGE, "Two brokers")
 
 
@@ -42,25 +45,52 @@ def first_line(arguments):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+def test_every_step_of_the_swarm_happens_and_each_printed_command_shows_messages(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    base = free_ports(10, beside=TLS_PORT_OFFSET)
+    lines, subscribers = [], []
+    with contextlib.ExitStack() as stack:
+        process = stack.enter_context(started([*words(SWARM_CHECK, {}), "--port", str(base)]))
+        for line in process.stdout:
+            lines.append(line)
+            if command := line.partition("$ ")[2]:
+                subscribers.append(stack.enter_context(started([*words(command, {}), "-C", "1"])))
+        assert process.wait() == 0, "".join(lines) + process.stderr.read()
+        assert subscribers
+        for each in subscribers:
+            assert each.wait(DEADLINE_S) == 0, each.args
+            assert re.fullmatch(r"(flock/v1/swarm|local/flockmq)/\S+ .+\n", each.stdout.read()), (
+                each.args
+            )
+    happened = [step["name"] for step in json.loads(lines[-1])["steps"] if step["happened"]]
+    assert happened == re.findall(r"`([a-z]+(?:-[a-z]+)+)`", section(PAGE, "The demo"))
+    assert not list(tmp_path.glob("flockmq-demo-*"))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_ports(10, beside=TLS_PORT_OFFSET)
-    ports = {FIRST_PORT: base, FIRST_PORT + AMQTT_PORT_OFFSET: base + AMQTT_PORT_OFFSET}
+    ports = {FIRST_PORT: base}
     with started([*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]) as process:
         assert any("Three robots drive" in line for line in process.stdout)
         objects = json.loads(first_line(words(HALL[1], ports)))
         assert {each["kind"] for each in objects} == {"person", "robot"}
         assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[0], ports)))
         assert "robots/robot-1/speed" in first_line(words(HALL[2], ports))
-        (watching,) = blocks("README.md", "The largest example: robots")
-        for line in watching.lines:
-            assert first_line(words(line, ports)).startswith(("flock/v1/hall/", "robots/")), line
+        at_amqtt = f"mosquitto_sub -p {base + AMQTT_PORT_OFFSET} -v -t robots/+/speed"
+        assert first_line(words(at_amqtt, {})).startswith("robots/")
         caption = first_line(words("mosquitto_sub -p 18831 -t demo/caption", ports))
         assert json.loads(caption)["command"].startswith(f"mosquitto_sub -p {base} ")
         lines = list(process.stdout)
         assert process.wait() == 0, "".join(lines)
     result = json.loads(lines[-1])
-    documented = re.findall(r"^\| `([a-z-]+)` \|", section(PAGE, "The demo"), re.MULTILINE)
+    documented = re.findall(
+        r"^\| `([a-z-]+)` \|", section(PAGE, "Robots among people"), re.MULTILINE
+    )
     assert [step["name"] for step in result["steps"] if step["happened"]] == documented
     assert result["limited"]["watched-ground"] > 0 < result["judged"]
     assert result["with_sharing"]["driven_m"] > 0 < result["without_sharing"]["driven_m"]

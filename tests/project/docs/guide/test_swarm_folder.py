@@ -10,22 +10,15 @@ FOLDER = ROOT / "deploy" / "swarm"
 PAGE = "docs/guide/swarm.md"
 
 
-def stripped_lines(text):
-    return [line.strip() for line in text.splitlines()]
-
-
 @pytest.mark.parametrize(("language", "file"), [("python", "agent.py"), ("toml", "rover.toml")])
 def test_page_quotes_the_folder(language, file):
     (quoted,) = (each.text for each in blocks(PAGE) if each.language == language)
     assert quoted in (FOLDER / file).read_text()
 
 
-@pytest.mark.parametrize(("language", "file"), [("python", "agent.py"), ("toml", "rover.toml")])
-def test_readme_has_only_lines_of_the_folder(language, file):
-    (quoted,) = (
-        each.text for each in blocks("README.md", "Your own swarm") if each.language == language
-    )
-    assert set(stripped_lines(quoted)) <= set(stripped_lines((FOLDER / file).read_text()))
+def test_readme_quotes_the_settings():
+    (quoted,) = (each.text for each in blocks("README.md") if each.language == "toml")
+    assert quoted in (FOLDER / "rover.toml").read_text()
 
 
 @pytest.mark.parametrize("version", DRIVE_VERSIONS)

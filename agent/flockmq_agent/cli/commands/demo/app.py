@@ -19,6 +19,7 @@ class DemoName(StrEnum):
 
     CITY = "city"
     HALL = "hall"
+    SWARM = "swarm"
 
 
 @app.command()
@@ -27,7 +28,8 @@ def demo(
         DemoName,
         typer.Argument(
             metavar="[NAME]",
-            help="hall: robots slow down for people whom other devices see. city: road junctions forecast traffic.",
+            help="swarm: rovers share obstacles, tasks and a model. hall: robots slow down for people whom other "
+            "devices see. city: road junctions forecast traffic.",
         ),
     ] = DemoName.CITY,
     headless: Annotated[
@@ -40,8 +42,8 @@ def demo(
         float | None,
         number_option(
             min=1,
-            help="How long the city runs; by default until Ctrl-C, or 30 s with --headless. In the hall, the time "
-            "before the first fault.",
+            help="How long the city runs; by default until Ctrl-C, or 30 s with --headless. In the hall and the "
+            "swarm, the time before the first fault.",
         ),
     ] = None,
     json: Annotated[
@@ -71,14 +73,14 @@ def demo(
         typer.Option(
             min=1,
             max=65_000,
-            help="Port of the first device; by default 18831, or the next free one.",
+            help="Port of the first device; by default 18831, in the swarm 1901, or else a free one.",
         ),
     ] = None,
 ) -> None:
     """Run five devices on this machine as a demonstration."""
+    if name is not DemoName.CITY and (stages or speed is not None):
+        raise typer.BadParameter("--speed and --stages belong to `flockmq demo city`")
     if name is DemoName.HALL:
-        if stages or speed is not None:
-            raise typer.BadParameter("--speed and --stages belong to `flockmq demo city`")
         from flockmq_agent.apps.hall.command import HallOptions
         from flockmq_agent.apps.hall.command import demo as run_hall
 
@@ -86,6 +88,11 @@ def demo(
         raise typer.Exit(run_hall(HallOptions(headless, seconds, json, calm, seed, port)))
     if seed is not None:
         raise typer.BadParameter("--seed belongs to `flockmq demo hall`")
+    if name is DemoName.SWARM:
+        from flockmq_agent.apps.swarm.command import SwarmOptions
+        from flockmq_agent.apps.swarm.command import demo as run_swarm
+
+        raise typer.Exit(run_swarm(SwarmOptions(headless, seconds, json, calm, port)))
     from flockmq_agent.apps.demo.command import demo as run_city
 
     raise typer.Exit(

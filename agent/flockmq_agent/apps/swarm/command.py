@@ -1,0 +1,136 @@
+"""Implements `flockmq demo swarm`.
+
+After the story, a live demo runs on while somebody watches (`apps/demo/audience.py`). The exit status is 0 only if
+every step has happened. Ctrl-C ends a live demo with 0; other signals end it as they end the city
+(`apps/demo/command.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import orjson
+
+from flockmq_agent.apps.demo.audience import Audience
+from flockmq_agent.apps.demo.captions import Captions
+from flockmq_agent.apps.demo.ports import HOST
+from flockmq_agent.apps.demo.process import (
+    SignalHandler,
+    exit_status,
+    run_until_one_ends,
+    write_line,
+)
+from flockmq_agent.apps.swarm.agents import Agents
+from flockmq_agent.apps.swarm.fleet import SwarmFleet
+from flockmq_agent.apps.swarm.layout import AMQTT_PORT, ROVERS, choose_ports, find_folder
+from flockmq_agent.apps.swarm.story import StepFailedError, Story
+from flockmq_agent.apps.swarm.watcher import Watcher
+from flockmq_agent.core.config.paths import temporary_folder
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["SwarmOptions", "demo"]
+
+
+@dataclass(frozen=True, slots=True)
+class SwarmOptions:
+    """The options of `flockmq demo swarm`."""
+
+    headless: bool = False
+    seconds: float | None = None
+    """A pause between the opening and the first fault."""
+    json_output: bool = False
+    calm: bool = False
+    """Whether to leave out all chapters but the opening."""
+    port: int | None = None
+    """The port of the first rover's amqtt; None for the usual one, or else the first free one."""
+
+
+def demo(options: SwarmOptions) -> int:
+    """Run the swarm, and return the exit status."""
+    return exit_status(lambda: asyncio.run(_run(options)))
+
+
+async def _run(options: SwarmOptions) -> int:
+    stopped_by = SignalHandler()
+    with temporary_folder("flockmq-demo-") as directory:
+        swarm = _Swarm(options, directory)
+        try:
+            await swarm.run()
+        except StepFailedError as error:
+            write_line(str(error))
+        except asyncio.CancelledError:
+            if stopped_by.signal is None:
+                raise
+            if options.headless or stopped_by.signal != signal.SIGINT:
+                return 128 + stopped_by.signal
+    if options.json_output:
+        steps = [step._asdict() for step in swarm.story.steps]
+        write_line(orjson.dumps({"passed": swarm.has_passed, "steps": steps}).decode())
+    return 0 if swarm.has_passed or stopped_by.signal is not None else 1
+
+
+class _Swarm:
+    """One run of the command, with all its files in `directory`."""
+
+    def __init__(self, options: SwarmOptions, directory: Path) -> None:
+        self._options = options
+        self._folder = folder = find_folder()
+        self._ports = ports = choose_ports(options.port)
+        captions = Captions()
+        self._fleet = SwarmFleet(directory, folder, ports, revive=not options.headless)
+        self._agents = Agents(folder / "agent.py", directory, ports)
+        self._watcher = Watcher(ports, captions)
+        # Each device has its agent and the watcher as clients.
+        self._audience = Audience(self._fleet, dict.fromkeys(ROVERS, 2))
+        self.story = Story(self._fleet, self._agents, self._watcher, captions, ports)
+        self.has_passed = False
+        """Whether the story has come to its end."""
+
+    async def run(self) -> None:
+        """Start all processes, play the story, and stop them."""
+        first, last = self._ports[ROVERS[0]].amqtt, self._ports[ROVERS[-1]].amqtt
+        if self._options.port is None and first != AMQTT_PORT:
+            write_line(
+                "Another program has one of the usual ports, so the manual's commands need those below."
+            )
+        write_line(
+            f"Starting the five rovers of {self._folder}, with amqtt at ports {first} to {last}."
+        )
+        try:
+            await run_until_one_ends(self._start(), self._fleet.run())
+        finally:
+            await self._fleet.processes.stop()
+
+    async def _start(self) -> None:
+        # Nothing else takes CPU time from the devices until the page is up.
+        await self._fleet.wait_until_ready()
+        await run_until_one_ends(self._play(), self._agents.run(), self._watcher.run())
+
+    async def _play(self) -> None:
+        options, story, audience = self._options, self.story, self._audience
+        await asyncio.gather(self._invite(), self._publish_first_model())
+        await story.open()
+        await asyncio.sleep(options.seconds or 0)
+        if not options.calm:
+            await story.play_faults()
+        self.has_passed = True
+        write_line("Every step has happened.")
+        if not options.headless and await audience.is_present():
+            write_line("Ctrl-C ends the demo.")
+            await run_until_one_ends(story.go_on(), audience.wait_for_departure())
+
+    async def _invite(self) -> None:
+        page = f"http://{HOST}:{self._ports[ROVERS[0]].page}"
+        if self._options.headless or self._options.calm or not self._audience.has_terminal:
+            write_line(f"Open {page} to see the map.")
+        else:
+            await self._audience.wait_for_arrival(page)
+
+    async def _publish_first_model(self) -> None:
+        await self._fleet.pack("1")
+        await self._fleet.publish("1")
