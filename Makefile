@@ -17,7 +17,11 @@ test-quick: PARALLEL := -n $(shell expr 2 \* $(CPUS)) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
-BENCHMARKS := loop robot walkers reading rules chain fleet overhead heal slow idle memory watched durability backlog outage moving mosquitto clients broker mqtt5 amqtt tags attacks infer models together placement sites results learn
+BENCHMARKS := swarm rovers heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
+  tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
+  path reading
+# These replay recordings that are not part of the project, each from the folder of its name in DATA.
+REPLAYS := frames tracker floor calibration
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
@@ -26,7 +30,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 help:
 	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C ends them"
-	@echo "make bench     all benchmarks, beside Mosquitto, zenoh and NATS; half an hour"
+	@echo "make bench     runs every benchmark and updates docs/benchmarks.md; four need root, and four need recordings in DATA"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; about four minutes on two cores"
 	@echo "make test-quick only those tests"
@@ -79,9 +83,14 @@ demo: $(INSTALLED)
 bench: develop
 	$(MAKE) compiled || echo "its rows are left out"
 	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[bench,camera]'
-	mkdir -p bench-results
+	rm -rf bench-results && mkdir bench-results
 	for name in $(BENCHMARKS); do \
 	  echo "$$name"; $(BIN)/python -m bench $$name --json > bench-results/$$name.json || echo "$$name: see its problems"; \
+	done
+	for name in $(REPLAYS); do \
+	  [ -n "$(DATA)" ] && [ -d "$(DATA)/$$name" ] || { echo "$$name: left out, since DATA has no folder $$name"; continue; }; \
+	  echo "$$name"; $(BIN)/python -m bench $$name --data "$(DATA)/$$name" --json > bench-results/$$name.json \
+	    || echo "$$name: see its problems"; \
 	done
 	$(BIN)/python -m bench.page bench-results/*.json
 

@@ -1,9 +1,14 @@
-"""Updates `docs/benchmarks.md`, and lists the missed targets: `python -m bench.page chain.json fleet.json ...`.
+"""Updates `docs/benchmarks.md`, and lists the missed targets: `python -m bench.page chain.json heal.json ...`.
 
-Takes what benchmarks print with `--json`. A row of the page that starts with a benchmark and one of its ratios gets the
-value, the version of flockmq, the machine's load and the time of its reference loop. A table whose heading names a
-benchmark and its systems gets the figures that its rows name. Everything else stays as it is. A run with problems
-changes nothing.
+Takes what benchmarks print with `--json`. The page has two kinds of table that name their figures:
+
+- In a list, each row is `| meaning | value | source |`. The source is a benchmark followed by a ratio, or by a system
+  and a figure, as in: memory `device` `all_mb`.
+- A grid has its benchmark in the corner. Its columns name systems and its rows figures, or the other way round. A name
+  is what a cell has in backticks, or else the whole cell.
+
+The paragraph after a table says where its figures come from, as in: `heal` (0.10.0, loop 8 ms). A table's figures of
+one benchmark change together with that note, or not at all. A run with problems changes nothing.
 """
 
 from __future__ import annotations
@@ -12,62 +17,97 @@ import json
 import re
 import sys
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.common.result import text
-from bench.common.targets import TARGETS, verdict
+from bench.common.targets import TARGETS
 
-__all__ = ["PAGE", "main"]
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from bench.common.result import Figure
+
+__all__ = ["PAGE", "Cell", "cells_of", "main", "origin_pattern"]
 
 PAGE: Final = Path(__file__).parent.parent / "docs" / "benchmarks.md"
+_QUOTED: Final = re.compile(r"`([^`]+)`")
 
 
-def _taken(result: dict[str, Any]) -> str:
-    machine = result["machine"]
-    return f"{machine['flockmq']}, load {machine['load_before']:.1f}, loop {machine['million_rounds_ms']:.0f} ms"
+class Cell(NamedTuple):
+    """A cell of a table that shows a benchmark's figure."""
+
+    row: int
+    column: int
+    benchmark: str
+    names: tuple[str, ...]
+    """A ratio; or a system and a figure, in either order."""
 
 
-def _updated_paragraph(paragraph: str, result: dict[str, Any]) -> str:
-    """Return a paragraph of the page with a result's figures. A table of systems changes as a whole, or not at all."""
-    lines, start = paragraph.split("\n"), f"| `{result['name']}`, taken with "
-    if not paragraph.startswith(start):
-        return "\n".join(_updated_row(line, result) for line in lines)
-    systems = lines[0].removesuffix(" |").split(" | ")[1:]
-    rows = re.findall(r"^(\| `(\w+)`[^|]*) \|", "\n".join(lines[2:]), re.MULTILINE)
-    if len(rows) != len(lines[2:]) or not result["systems"].keys() >= set(systems):
-        return paragraph
-    updated = [" | ".join([start + _taken(result), *systems]) + " |", lines[1]]
-    for label, figure in rows:
-        cells = [text(result["systems"][each].get(figure)) for each in systems]
-        updated.append(" | ".join([label, *cells]) + " |")
-    return "\n".join(updated)
+def cells_of(paragraph: str) -> Iterator[Cell]:
+    """Yield the cells that name a figure, if the paragraph is a table."""
+    if not paragraph.startswith("|"):
+        return
+    header, _, *rows = _split(paragraph)
+    corner = _QUOTED.fullmatch(header[0])
+    for number, row in enumerate(rows, 2):
+        if corner:
+            for column in range(1, len(header)):
+                yield Cell(number, column, corner[1], (_name(row[0]), _name(header[column])))
+        elif source := re.fullmatch(r"(\w+)((?: `[^`]+`)+)", row[-1]):
+            yield Cell(number, 1, source[1], tuple(_QUOTED.findall(source[2])))
 
 
-def _updated_row(line: str, result: dict[str, Any]) -> str:
-    """Return a line of the page, with a result's figure if it has one for this line."""
-    name = result["name"]
-    for ratio, value in result["ratios"].items():
-        if value is not None and line.startswith(f"| {name} `{ratio}` | "):
-            cells = [
-                *line.split(" | ")[:2],
-                text(value),
-                _taken(result),
-                verdict(name, ratio, value),
-            ]
-            return " | ".join(filter(None, cells)) + " |"
-    return line
+def origin_pattern(benchmark: str) -> str:
+    """Return the pattern of the note that says where a benchmark's figures come from."""
+    return rf"`{benchmark}`\s+\([^)]*\)"
 
 
-def _findings(result: dict[str, Any]) -> list[str]:
-    """Return a result's problems and missed targets."""
+def _split(table: str) -> list[list[str]]:
+    return [[cell.strip() for cell in line[1:-1].split("|")] for line in table.splitlines()]
+
+
+def _name(cell: str) -> str:
+    quoted = _QUOTED.search(cell)
+    return quoted[1] if quoted else cell
+
+
+def _figure(result: dict[str, Any], names: tuple[str, ...]) -> Figure:
+    """Return a figure; None if its system has none of that name, or a text if it was not measured."""
+    if len(names) == 1:
+        ratio: Figure = result["ratios"].get(names[0])
+        return "not measured" if ratio is None else ratio
+    for system, figure in (names, names[::-1]):
+        if system in result["systems"]:
+            figures: dict[str, Figure] = result["systems"][system]
+            is_measured = any(isinstance(each, int | float) for each in figures.values())
+            return figures.get(figure) if is_measured else "not measured"
+    return "not measured"
+
+
+def _update(paragraphs: list[str], result: dict[str, Any]) -> Iterator[str]:
+    """Put a result's figures into the page's paragraphs. Yields why a table stays as it is."""
+    name, machine = result["name"], result["machine"]
+    origin = f"`{name}` ({machine['flockmq']}, loop {machine['million_rounds_ms']:.0f} ms)"
+    for number, paragraph in enumerate(paragraphs):
+        cells = [cell for cell in cells_of(paragraph) if cell.benchmark == name]
+        figures = {cell: _figure(result, cell.names) for cell in cells}
+        if missing := [cell for cell in cells if isinstance(figures[cell], str)]:
+            yield f"a table is not updated, since {', '.join(missing[0].names)} was not measured"
+        elif cells:
+            rows, lines = _split(paragraph), paragraph.splitlines()
+            for cell, figure in figures.items():
+                rows[cell.row][cell.column] = text(figure)
+                lines[cell.row] = f"| {' | '.join(rows[cell.row])} |"
+            paragraphs[number] = "\n".join(lines)
+            paragraphs[number + 1] = re.sub(origin_pattern(name), origin, paragraphs[number + 1])
+
+
+def _missed_targets(result: dict[str, Any]) -> list[str]:
     return [
-        *result["problems"],
-        *(
-            f"{ratio} ({target.meaning}) is {text(value)}; {target.judge(value)}"
-            for ratio, target in TARGETS.get(result["name"], {}).items()
-            if isinstance(value := result["ratios"].get(ratio), int | float)
-            and not target.is_met(value)
-        ),
+        f"{ratio} ({target.meaning}) is {text(value)}; {target.judge(value)}"
+        for ratio, target in TARGETS.get(result["name"], {}).items()
+        if isinstance(value := result["ratios"].get(ratio), int | float)
+        and not target.is_met(value)
     ]
 
 
@@ -79,9 +119,9 @@ def main() -> int:
         if not data:
             continue  # the benchmark could not run and has reported why
         result = json.loads(data)
-        sys.stdout.writelines(f"{result['name']}: {each}\n" for each in _findings(result))
-        if not result["problems"]:
-            paragraphs = [_updated_paragraph(each, result) for each in paragraphs]
+        findings = result["problems"] or list(_update(paragraphs, result))
+        for finding in (*findings, *_missed_targets(result)):
+            sys.stdout.write(f"{result['name']}: {finding}\n")
     PAGE.write_text("\n\n".join(paragraphs))
     return 0
 

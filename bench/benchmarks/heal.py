@@ -10,12 +10,16 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.processes import Processes
 from bench.common.progress import note_position
 from bench.common.result import BenchResult
-from bench.fleets.device_fleet import Fleet
+from bench.fleets.device_fleet import start_fleet
+from bench.fleets.requests import ask_all
+
+if TYPE_CHECKING:
+    from bench.common.processes import RoleProcess
 
 __all__ = ["run"]
 
@@ -64,34 +68,34 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
 
 
 async def _heal(processes: Processes, plan: HealPlan, result: BenchResult) -> None:
-    fleet = await Fleet.start(processes, DEVICES, edges())
-    sides = fleet.members[:HALF], fleet.members[HALF:]
+    fleet = await start_fleet(processes, DEVICES, edges())
+    sides = fleet[:HALF], fleet[HALF:]
     everything = plan.topics(0) + plan.topics(1)
     for side, members in enumerate(sides):
         await members[0].ask("retain", topics=plan.topics(side), delete=False)
-    await fleet.ask_all("wait_for", deliveries=0, retained=everything, within_s=plan.settle_s)
-    before = await fleet.ask_all("links")
+    await ask_all(fleet, "wait_for", deliveries=0, retained=everything, within_s=plan.settle_s)
+    before = await ask_all(fleet, "links")
     for side, members in enumerate(sides):
         others = [f"d{n}" for n in range(DEVICES) if (n < HALF) is bool(side)]
         await asyncio.gather(*(member.ask("block_neighbours", peers=others) for member in members))
 
     note_position("part", 1, 2, "split")
     await asyncio.gather(*(_run_side(fleet, side, plan) for side in (0, 1)))
-    at_cut = await fleet.ask_all("links")
+    at_cut = await ask_all(fleet, "links")
     missing = sum(at_cut[n]["log_bytes"] - before[n]["log_bytes"] for n in range(DEVICES))
 
     note_position("part", 2, 2, "healing")
     healed_ns = time.monotonic_ns() + int(HEAL_AHEAD_S * 1e9)
     kept = plan.topics(0)[plan.deletes :] + plan.topics(1)[plan.deletes :]
-    await fleet.ask_all("unblock_neighbours", at_ns=healed_ns)
-    done = await fleet.ask_all(
-        "wait_for", deliveries=2 * plan.updates, retained=kept, within_s=plan.settle_s
+    await ask_all(fleet, "unblock_neighbours", at_ns=healed_ns)
+    done = await ask_all(
+        fleet, "wait_for", deliveries=2 * plan.updates, retained=kept, within_s=plan.settle_s
     )
-    after = await fleet.ask_all("links")
-    deliveries = await fleet.ask_all("deliveries")
+    after = await ask_all(fleet, "links")
+    deliveries = await ask_all(fleet, "deliveries")
     converged_ms = (max(one["at_ns"] for one in done) - healed_ns) / 1e6
-    lost = sum(2 * plan.updates - len({number for number, _ in one}) for one in deliveries)
-    twice = sum(len(one) - len({number for number, _ in one}) for one in deliveries)
+    lost = sum(2 * plan.updates - len(set(one)) for one in deliveries)
+    twice = sum(len(one) - len(set(one)) for one in deliveries)
     over = _carried(at_cut, after) / missing
     result.add(
         "flockmq",
@@ -110,9 +114,9 @@ async def _heal(processes: Processes, plan: HealPlan, result: BenchResult) -> No
         )
 
 
-async def _run_side(fleet: Fleet, side: int, plan: HealPlan) -> None:
+async def _run_side(fleet: list[RoleProcess], side: int, plan: HealPlan) -> None:
     """Publish and delete on one side of the split, and wait until its devices agree."""
-    members = fleet.members[side * HALF : (side + 1) * HALF]
+    members = fleet[side * HALF : (side + 1) * HALF]
     at_ns = time.monotonic_ns() + int(HEAL_AHEAD_S * 1e9)
     first = side * plan.updates
     each = plan.bursts // HALF
@@ -121,7 +125,6 @@ async def _run_side(fleet: Fleet, side: int, plan: HealPlan) -> None:
             "publish",
             topic=f"bench/{side}/{number}",
             first=first + number * each * plan.burst,
-            step=1,
             turns=each,
             burst=plan.burst,
             size_bytes=SIZE_BYTES,

@@ -1,8 +1,8 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `swarm`, `rovers` and `amqtt`, and the times of `models`, are goals;
-`docs/benchmarks.md` has their figures. All others guard a property against regressions: nothing is lost, a cost is
-bounded, or one load does not disturb another.
+Those of `radio`, `warehouse`, `board`, `swarm`, `rovers` and `amqtt`, and the times of `models`, are goals. All
+others guard a property against regressions: nothing is lost, a cost is bounded, or one load does not disturb another.
+A benchmark prints each target beside its figure.
 Plain speed is guarded only as a ratio to a peer. `--against` shows whether a change has cost any.
 """
 
@@ -99,27 +99,9 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "throughput on 20,000 topics over Mosquitto's", 0.7, at_least=True
         ),
     },
-    "fleet": {
-        "delivered": RatioTarget("share of messages delivered", 1, at_least=True),
-        "duplicates": RatioTarget("messages delivered twice", 0),
-    },
-    "overhead": {
-        "tree_copies": RatioTarget("transmissions over one per device", 1.05),
-        "tree_bytes": RatioTarget("bytes over payload bytes", 1.3),
-        "flood_over_bound": RatioTarget("transmissions of urgent messages over the minimum", 1),
-    },
     "heal": {
         "converged_ms": RatioTarget("time until both halves agree after a 10 s split", 1_000),
         "bytes_over_missing": RatioTarget("bytes sent over bytes missing", 1.3),
-    },
-    "slow": {
-        "p99_over_before": RatioTarget(
-            "p99 latency while a neighbour does not read, over before", 1.2
-        ),
-    },
-    "idle": {
-        "rss_mb": RatioTarget("memory of an idle device", 70),
-        "large_over_small": RatioTarget("CPU time in a fleet of 50 over one of 5", 3),
     },
     "attacks": {
         "outside": RatioTarget("attacks that double the p99 latency and add 5 ms", 0),
@@ -210,49 +192,6 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "bytes_per_label": RatioTarget(
             "what a label adds to a message, with the longest vectors", 400
         ),
-    },
-    "backlog": {
-        "journal_100_vs_1_absent": RatioTarget(
-            "journal bytes with 100 absent sessions over one", 1.2
-        ),
-        "memory_more_mb": RatioTarget("memory for a million waiting messages", 15),
-        "scanned_per_s": RatioTarget(
-            "log entries scanned each second, if one topic in 1,000 matches",
-            1_000_000,
-            at_least=True,
-        ),
-        "missing_after_a_cut": RatioTarget(
-            "messages that a connected subscriber misses after a cut, of 300,000", 0
-        ),
-    },
-    "outage": {
-        "missing": RatioTarget("readings missing at the bridge's broker, of a million", 0),
-        "repeated": RatioTarget(
-            "readings that arrive twice, since the active gateway is killed", 600
-        ),
-        "out_of_order": RatioTarget("readings that arrive out of order on their topic", 0),
-    },
-    "moving": {
-        "kill_caught_up_s": RatioTarget(
-            "time to catch up at another device after a kill, at 1,000 messages/s", 2
-        ),
-        "kill_missing": RatioTarget("messages that a subscriber of the killed device misses", 0),
-        "kill_repeated": RatioTarget("messages that this subscriber gets twice", 1_000),
-        "stop_caught_up_s": RatioTarget("time to catch up at another device after a clean stop", 2),
-        "stop_missing": RatioTarget("messages that a subscriber of the stopped device misses", 0),
-        "stop_repeated": RatioTarget("messages that this subscriber gets twice", 0),
-        "traffic_vs_no_copy": RatioTarget(
-            "link traffic with a replica over that without, for a subscriber that keeps up", 1.01
-        ),
-        "written_vs_no_copy": RatioTarget("the same for the bytes in all journals", 1.01),
-    },
-    "steady": {
-        "auc_steady": RatioTarget(
-            "how well a steady link tells whether somebody is there: 0.5 is chance, 1 is sure",
-            0.55,
-        ),
-        "kbit_s": RatioTarget("traffic of a steady link in each direction, kbit/s", 50),
-        "delay_ms": RatioTarget("median delay that a steady link adds", 200),
     },
     "backbone": {
         "devices_mbit_s": RatioTarget(

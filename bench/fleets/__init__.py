@@ -1,1 +1,1 @@
-"""Fleets of device processes for `fleet`, `overhead`, `heal` and `slow`."""
+"""Fleets of device processes: the one of `heal`, and requests to all members of any fleet."""

@@ -31,7 +31,7 @@ def processes_in(directory):
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_ends_all_processes_of_a_benchmark(tmp_path, number):
     benchmark = subprocess.Popen(
-        [sys.executable, "-m", "bench", "idle", "--quick"],
+        [sys.executable, "-m", "bench", "rules", "--quick"],
         env={**os.environ, "TMPDIR": str(tmp_path)},
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

@@ -8,7 +8,6 @@ from random import Random
 import pytest
 
 from bench.common.tcp_proxy import TcpProxy
-from bench.common.watcher import Watcher
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
@@ -18,6 +17,7 @@ from flockmq_broker.server.links.padding import BEAT_S, BEATS_MAX, ConstantRateP
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.node.virtual import run
 from tests.broker.security.identity.fleet import FleetIdentities
+from tests.broker.server.links.watcher import Watcher
 from tests.support.waiting import until
 
 FIELD = string_field("mesh/v1/b/a")
