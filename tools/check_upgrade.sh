@@ -1,5 +1,5 @@
 #!/bin/sh
-# Upgrades a device from each release to this version and back, as CHANGELOG.md says, in an environment of its own,
+# Upgrades a device from each release to this version and back, as docs/upgrading.md says, in an environment of its own,
 # .venv-upgrade. This version is a wheel made from the source distribution. Arguments go to pytest.
 set -eu
 cd "$(dirname "$0")/.."

@@ -1,7 +1,7 @@
 """Releases the current version, and begins the next one: `make release`.
 
 The release gets a commit, a tag such as `v0.9.0`, and wheels in `dist/`. A second commit begins the next version, and
-records the release's commit for the changelog and the upgrade tests. Nothing is pushed. If the wheels cannot be built,
+records the release's commit for the upgrade page and tests. Nothing is pushed. If the wheels cannot be built,
 the repository stays as it was.
 """
 
@@ -23,6 +23,7 @@ __all__ = ["ReleaseError", "release"]
 
 _VERSION: Final = "flockmq/version.py"
 _CHANGELOG: Final = "CHANGELOG.md"
+_UPGRADING: Final = "docs/upgrading.md"
 _RELEASES: Final = "sim/devices/releases.py"
 _NUMBER: Final = r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)"
 _UNRELEASED: Final = "## Unreleased\n"
@@ -72,12 +73,12 @@ def _begin(root: Path, version: str, *, after: str) -> None:
     commit = _git(root, "rev-parse", "--short=8", "HEAD")
     _replace(root / _VERSION, f'Final = "{after}"', f'Final = "{version}.dev"')
     _replace(root / _RELEASES, '",\n}\n', f'",\n    "{after}": "{commit}",\n}}\n')
-    changelog = root / _CHANGELOG
-    _replace(changelog, f"## {after}\n", f"{_UNRELEASED}{_NO_CHANGES}## {after}\n")
+    _replace(root / _CHANGELOG, f"## {after}\n", f"{_UNRELEASED}{_NO_CHANGES}## {after}\n")
+    page = root / _UPGRADING
     heading = "`flockmq --version` says |\n|---|---|---|\n"
-    _replace(changelog, heading, f"{heading}| {after} | `{commit}` | {after} |\n")
-    text = re.sub(r"\| go back to [\d.]+ \|", f"| go back to {after} |", changelog.read_text())
-    changelog.write_text(re.sub(r"(?<=\| `git checkout )\w+", commit, text))
+    _replace(page, heading, f"{heading}| {after} | `{commit}` | {after} |\n")
+    text = re.sub(r"\| go back to [\d.]+ \|", f"| go back to {after} |", page.read_text())
+    page.write_text(re.sub(r"(?<=\| `git checkout )\w+", commit, text))
     _git(root, "commit", "--all", "--message", f"Begin {version}")
 
 

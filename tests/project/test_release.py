@@ -26,7 +26,12 @@ def git(folder, *arguments):
 @pytest.fixture
 def repository(tmp_path):
     folder = tmp_path / "repository"
-    for name in ("flockmq/version.py", "CHANGELOG.md", "sim/devices/releases.py"):
+    for name in (
+        "flockmq/version.py",
+        "CHANGELOG.md",
+        "docs/upgrading.md",
+        "sim/devices/releases.py",
+    ):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name)
     git(folder, "init", "--quiet")
@@ -48,9 +53,9 @@ def test_release_is_built_dated_and_tagged_and_the_next_version_begins(repositor
 
     commit = git(repository, "rev-parse", "--short=8", f"v{RELEASE}^{{commit}}")
     assert runpy.run_path(repository / "sim/devices/releases.py")["COMMITS"][RELEASE] == commit
-    changelog = (repository / "CHANGELOG.md").read_text()
-    assert f"| {RELEASE} | `{commit}` | {RELEASE} |" in changelog
-    assert f"`git checkout {commit} && pip install .`" in changelog
+    page = (repository / "docs/upgrading.md").read_text()
+    assert f"| {RELEASE} | `{commit}` | {RELEASE} |" in page
+    assert f"`git checkout {commit} && pip install .`" in page
     assert not git(repository, "status", "--porcelain")
     assert release(repository, ["true"], TODAY) not in {RELEASE, VERSION}
 

@@ -36,7 +36,7 @@ def run(*command, **options):
 
 
 def install(version, *options):
-    """Install a version as CHANGELOG.md says."""
+    """Install a version as docs/upgrading.md says."""
     (wheel,) = (ENVIRONMENT / version).glob("*.whl")
     quick = "--disable-pip-version-check", "--no-compile"
     run(ENVIRONMENT / "bin" / "pip", "install", *quick, *options, wheel)

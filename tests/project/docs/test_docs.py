@@ -72,7 +72,7 @@ def test_contents_lead_to_each_page_of_the_manual():
 
 
 @pytest.mark.parametrize("page", [*MANUAL, ROOT / "topics.md"], ids=lambda page: page.name)
-def test_remarks_about_earlier_releases_are_left_to_the_changelog(page):
+def test_remarks_about_earlier_releases_are_left_to_the_upgrade_page(page):
     assert not re.findall(
         r"(?i)(?:releases?|devices\s+of)\s+(?:up\s+to\s+)?0\.\d", page.read_text()
     )
