@@ -23,7 +23,8 @@ With `-hubs`, as in `flockmq-10-hubs`, two rovers serve as hubs.
 | `silent_gap_ms` | the longest such delay while the link between the first two rovers is silent |
 
 Packets are dropped without a shared channel, so the delays do not show congestion. A missing obstacle is a problem.
-Real devices need a core for every five at least: on an overloaded machine, their figures mean nothing.
+Real devices need a core for every five, or for every three on a slow machine. On an overloaded machine their trees
+keep breaking, and their figures mean nothing.
 """
 
 from __future__ import annotations
@@ -45,8 +46,9 @@ SECONDS: Final = 10.0
 WARM_S: Final = 8.0
 """The time in which trees form, devices mute what they do not read, and links are measured."""
 ROWS: Final = (
-    *("flockmq-5", "mosquitto-5", "zenoh-5", "limit-5"),
-    *("flockmq-10", "flockmq-10-hubs", "mosquitto-10", "zenoh-10", "limit-10"),
+    *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5"),
+    *("flockmq-10", "flockmq-10-hubs", "virtual-10", "virtual-10-hubs"),
+    *("mosquitto-10", "zenoh-10", "limit-10", "virtual-12", "virtual-18-hubs"),
     *("virtual-20", "virtual-20-hubs", "mosquitto-20", "zenoh-20", "limit-20"),
 )
 QUICK_ROWS: Final = ("virtual-3", "limit-3")
