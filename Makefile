@@ -68,6 +68,7 @@ endef
 $(INSTALLED): pyproject.toml constraints.txt
 	$(PREPARE_ENVIRONMENT)
 	$(BIN)/pip install --disable-pip-version-check -c constraints.txt -e .
+	@$(BIN)/python -m compileall -q -j 0 agent broker flockmq  # or each device of the first demo compiles the source
 	@touch $@
 
 # Without bytecode, since tests import a small part of these packages, and compile that themselves.
