@@ -1,7 +1,4 @@
-"""The hall's devices: a copy of the shipped folder with fresh identities, a process for each, and their operator.
-
-The operator runs `flockmq hall` and `flockmq model`, as a user would, so the hall and each version are signed.
-"""
+"""The hall's devices, which run in a copy of the shipped folder, and the operator who publishes the hall and models."""
 
 from __future__ import annotations
 
