@@ -125,9 +125,8 @@ class MessageStreams:
         return stream
 
     def _retained(self, topic_filter: str) -> list[Message]:
-        is_leased = (
-            self._node.leased_topics.end_ns
-        )  # a program that forwards a command must not retain it
+        # A program that forwards a command must not retain it.
+        is_leased = self._node.leased_topics.end_ns
         return [
             Message(topic, payload, cast("QoS", qos), not is_leased(topic), self._origin(topic))
             for topic, payload, qos in self._node.retained_matching(topic_filter)

@@ -344,12 +344,9 @@ class EmbeddedBroker:
 
     def judge_again(self) -> None:
         """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""
-        for peer in (
-            self._bundle_authenticator.revoked_devices()
-            if self._bundle_authenticator is not None
-            else ()
-        ):
-            self._will_replicator.revoke(peer)
+        if self._bundle_authenticator is not None:
+            for peer in self._bundle_authenticator.revoked_devices():
+                self._will_replicator.revoke(peer)
         self._rights.check_identities()
 
     def recheck_rights(self) -> None:
