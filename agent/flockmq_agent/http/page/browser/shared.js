@@ -12,7 +12,7 @@ export class SharedState {
 
   update({ counts, sets, tables, more }) {
     const items = [
-      ...[...counts].sort().map(([name, total]) => [`count/${name}`, name, textOf(total), name === "obstacles" ? "how often one has appeared" : ""]),
+      ...[...counts].sort().map(([name, total]) => [`count/${name}`, name, textOf(total), name === "obstacles" ? "appearances so far" : ""]),
       ...[...sets].sort().map(([name, [size, first]]) => [`set/${name}`, name, count(size, "element"), listed(first, size)]),
       ...[...tables].sort().map(([name, [size, first]]) => [`table/${name}`, name, count(size, "record"), listed(first, size)]),
     ];
