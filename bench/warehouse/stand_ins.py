@@ -11,7 +11,6 @@ import itertools
 import random
 import time
 from pathlib import Path
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -114,7 +113,7 @@ class StandIn:
         name, tls = loaded.device, identity_from(loaded)
         assert tls is not None
         self.tls, self.node = tls, make_node(loaded, Store(Path(loaded.state)), tls, None)
-        self._calls, self._leased_topics = Calls(self.node, loaded.site), _leased_topics(self.node)
+        self._calls = Calls(self.node, loaded.site)
         self._name, self._hall, self._topics = name, hall, Topics.of(name)
         self._random, self._scans_per_s = random.Random(name), SCANS_PER_S
         self._objects: dict[str, _Followed] = {}
@@ -133,7 +132,7 @@ class StandIn:
         """Start the node, and offer datagrams."""
         self.node.sample(self._topics.report, SAMPLE_MS)
         if is_robot(self._name):
-            self._leased_topics.own(self._topics.command, is_exclusive=True)
+            self.node.leased_topics.own(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
         if HAS_LEAVES:
@@ -265,7 +264,7 @@ class StandIn:
 
     def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)
-        self._leased_topics.publish(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
+        self.node.leased_topics.publish(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
         result = Inference(
             name="speed",
             version="1",
@@ -280,13 +279,6 @@ class StandIn:
 
     def _publish(self, topic: str, value: object) -> None:
         self.node.publish_nowait(topic, msgspec.json.encode(value))
-
-
-def _leased_topics(node: Any) -> Any:
-    """Return a node's `leased_topics`. Up to release 0.9.0, the node itself has these methods."""
-    if hasattr(node, "leased_topics"):
-        return node.leased_topics
-    return SimpleNamespace(own=node.own_topic, publish=node.publish_leased)
 
 
 def _now_ms() -> int:

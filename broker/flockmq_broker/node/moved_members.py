@@ -1,0 +1,35 @@
+"""The members of a node in earlier releases that have moved or have a new name. flockmq itself uses none of them."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.migration.coordinator import SessionMigration
+
+
+def _moved(path: str) -> property:
+    return property(attrgetter(path), doc=f"The earlier name of `{path}`.")
+
+
+class MovedMembers:
+    """Keeps programs working that were written for releases up to 0.9.0."""
+
+    migration: SessionMigration
+
+    border = _moved("site_filter")
+    is_passed_on = _moved("is_replicated")
+    datagram_sender = _moved("datagrams.sender")
+    datagram_receiver = _moved("datagrams.receiver")
+    send_datagrams_with = _moved("datagrams.send_with")
+    receive_datagram = _moved("datagrams.receive")
+    own_topic = _moved("leased_topics.own")
+    publish_leased = _moved("leased_topics.publish")
+    other_writers = _moved("leased_topics.other_writers")
+    lease_end_ns = _moved("leased_topics.end_ns")
+    subscribed_leases = _moved("leased_topics.subscribed")
+
+    def disable_replicas(self) -> None:
+        """Stop holding replicas of neighbours' sessions."""
+        self.migration.accepts_replicas = False
