@@ -35,6 +35,7 @@ class _Content:
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
+    own_expiries: dict[tuple[int, int, int], int] = field(default_factory=dict)
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
     holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
     forks: dict[tuple[str, int], StreamForks] = field(default_factory=dict)
@@ -57,6 +58,7 @@ class _Content:
             compacted=dict(self.compacted),
             heard=dict(self.heard),
             own=dict(self.own),
+            own_expiries=dict(self.own_expiries),
             passed=dict(self.passed),
             holes=dict(self.holes),
             forks=dict(self.forks),
@@ -115,6 +117,8 @@ class _Content:
         self.shortfalls.update(changes.shortfalls)
         if step := changes.postponed:
             self.retained_expiries = {t: at + step for t, at in self.retained_expiries.items()}
+            self.own_expiries = {key: at + step for key, at in self.own_expiries.items()}
+        self.own_expiries.update(changes.own_expiries)
         for topic, entry in changes.retained.items():
             if entry is None:
                 self.retained.pop(topic, None)
@@ -192,6 +196,7 @@ class Disk:
             clock_run=content.clock_run,
             heard=dict(content.heard),
             own=own,
+            own_expiries=dict(content.own_expiries),
             passed=dict(content.passed),
             holes=dict(content.holes),
             forks=dict(content.forks),

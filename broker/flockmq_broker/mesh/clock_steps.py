@@ -4,8 +4,8 @@ In memory, lifetimes end on the monotonic clock. But stamps decide in two places
 lifetime from stored stamps, and receivers compare a bundle's stamp with its origin's newest (`origin_clocks.py`). So
 all stored expiry times move with the clock, and after a forward step the device's own bundles get new headers.
 
-After a backward step, own bundles keep their stamps, since a receiver would take lower ones for replays. A restart may
-then renew their lifetime.
+After a backward step, own bundles keep their stamps, since a receiver would take lower ones for replays. A restart would
+then renew their lifetime, so their expiry times are stored beside them.
 """
 
 from __future__ import annotations
@@ -18,6 +18,9 @@ from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
 from flockmq_broker.mesh.wire.tags import with_tag
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.state import MeshState
 
 __all__ = ["follow_step"]
@@ -28,13 +31,11 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
     step = step_ms << LOGICAL_BITS
     state.changes.postpone_expiries(step)
     if step < 0:
+        _store_own_expiries(state, now_ns)
         return
     last = state.clock.read(now_ns) - step
     bundles = [flight.stored for flight in state.flights.in_flight() if flight.stored is not None]
-    for lane in range(KEPT, 2 * PRIORITIES, 2):
-        if (own := state.kept.get((state.device, lane))) is not None:
-            bundles += state.log.between((state.device, lane), START, own.position)
-    for stored in bundles:
+    for stored in (*bundles, *_own_bundles(state)):
         header = stored.header
         is_alive = stored.body and stored.remaining_ms(now_ns)
         if header.lifetime_ms and is_alive and first <= header.clock <= last:
@@ -45,3 +46,19 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
                 state.changes.own.append(
                     OwnBundle(header.lane, header.position, stored.head, stored.body)
                 )
+
+
+def _store_own_expiries(state: MeshState, now_ns: int) -> None:
+    """Store when the own bundles expire or have expired that are alive by their stamps."""
+    for stored in _own_bundles(state):
+        header, expires_ns = stored.header, stored.expires_ns
+        left_ms = header.lifetime_ms + state.clock.ahead_ms(header.clock, now_ns)
+        if header.lifetime_ms and left_ms > 0 and expires_ns is not None:
+            key = header.lane, header.incarnation, header.sequence
+            state.changes.own_expiries[key] = state.clock.read(expires_ns)
+
+
+def _own_bundles(state: MeshState) -> Iterator[EncodedBundle]:
+    for lane in range(KEPT, 2 * PRIORITIES, 2):
+        if (own := state.kept.get((state.device, lane))) is not None:
+            yield from state.log.between((state.device, lane), START, own.position)

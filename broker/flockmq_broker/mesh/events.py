@@ -173,6 +173,10 @@ Event = (
 )
 
 
+OwnBundleKey = tuple[int, int, int]
+"""The lane, incarnation and sequence number of an own bundle."""
+
+
 class OwnBundle(NamedTuple):
     """A persisted reliable bundle of this device. Deleted once a neighbour has it and enough newer ones are stored."""
 
@@ -272,7 +276,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     retained_expiries: dict[str, int] = {}
     """By topic: when the retained value expires, as a stamp of this device. A new value deletes the old expiry."""
     postponed: int = 0
-    """The step to add to the stored expiry stamps of retained values and relayed bundles; negative for a step back."""
+    """The step to add to the stored expiry stamps of retained values and bundles; negative for a step back."""
     skips: list[Skip] | None = None
     """All skips of the stored streams. They replace the earlier ones, and the bundles that they cover. Releases up to
     0.6.0 ignore this field."""
@@ -288,11 +292,15 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """By signer: its certificate as DER; None deletes it. Earlier releases ignore this field."""
     write_times: dict[str, tuple[int, int] | None] = {}
     """See `retained/write_times.py`; None deletes one. Earlier releases ignore this field."""
+    own_expiries: dict[OwnBundleKey, int] = {}
+    """When the own bundles expire whose stamps no longer show that; see `clock_steps.py`. Releases up to 0.9.0 ignore
+    this field."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
         self.postponed += step
         self.retained_expiries = {topic: at + step for topic, at in self.retained_expiries.items()}
+        self.own_expiries = {key: at + step for key, at in self.own_expiries.items()}
         self.relayed = [
             each._replace(expires=each.expires + step) if each.expires else each
             for each in self.relayed
@@ -370,6 +378,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.certificates.update(newer.certificates)
         if newer.large:
             self.large.update(newer.large)
+        if newer.own_expiries:
+            self.own_expiries.update(newer.own_expiries)
         self.relayed += newer.relayed
         self.wills += newer.wills
         for bundles in (self.own, self.relayed):
@@ -438,6 +448,7 @@ class RestoredState:
     certificates: dict[int, bytes] = field(default_factory=dict)
     """By signer: the certificate that a neighbour needs to check the stored proofs and bundles."""
     write_times: dict[str, tuple[int, int]] = field(default_factory=dict)
+    own_expiries: dict[OwnBundleKey, int] = field(default_factory=dict)
 
 
 class MeshFullError(Exception):

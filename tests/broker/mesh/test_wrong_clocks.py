@@ -263,8 +263,26 @@ def test_event_outlives_steps_of_its_origins_clock(fleet, tags, when, steps_ms):
     network.run(2_000)
     network.heal()
     network.run(3_000)
-    is_known_to_be_over = min(steps_ms) > 0  # after a step back, a restart may renew a lifetime
-    assert {b"event"} <= take_new(network) <= {b"event", b"" if is_known_to_be_over else b"short"}
+    assert take_new(network) == {b"event"}
+
+
+@pytest.mark.parametrize("steps_ms", [[-DAY_MS], [-DAY_MS, DAY_MS], [-HOUR_MS, -HOUR_MS]])
+@pytest.mark.parametrize("is_over_before", [False, True])
+def test_restart_after_a_step_back_revives_no_event(fleet, steps_ms, is_over_before):
+    """The stamps of both events stay in the future, so they do not show which one has expired."""
+    network = network_of(fleet, TAGS[0])
+    step(network, "a", DAY_MS)
+    publish_unheard_events(network)
+    network.run(5_000 * is_over_before)
+    for step_ms in steps_ms:
+        step(network, "a", step_ms)
+    for _ in range(2):
+        network.kill("a")
+        network.run(2_000)
+        network.boot("a")
+    network.heal()
+    network.run(3_000)
+    assert take_new(network) == {b"event"}
 
 
 @pytest.mark.parametrize("steps", [1, 3])

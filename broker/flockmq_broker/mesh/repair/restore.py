@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.repair.rename import origin_of
@@ -91,7 +92,9 @@ def restore(
         state.changes.own_replaced, state.changes.own = True, complete
     names = {origin_of(own.head) for own in complete} if restored.skips else set()
     streams = {_restore_skip(state, skip, names) for skip in restored.skips}
-    streams |= {_restore_own(state, guard, own, step_ms, now_ns) for own in complete}
+    for own in complete:
+        expires = restored.own_expiries.get((own.lane, *own.position))
+        streams.add(_restore_own(state, guard, own, expires, step_ms, now_ns))
     streams |= {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_low_water_mark(stream)
@@ -179,9 +182,17 @@ def _restore_relayed(
 
 
 def _restore_own(
-    state: MeshState, guard: BundleGuard, own: OwnBundle, step_ms: int, now_ns: int
+    state: MeshState,
+    guard: BundleGuard,
+    own: OwnBundle,
+    expires: int | None,
+    step_ms: int,
+    now_ns: int,
 ) -> Stream | None:
-    """Return an own bundle to the log. Returns its stream, or None if the bundle is of no use."""
+    """Return an own bundle to the log. Returns its stream, or None if the bundle is of no use.
+
+    Without a stored time at which it `expires`, its lifetime counts from its stamp.
+    """
     try:
         header = decode_header(own.head)
         # The body may be empty if the bundle has expired.
@@ -199,8 +210,10 @@ def _restore_own(
         header, head = with_tag(header, body or own.body, authenticator)
     expires_ns = None if body else now_ns
     if header.lifetime_ms and body:
-        age_ms = max(0, -state.clock.ahead_ms(header.clock, now_ns) - step_ms)
-        expires_ns = now_ns + (header.lifetime_ms - age_ms) * MS
+        if expires is None:
+            expires = header.clock + (header.lifetime_ms << LOGICAL_BITS)
+        left_ms = state.clock.ahead_ms(expires, now_ns) + step_ms
+        expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
     stored = EncodedBundle(header, head, body, expires_ns, 0)
     if header.stream not in state.kept:
         state.start_stream(header.stream, header.position)

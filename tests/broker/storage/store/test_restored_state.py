@@ -97,6 +97,12 @@ def test_write_times_are_restored_unless_deleted(tmp_path):
     assert boot(tmp_path).write_times == {"kept": (9, 5)}
 
 
+def test_expiry_of_an_own_bundle_moves_with_the_later_steps_of_the_clock(tmp_path):
+    commit(tmp_path, MeshChanges(own_expiries={(3, 1, 1): 100, (3, 1, 2): 200}))
+    commit(tmp_path, MeshChanges(postponed=-7, own_expiries={(3, 1, 2): 150}))
+    assert boot(tmp_path).own_expiries == {(3, 1, 1): 93, (3, 1, 2): 150}
+
+
 def test_purged_topic_is_not_restored(tmp_path):
     commit(
         tmp_path,

@@ -169,6 +169,9 @@ CREATE TABLE IF NOT EXISTS own (
     bundles BLOB NOT NULL, PRIMARY KEY (lane, folded));
 CREATE TABLE IF NOT EXISTS own_held (
     lane INTEGER PRIMARY KEY, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS own_expiry (
+    lane INTEGER, incarnation INTEGER, sequence INTEGER, expires INTEGER NOT NULL,
+    UNIQUE (lane, incarnation, sequence));
 CREATE TABLE IF NOT EXISTS passed (
     origin TEXT, lane INTEGER, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL,
     PRIMARY KEY (origin, lane)) WITHOUT ROWID;
@@ -228,6 +231,12 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 for device, incarnation_of, clock in _rows(database, "heard", str, int, int)
             },
             own=self._load_own(database),
+            own_expiries={
+                (lane, incarnation_of, sequence): expires
+                for lane, incarnation_of, sequence, expires in _rows(
+                    database, "own_expiry", int, int, int, int
+                )
+            },
             passed={
                 (origin, lane): (incarnation_of, sequence)
                 for origin, lane, incarnation_of, sequence in _rows(
@@ -347,6 +356,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             database.execute("INSERT OR REPLACE INTO own_held VALUES (?, ?, ?)", (lane, *held))
         if changes.own:
             self._drop_oldest_own(database)
+        self._write_own_expiries(database, changes)
         if changes.passed:
             database.executemany(
                 "INSERT OR REPLACE INTO passed VALUES (?, ?, ?, ?)",
@@ -363,6 +373,24 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             database.execute(
                 "DELETE FROM will WHERE place <= (SELECT max(place) FROM will) - ?",
                 (WILLS_KNOWN_MAX,),
+            )
+
+    @staticmethod
+    def _write_own_expiries(database: sqlite3.Connection, changes: MeshChanges) -> None:
+        if changes.postponed:
+            database.execute(
+                "UPDATE own_expiry SET expires = min(expires + ?, ?)",
+                (changes.postponed, CLOCK_MAX),
+            )
+        if changes.own_expiries:
+            database.executemany(
+                "INSERT OR REPLACE INTO own_expiry VALUES (?, ?, ?, ?)",
+                [(*key, expires) for key, expires in changes.own_expiries.items()],
+            )
+            # No position is used twice, so a row may outlast its bundle.
+            database.execute(
+                "DELETE FROM own_expiry WHERE rowid <= (SELECT max(rowid) FROM own_expiry) - ?",
+                (STORED_BUNDLES_MAX,),
             )
 
     @staticmethod
