@@ -62,8 +62,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
     from flockmq_broker.api.runtime import Payload
 
-__all__ = ["Device"]
-
 logger = get_logger(__name__)
 
 ForPrograms = TypeVar("ForPrograms", bound="MessageStreams | LinkWatch | WorldChanges")

@@ -14,25 +14,6 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import Address, AddressError, parse_address
 
-__all__ = [
-    "LOOPBACK",
-    "TLS_PORT",
-    "ExpectOption",
-    "Host",
-    "IdentityFolder",
-    "Json",
-    "LegacyDeviceOption",
-    "PasswordFile",
-    "Port",
-    "RoleName",
-    "UserName",
-    "address_of",
-    "host_of",
-    "is_default",
-    "number_option",
-    "path_option",
-]
-
 LOOPBACK = "127.0.0.1"
 TLS_PORT = 8883
 

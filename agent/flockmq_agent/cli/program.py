@@ -15,8 +15,6 @@ import typer
 from typer.main import get_command_name
 from typer.models import CommandInfo
 
-__all__ = ["program"]
-
 _COMMANDS: Final = ("run", "broker", "doctor", "demo", "sub", "pub", "trace", "status", "stops", "release")  # fmt: skip
 _GROUPS: Final = ("messages", "fleet", "hall", "model", "setting", "user")
 _ALIASES: Final = {

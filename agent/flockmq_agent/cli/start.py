@@ -19,8 +19,6 @@ from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.inference.engine.worker.fork_server.bootstrap import start_early_fork_server
 from flockmq_broker.api.errors import FlockmqError
 
-__all__ = ["main"]
-
 
 def main() -> None:
     """Run the program."""

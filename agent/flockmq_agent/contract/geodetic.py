@@ -13,8 +13,6 @@ from msgspec import Meta
 
 from flockmq_agent.contract.position_keys import PlacementError
 
-__all__ = ["GeoPoint", "Latitude", "Longitude", "Origin"]
-
 Latitude: TypeAlias = Annotated[float, Meta(ge=-90, le=90)]
 Longitude: TypeAlias = Annotated[float, Meta(ge=-180, le=180)]
 GeoPoint: TypeAlias = tuple[Latitude, Longitude]

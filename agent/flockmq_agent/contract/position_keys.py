@@ -16,22 +16,6 @@ from flockmq_agent.contract.text.printable import one_line
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = [
-    "AGE_KEYS",
-    "MEANING_KEYS",
-    "OTHER_UNIT",
-    "SIGHTING_AGE_KEYS",
-    "Meaning",
-    "PlacementError",
-    "check_localised",
-    "is_false",
-    "read_age_ms",
-    "read_frame",
-    "read_number",
-    "read_stamp",
-    "read_text",
-]
-
 AGE_MS_MAX: Final = 5_000
 """The oldest measurement that is still worth tracking."""
 _FRAME_KEYS: Final = ("frame", "Frame", "frame_id", "mapId")

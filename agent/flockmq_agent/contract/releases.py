@@ -6,8 +6,6 @@ import re
 from enum import Enum
 from typing import Final
 
-__all__ = ["Feature", "supports"]
-
 _MAJOR_AND_MINOR: Final = re.compile(r"(\d+)\.(\d+)", re.ASCII)
 
 

@@ -16,17 +16,6 @@ from msgspec import Meta
 
 from flockmq_broker.api.topics import as_id, is_id, is_publishable
 
-__all__ = [
-    "NAME_WORDS",
-    "READING_NAME_KEY",
-    "TypedName",
-    "id_for",
-    "name_behind",
-    "normal_text",
-    "read_name",
-    "unless_id",
-]
-
 NAME_CHARACTERS_MAX: Final = 64
 NAME_WORDS: Final = f"1 to {NAME_CHARACTERS_MAX} characters, without /, +, # and spaces at its ends"
 READING_NAME_KEY: Final = "_name"

@@ -15,8 +15,6 @@ import orjson
 from flockmq_agent.contract.typed_names import READING_NAME_KEY, id_for, read_name
 from flockmq_broker.api.topics import is_id
 
-__all__ = ["TypedReading", "typed_reading", "with_name", "without_name"]
-
 _TOPIC: Final = re.compile(r"(flock/v1/[a-z0-9-]{1,32}/sensor/[a-z0-9-]{1,32}/)([^/]+)")
 
 

@@ -16,8 +16,6 @@ import msgspec
 
 from flockmq_broker.api.runtime import machine_boot, uptime_ms
 
-__all__ = ["Downtime", "SavedClock"]
-
 STEP_MS: Final = 1_000
 """The least change of the wall clock against the uptime that counts as a step. NTP slews smaller ones."""
 

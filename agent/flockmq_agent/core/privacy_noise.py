@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     import numpy.typing as npt
 
-__all__ = ["noise"]
-
 
 def noise(
     size: int, scale: float, random: Callable[[int], bytes] = os.urandom

@@ -18,8 +18,6 @@ from flockmq_agent.core.interfaces.http_limits import (
     LARGE_BODIES_BYTES_MAX,
 )
 
-__all__ = ["BodyReader", "body_of"]
-
 BODY: Final = web.RequestKey("flockmq-body", bytes)
 
 

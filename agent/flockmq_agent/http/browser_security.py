@@ -23,8 +23,6 @@ from flockmq_agent.core.config.addresses import AddressError, parse_address
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["RESPONSE_HEADERS", "BrowserRules", "add_headers"]
-
 RESPONSE_HEADERS: Final = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "

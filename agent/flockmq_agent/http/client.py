@@ -11,8 +11,6 @@ from flockmq_broker.api.security import Right, client_may_publish, may
 if TYPE_CHECKING:
     from flockmq_broker.api.security import AdmittedClient, Users
 
-__all__ = ["CLIENT", "HttpClient", "client_of", "name_and_password"]
-
 
 class HttpClient(NamedTuple):
     """The sender of a request."""

@@ -30,8 +30,6 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from flockmq_agent.http.client import HttpClient
 
-__all__ = ["HttpConnection", "HttpConnections"]
-
 logger = get_logger(__name__)
 
 _FULL: Final = "".join(

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.http.metrics.families import Families
 
-__all__ = ["HealthCheck"]
-
 
 class HealthCheck:
     """The health check of one device.

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.images.part import ImagesPart
     from flockmq_broker.api.security import Trust
 
-__all__ = ["HttpPart"]
-
 
 class HttpPart(Part):
     """The HTTP server of a device with `[http]`."""

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.addresses import Address
 
-__all__ = ["PortOpener"]
-
 logger = get_logger(__name__)
 
 

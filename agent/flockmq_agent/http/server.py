@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import HttpConfig
     from flockmq_broker.api.node import Node
 
-__all__ = ["HttpServer"]
-
 logger = get_logger(__name__)
 
 _LOGIN: Final = {hdrs.WWW_AUTHENTICATE: 'Basic realm="flockmq", charset="UTF-8"'}

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     Read = Callable[[], Awaitable[Mapping[str, SiteSummary]]]
 
-__all__ = ["SiteRoutes"]
-
 
 class _SitesCollector(Collector):
     """Collects metrics from site summaries."""

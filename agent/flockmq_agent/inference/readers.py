@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.world.values.paths import ValuePath
 
-__all__ = ["Readers", "describe_lack", "paths_in"]
-
 
 class _Place(NamedTuple):
     """The part of a version's outputs that a reader refers to."""

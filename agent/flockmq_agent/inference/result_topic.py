@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.readers import Readers
 
-__all__ = ["ResultTopic"]
-
 logger = get_logger(__name__)
 
 DURATION_MAX_MS: Final = 3_600_000.0

@@ -12,17 +12,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.fleet_models import SharedModels
     from flockmq_agent.sensors.camera.scene import FrameBoxes
 
-__all__ = [
-    "AsksOthers",
-    "Commissioned",
-    "CountsObjects",
-    "DropsReadings",
-    "DynamicFieldSensor",
-    "FindsProblems",
-    "KnowsFrame",
-    "SeesBoxes",
-]
-
 
 @runtime_checkable
 class AsksOthers(Protocol):

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.access import FleetAccess
     from flockmq_agent.fleet.settings.publishing import SettingChange, SettingResult
 
-__all__ = ["as_override", "save"]
-
 
 async def save(access: FleetAccess, change: SettingChange) -> SettingResult:
     """Change some keys of a device's zones or of a camera's geometry. Raises FlockmqError."""

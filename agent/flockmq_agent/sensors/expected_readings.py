@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.runner import SilenceWatch
 
-__all__ = ["FILE", "RegularReadings"]
-
 FILE: Final = "readings.json"
 CHECK_S: Final = 5.0
 """Interval for checking whether the set of periodic readings has changed."""

@@ -12,8 +12,6 @@ from flockmq_agent.sensors.capabilities import KnowsFrame
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
 
-__all__ = ["make_sensors"]
-
 _REQUIRED_ATTRIBUTES: Final = ("observations", "ttl_ms")
 
 

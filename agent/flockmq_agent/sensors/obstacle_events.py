@@ -26,8 +26,6 @@ from flockmq_agent.core.interfaces.sensor import Sighting
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["OBSTACLES_MAX", "ObstacleTracker"]
-
 OBSTACLES_MAX: Final = 512
 """Maximum obstacles that one device reports at a time; further ones are skipped. Enough for sixteen cameras full of
 cars."""

@@ -63,8 +63,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.scans import ScanSensor
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["SensorsPart"]
-
 SILENCE_CHECK_S: Final = 5.0
 """Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 

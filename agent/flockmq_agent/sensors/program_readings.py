@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ProgramReadings"]
-
 UNDELIVERED_MAX: Final = 4_096
 """Sensors' readings that are remembered until their delivery, which comes at the end of their turn. An estimate."""
 

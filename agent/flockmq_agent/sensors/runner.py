@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import Observation, Sensor
 
-__all__ = ["SensorRunner", "SensorThrottle", "SilenceWatch"]
-
 logger = get_logger(__name__)
 
 PAUSE_S: Final = 1.0

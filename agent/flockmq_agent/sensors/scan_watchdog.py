@@ -9,8 +9,6 @@ from typing import Final
 
 from flockmq_agent.core.interfaces.sensor import BLIND, HUNG
 
-__all__ = ["ScanWatchdog"]
-
 REGULAR_SCANS: Final = 3
 """After this many scans in time, a sensor is expected to go on even while it sees nothing. One that reports only
 changes may be silent for long, as long as its view is empty."""

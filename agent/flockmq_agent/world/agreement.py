@@ -20,8 +20,6 @@ from flockmq_agent.contract.payloads.problem import DISAGREEMENT
 if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["Agreement", "AgreementCheck", "shared_digest", "shared_values"]
-
 Agreement: TypeAlias = Literal["agrees", "comparing", "differs", "untold"]
 """`comparing`: the digests differ, which messages in flight may explain. `untold`: the device's release has none."""
 

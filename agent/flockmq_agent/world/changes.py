@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["Change", "ChangeKind", "ChangeStream", "WorldChanges"]
-
 ChangeKind: TypeAlias = Literal[
     "reading",
     "obstacle",

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Heard, Snapshot
 
-__all__ = ["current_values", "world_report"]
-
 
 def current_values(world: Snapshot, topic_filter: str, now_ns: int) -> list[tuple[str, bytes, int]]:
     """Return topic, payload and QoS of all current values that match a filter."""

@@ -10,8 +10,6 @@ from typing import Any, TypeAlias, TypeVar
 from flockmq_agent.contract.payloads.junction import JunctionReading, as_junction, is_junction
 from flockmq_agent.world.view import Heard, Key
 
-__all__ = ["JunctionReadings", "OtherReadings", "report_entry"]
-
 Fields: TypeAlias = Mapping[str, Any]
 MessageT = TypeVar("MessageT")
 

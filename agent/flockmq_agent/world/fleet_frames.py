@@ -13,8 +13,6 @@ from flockmq_agent.contract.payloads.floor import DEFAULT_FRAME
 if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["configured_frames", "frames_with_agents"]
-
 
 def configured_frames(world: Snapshot) -> set[str]:
     """Return the frames that a device's `[floor]` or a hall is known to have."""

@@ -29,8 +29,6 @@ from typing import Final, NamedTuple
 from flockmq_agent.contract.limits import HEALTH_MAX, LAG_TOLERATED_NS, PEERS_MAX
 from flockmq_agent.world.view import View
 
-__all__ = ["Liveness", "PeerLiveness", "heartbeat_seconds", "patience_ms", "phi"]
-
 THRESHOLD: Final = 8.0
 """The phi at which a device is suspected: one wrong suspicion in 10**8 silences of this length. Pekko's default."""
 HEARTBEAT_MS: Final = 1_000

@@ -5,8 +5,6 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
-__all__ = ["Applied", "Invalid", "Outcome", "Statistics"]
-
 
 class Applied(Protocol):
     """A message to apply to the world, as the node delivers it.

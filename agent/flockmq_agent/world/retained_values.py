@@ -13,8 +13,6 @@ from flockmq_agent.world.view import View
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["RetainedValues", "decode_value"]
-
 
 class RetainedValues:
     """Decoded retained values, by topic."""

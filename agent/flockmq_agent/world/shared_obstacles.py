@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.view import Seen
 
-__all__ = ["SharedObstacles", "newest_report"]
-
 
 def newest_report(reports: Iterable[Seen]) -> Seen:
     """Return the report that places a shared obstacle."""

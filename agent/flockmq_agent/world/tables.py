@@ -19,8 +19,6 @@ from flockmq_agent.world.view import View
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["StoredRecord", "TableQuery", "TableSummary", "Tables"]
-
 RECORDS_SHOWN: Final = 8
 """Records in the summary of a table: about two lines on the page."""
 

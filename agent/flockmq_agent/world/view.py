@@ -16,8 +16,6 @@ from flockmq_agent.contract.typed_names import READING_NAME_KEY, name_behind
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
-__all__ = ["Heard", "ReadingView", "Seen", "View", "heard_since"]
-
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 Key = tuple[str, str]

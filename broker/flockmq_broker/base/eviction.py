@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["EvictionPolicy", "describe_common_prefix", "stays_until"]
-
 PROTECTION_MAX_NS: Final = 7 * 24 * 3_600 * 1_000_000_000
 """A week, so that equipment that is switched off at weekends keeps its slot. The value is an estimate."""
 

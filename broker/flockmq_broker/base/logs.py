@@ -2,8 +2,6 @@
 
 import logging
 
-__all__ = ["get_logger"]
-
 
 def get_logger(module: str) -> logging.Logger:
     """Return a module's logger: `flockmq.agent.device` for `flockmq_agent.device`.

@@ -16,17 +16,6 @@ from collections import Counter, OrderedDict
 from struct import Struct
 from typing import Final
 
-__all__ = [
-    "BODY_BYTES_MAX",
-    "JOINING_S_MAX",
-    "PART_BYTES",
-    "BodyAssembler",
-    "BodyInvalid",
-    "divide",
-    "is_binary",
-    "is_first",
-]
-
 PART_BYTES: Final = 64 * 1024
 """Size of one part: 5 ms on a link of 100 Mbit/s, after which an urgent message can overtake."""
 BODY_BYTES_MAX: Final = 17 * 1024 * 1024

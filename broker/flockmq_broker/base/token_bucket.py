@@ -3,8 +3,6 @@
 The caller passes the time in, so this module does no I/O and also runs on virtual time.
 """
 
-__all__ = ["TokenBucket", "TokenBuckets"]
-
 
 class TokenBucket:
     """A token bucket that starts full.

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Handler
 
-__all__ = ["BridgeDialler", "MqttVersion", "end_session"]
-
 DISCONNECT_S: Final = 1.0
 """How long DISCONNECT may take before the connection is closed anyway. The value is an estimate."""
 QUERY_SESSION_S: Final = 60

@@ -23,8 +23,6 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.mqtt.properties import USER_PROPERTY
 
-__all__ = ["EchoFilter", "standby_mark"]
-
 ECHO_MS: Final = 10_000
 """Longest time from a publish to its echo, even from a slow broker. The value is an estimate."""
 ECHOES_MAX: Final = 10_000

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.prefixes import TopicPrefixes
 
-__all__ = ["BridgeFilterSets", "BridgeFilters", "Filter", "never_crosses", "without_covered"]
-
 
 class Filter(NamedTuple):
     """Selects messages that cross a bridge in one direction."""

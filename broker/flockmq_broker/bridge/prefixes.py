@@ -11,8 +11,6 @@ from typing import NamedTuple
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.topics.topic_names import is_publishable
 
-__all__ = ["NO_PREFIXES", "TopicPrefixes"]
-
 
 class TopicPrefixes(NamedTuple):
     """The prefixes of one bridge. Each is empty, or ends with a slash."""

@@ -20,8 +20,6 @@ from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Responsibility", "pending_retained", "responsibility", "sent_ranges"]
-
 
 class Responsibility(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether a gateway is responsible for the messages in its session. The names of the fields are stored."""

@@ -41,17 +41,6 @@ from flockmq_broker.mesh.limits import (
     MS,
 )
 
-__all__ = [
-    "LARGE_MARK",
-    "LOGICAL_BITS",
-    "WILL_MARK",
-    "ClockOffset",
-    "HybridClock",
-    "is_will",
-    "wall_ms_of",
-    "will_stamp",
-]
-
 LOGICAL_BITS: Final = 16
 LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
 """The logical part of the stamps of large retained values."""

@@ -4,8 +4,8 @@ In memory, lifetimes end on the monotonic clock. But stamps decide in two places
 lifetime from stored stamps, and receivers compare a bundle's stamp with its origin's newest (`origin_clocks.py`). So
 all stored expiry times move with the clock, and after a forward step the device's own bundles get new headers.
 
-After a backward step, own bundles keep their stamps, since a receiver would take lower ones for replays. A restart would
-then renew their lifetime, so their expiry times are stored beside them.
+After a backward step, own bundles keep their stamps, since a receiver would take lower ones for replays. A restart
+would then renew their lifetime, so their expiry times are stored beside them.
 """
 
 from __future__ import annotations
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.state import MeshState
-
-__all__ = ["follow_step"]
 
 
 def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> None:

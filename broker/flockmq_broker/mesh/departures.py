@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges, RestoredState
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["PROGRAM_PREFIX", "Departures"]
-
 PROGRAM_PREFIX: Final = "program-"
 """With eight hexadecimal digits after it, this is the name of a program that has given none."""
 _HEXADECIMAL: Final = frozenset("0123456789abcdef")

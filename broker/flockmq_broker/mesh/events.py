@@ -23,29 +23,6 @@ from flockmq_broker.mesh.wire.skip import Skip  # noqa: TC001 - msgspec reads it
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
-__all__ = [
-    "CloseLink",
-    "DeliveryEvent",
-    "DuplicateName",
-    "Event",
-    "Forgotten",
-    "Gap",
-    "Loss",
-    "MeshChanges",
-    "MeshFullError",
-    "MessageTooLongError",
-    "NameSearchResult",
-    "OwnBundle",
-    "ProtocolViolation",
-    "RelayedBundle",
-    "RestoredState",
-    "Shortfall",
-    "StoredTally",
-    "StreamForks",
-    "UndeliveredMessage",
-    "ValueReplaced",
-]
-
 
 class DeliveryEvent(NamedTuple):
     """Messages for this device's subscribers, in order."""

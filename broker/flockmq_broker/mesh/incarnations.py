@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import Hello
 
-__all__ = ["check_incarnation", "held_positions", "known_start", "on_lost_start"]
-
 _CONTINUED_LANES: Final = tuple(range(CONTROL_LANES | KEPT, 2 * PRIORITIES, 2))
 """The lanes that continue a lost start. The control lane has only retained values, and a replaced board has signed them
 with a key that may be revoked."""

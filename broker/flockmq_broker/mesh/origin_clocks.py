@@ -22,8 +22,6 @@ from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS, STREAMS_MAX
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["OriginClocks"]
-
 _STEPS_MAX: Final = 4
 """How many forward steps of each origin are remembered. A boot causes one or two. The value is an estimate."""
 

@@ -6,8 +6,6 @@ from typing import Final
 
 from flockmq_broker.mesh.limits import MS, TICK_MS
 
-__all__ = ["TICK_NS", "nearest_tick_ns", "next_tick_ns"]
-
 TICK_NS: Final = TICK_MS * MS
 
 

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.unicast import Unicast
     from flockmq_broker.mesh.state import MeshState
 
-__all__ = ["DigestInterval", "MeshTimers"]
-
 _PAUSED_NS: Final = LINK_TIMEOUT_MS * MS // 4
 """If housekeeping is this late, the driver did not run: a paused container, or a suspended laptop."""
 

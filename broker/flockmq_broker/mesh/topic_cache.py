@@ -11,8 +11,6 @@ from typing import Final, TypeVar
 
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX, RETAINED_ENTRIES_MAX
 
-__all__ = ["CACHED_TOPICS_MAX", "remember"]
-
 Topic = TypeVar("Topic", str, bytes)
 Value = TypeVar("Value")
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["HeldMessages", "WriteBarrier"]
-
 T = TypeVar("T")
 
 HELD_BYTES_MAX: Final = 16 * 1024 * 1024

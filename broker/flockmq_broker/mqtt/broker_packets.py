@@ -12,16 +12,6 @@ from flockmq_broker.mqtt import properties
 from flockmq_broker.mqtt.packets import parse_packet_id
 from flockmq_broker.mqtt.reason_codes import SUCCESS
 
-__all__ = [
-    "Connack",
-    "Disconnect",
-    "read_connack",
-    "read_disconnect",
-    "read_puback",
-    "read_reason_string",
-    "read_suback",
-]
-
 NO_LIMIT: Final = 0xFFFFFFFF
 """A maximum packet size above that of any packet."""
 

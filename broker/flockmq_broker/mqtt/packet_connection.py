@@ -18,8 +18,6 @@ from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.limits import PACKET_BYTES_MAX
 
-__all__ = ["KEEP_ALIVE_S", "UNSENT_HIGH_BYTES", "PacketConnection"]
-
 KEEP_ALIVE_S: Final = 30
 """Sent in CONNECT, and enforced by the embedded broker. The mesh, hubs and bridges detect silence far earlier."""
 UNSENT_LOW_BYTES: Final = 16 * 1024

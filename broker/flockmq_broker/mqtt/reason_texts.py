@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["FAILURE", "reason_text"]
-
 FAILURE: Final = 0x80
 """The lowest reason code that reports a failure."""
 

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-__all__ = ["Claims", "CommandsClaim", "may_be_leased"]
-
 TOPICS_MAX: Final = 8
 """Topics in one claim: as many as a device may have commands."""
 REPAIR_S: Final = 0.25

@@ -52,8 +52,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.store.commits import Commits
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["NodeCore"]
-
 
 class NodeCore:
     """Runs the parts of a node. `extensions` may grow until the start, when `neighbours` are dialled."""

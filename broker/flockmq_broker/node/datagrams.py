@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_broker.node.fast_path import FastPath
     from flockmq_broker.node.turn import Turn
 
-__all__ = ["Datagrams"]
-
 
 class Datagrams:
     """Both ends of one node's datagram channels."""

@@ -9,8 +9,6 @@ from typing import Final
 from flockmq_broker.mqtt.topic_filters import covers, first_level, overlap
 from flockmq_broker.topics.contract import TABLE, Priority, Route
 
-__all__ = ["may_travel_on"]
-
 _RELIABLE: Final = tuple(
     (re.sub(r"\{\w+\}", "+", row.pattern), f"flock/v1/+/{row.name}/#", row.priority)
     for row in TABLE

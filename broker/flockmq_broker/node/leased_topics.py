@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.storage.store.commits import Commits
 
-__all__ = ["LeasedTopics"]
-
 
 class LeasedTopics(Extension):
     """The leased topics of one node."""

@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent
     from flockmq_broker.mesh.wire.bundle import Message
 
-__all__ = ["Leases"]
-
 LEASES_MAX: Final = 1_024
 """Topics with a lease: four commands for each of 256 devices, and 2 MB at most. The least recently renewed one goes,
 unless it is exclusive or this device's own."""

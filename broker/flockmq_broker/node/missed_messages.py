@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["GapSubscribers"]
-
 logger = get_logger(__name__)
 
 NAMES_MAX: Final = 32

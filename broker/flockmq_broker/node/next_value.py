@@ -13,8 +13,6 @@ from flockmq_broker.mesh.interest.sampler import PAUSE_MS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["await_next_value"]
-
 CHECK_MS: Final = 25
 """Polling keeps this rare case off the path of messages. The next message itself does not wait for it."""
 

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.node.problems import NodeProblems
 
-__all__ = ["ApplyOperation", "Operations"]
-
 ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], Future[None] | None]"
 """Takes topic, payload, and whether it is acknowledged. Returns a future if the operation goes on in later turns."""
 

@@ -15,8 +15,6 @@ from typing import Final
 
 from flockmq_broker.mqtt.user_properties.alert import read_mark
 
-__all__ = ["SILENT_MS", "Ownership", "describe_writer"]
-
 SILENT_MS: Final = 3_000
 """A publisher is gone when its newest message is this old: three repetitions of a command. A will takes longer."""
 NAMED_MS: Final = 60_000

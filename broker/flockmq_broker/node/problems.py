@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.node.statistics import MissedMessages
     from flockmq_broker.storage.delivery_log.early_expiry import Correction
 
-__all__ = ["NodeProblems"]
-
 logger = get_logger(__name__)
 
 DUPLICATE_NAME_S: Final = 15.0

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.statistics import BrokerStatistics
 
-__all__ = ["MissedMessages", "NodeProgress", "NodeStatistics", "RetainedStatistics"]
-
 _NAMED: Final = 5
 """Subscribers that a description names. More do not fit on a line."""
 

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.clients.sessions.router import Router
 
-__all__ = ["StoredValues"]
-
 _PREFIX: Final = "device "
 """Separates these values from the others of the delivery log."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent
     from flockmq_broker.mesh.write_barrier import WriteBarrier
 
-__all__ = ["Subscribers"]
-
 logger = get_logger(__name__)
 
 _Subscription: TypeAlias = tuple[Callable[[list[Delivered]], None], tuple[str, ...], bool]

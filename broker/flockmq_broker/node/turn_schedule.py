@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["PAUSE_S", "TurnSchedule"]
-
 PAUSE_S: Final = 0.001
 """Length of a batching pause: the shortest delay that the event loop's timers support."""
 MESSAGES_PER_TURN_MIN: Final = 3

@@ -10,8 +10,6 @@ from typing import Final
 
 from flockmq_broker.mesh.peer.peer_clock import DRIFT_DIVISOR
 
-__all__ = ["QuickestDelivery"]
-
 SUSPENDED_MS: Final = 100
 """If the publisher's wall clock gains this much on its monotonic clock between two messages, the publisher may have
 been suspended. The two are read within a millisecond of each other, unless the process is preempted."""

@@ -67,8 +67,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
     from flockmq_broker.security.signing.strength import TagStrength
 
-__all__ = ["KEYS_ALPN", "TlsAt", "Trust", "TrustStatistics"]
-
 logger = get_logger(__name__)
 
 KEYS_ALPN: Final = "flockmq-datagrams/1"

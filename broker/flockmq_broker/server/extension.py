@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, ClassVar
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Gap, Loss
 
-__all__ = ["Extension"]
-
 
 class Extension:
     """A feature that starts and stops with its node, such as a bridge or session migration."""

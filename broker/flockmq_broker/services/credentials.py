@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["CredentialUpdater", "pem_in", "pem_payload", "system_moment"]
-
 logger = get_logger(__name__)
 
 CHECK_S: Final = 60.0

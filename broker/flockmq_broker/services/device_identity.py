@@ -14,8 +14,6 @@ from flockmq_broker.services.credentials import system_moment
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["check_device_identity", "load_device_identity"]
-
 
 def load_device_identity(
     device: str,

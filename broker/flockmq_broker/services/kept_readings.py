@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.services.rpc.calls import Calls, Request
 
-__all__ = ["ReadingsLog"]
-
 MESSAGES_MAX: Final = 500
 BYTES_MAX: Final = 56 * 1024
 """Size limit of an answer: usually one part of a binary body, which takes under five seconds at 100 kbit/s."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.services.rpc.calls import Calls, Request
 
-__all__ = ["TraceRequest", "serve_traces"]
-
 
 ITSELF: Final = "the device itself"
 

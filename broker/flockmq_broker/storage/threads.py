@@ -6,8 +6,6 @@ from typing import TypeVar
 
 from flockmq_broker.base.errors import StoreFailed
 
-__all__ = ["in_thread"]
-
 T = TypeVar("T")
 
 

@@ -16,8 +16,6 @@ from flockmq_broker.topics.clients_topic import (
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent
 
-__all__ = ["Delivered", "batch_of"]
-
 
 class Delivered(msgspec.Struct, frozen=True, gc=False):
     """A delivered message, as programs in this process receive it."""

@@ -10,8 +10,6 @@ import msgspec
 
 from flockmq_broker.topics.contract import Writer, classify
 
-__all__ = ["has_records", "is_record"]
-
 _MISSING: Final = msgspec.Raw()
 
 

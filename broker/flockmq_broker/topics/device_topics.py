@@ -6,20 +6,6 @@ from typing import Final
 from flockmq_broker.topics.slugs import as_id
 from flockmq_broker.topics.topic_names import is_id
 
-__all__ = [
-    "OPERATION_PREFIXES",
-    "OPERATION_SERVICE",
-    "REFUSED_TOPIC",
-    "RELEASE_SERVICE",
-    "RELEASE_TOPIC",
-    "SCAN_TOPIC",
-    "is_answer_topic",
-    "is_operation",
-    "is_typed_reading",
-    "observer_of",
-    "robot_to_release",
-]
-
 OPERATION_PREFIXES: Final = tuple(
     f"local/flockmq/{kind}" for kind in ("obstacle", "count", "set", "table", "agent")
 )

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-__all__ = ["retained_values"]
-
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 
 

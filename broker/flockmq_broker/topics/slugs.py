@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, Final, Literal
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["ID_CHARACTERS_MAX", "as_id", "short_hash", "shortened", "shortened_distinct"]
-
 ID_CHARACTERS_MAX: Final = 32
 """Maximum length of an id in a topic (`flockmq_broker/topics/topic_names.py`)."""
 _MICRO: Final = "\u00b5"

@@ -10,48 +10,6 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-__all__ = [
-    "Id",
-    "TopicError",
-    "alert_topic",
-    "announcement_topic",
-    "asks_for_past",
-    "bridge_topic",
-    "call_topic",
-    "certificate_topic",
-    "check_topic_filter",
-    "check_topic_name",
-    "chunk_topic",
-    "commands_topic",
-    "count_topic",
-    "filter_prefix",
-    "fleet_key_topic",
-    "floor_topic",
-    "forbidden_character",
-    "frame_topic",
-    "heartbeat_topic",
-    "hourly_topic",
-    "inference_topic",
-    "is_id",
-    "is_of_other_site",
-    "landmark_topic",
-    "lesson_topic",
-    "link_topic",
-    "model_status_topic",
-    "model_topic",
-    "obstacle_topic",
-    "picture_topic",
-    "reply_topic",
-    "resources_topic",
-    "revocation_topic",
-    "sensor_topic",
-    "status_topic",
-    "task_topic",
-    "topic_matcher",
-    "tracks_topic",
-    "wanted_topic",
-]
-
 _TOPIC_BYTES_MAX: Final = 65_535
 """The maximum of MQTT's two-byte length field."""
 

@@ -6,8 +6,6 @@ from typing import Final
 
 from flockmq_broker.topics.contract import parse
 
-__all__ = ["CALL", "SERVICE", "belongs_to_trace"]
-
 SERVICE: Final = "trace"
 CALL: Final = "trace-"
 """The prefix of the ids of trace calls, by which their answers are recognised."""

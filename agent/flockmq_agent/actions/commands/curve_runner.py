@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.actions.commands.command import Command
     from flockmq_agent.world.reducer import World
 
-__all__ = ["CurveRunner"]
-
 
 class CurveRunner:
     """Connects one command with a curve to the world, and declares the ground that it needs."""

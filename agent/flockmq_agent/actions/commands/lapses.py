@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from flockmq_agent.world.decision.deadlines import Deadline
 
-__all__ = ["Chatter", "Lapses"]
-
 _S: Final = 1_000_000_000
 FREQUENT: Final = 5
 MINUTE_NS: Final = 60 * _S

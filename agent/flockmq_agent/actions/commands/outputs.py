@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.events import ResultEvent
 
-__all__ = ["OutputMismatchError", "OutputPlace", "find_output"]
-
 NAMED_MAX: Final = 6
 """Outputs that an error message names, so that it stays readable."""
 

@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 
-__all__ = ["Order", "PauseLatch"]
-
 Order: TypeAlias = Literal["pause", "resume", "request"]
 REPEAT_S: Final = 0.5
 """Time after which an unconfirmed order is sent again: several round trips on Wi-Fi. An estimate."""

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["Pauser"]
-
 TICK_S: Final = 0.1
 """Time between two looks for an order to repeat, and for a change to store."""
 COUNTER_BLOCK: Final = 1_000

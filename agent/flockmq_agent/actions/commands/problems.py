@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.actions.commands.command import Command
     from flockmq_agent.actions.commands.pause_latch import PauseLatch
 
-__all__ = ["CommandProblems"]
-
 LASTS_S: Final = 3.0
 """A fallback is a problem once it has lasted this long. A shorter one, as when a radio stalls, is only counted."""
 START_S: Final = 10.0

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
 
-__all__ = ["Requires"]
-
 INTRODUCTION_NS: Final = 6_000_000_000
 """How long a required reading waits for its device's `Resources`, which come every 5 s and tell whether it is a
 camera's. A program sends none."""

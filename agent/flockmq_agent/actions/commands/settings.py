@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
 
-__all__ = ["curve_of", "settings_of"]
-
 
 def settings_of(config: ModelCommandConfig, floor: FloorConfig | None, device: str) -> Settings:
     """Return the settings of a command that has been checked, and filled in for its device."""

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["DeviceEntities"]
-
 _EVENT: Final = (
     "{{ '' if value_json.get('again') else "
     "dict(value_json, event_type=value_json.get('state')) | to_json }}"

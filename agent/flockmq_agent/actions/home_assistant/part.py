@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["HomeAssistantPart"]
-
 INTERVAL_S: Final = 1.0
 """Interval between checks for changes to publish. It also limits the disk writes that a busy road causes."""
 REPEAT_S: Final = 60.0

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["VALUES_MAX", "KindTracker", "MeasuredValue", "entity_of", "platform_of", "values_of"]
-
 VALUES_MAX: Final = 100
 """Maximum number of value entities per device, about 40 KB of discovery payload. An estimate, not measured."""
 NAME_CHARACTERS_MAX: Final = 64

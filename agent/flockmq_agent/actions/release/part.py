@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Request
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ReleasePart"]
-
 logger = get_logger(__name__)
 
 CALL_S: Final = 3.0

@@ -11,8 +11,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["asks_for_release"]
-
 _NO: Final = re.compile(
     r"([a-z_]\w*\s*[=:]\s*)?['\"]?"  # as in `state=OFF`
     r"(false|f|off|no|n|low|idle|inactive|disabled?|stop|hold|cancel"

@@ -66,8 +66,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.mqtt import AlertMark
 
-__all__ = ["AlertKey", "RuleAction", "RuleEngine"]
-
 _S: Final = 1_000_000_000
 WAIT_NS: Final = 10 * _S
 """Wait before acting after a start or stall. Resources messages arrive every 5 s, and one may be lost."""

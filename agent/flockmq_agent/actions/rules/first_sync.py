@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["FirstSync"]
-
 _STORED: Final = "awaits first sync"
 """The name of the stored value that a new board has until it has caught up, so that a restart does not end the wait."""
 

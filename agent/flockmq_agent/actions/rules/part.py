@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["RulesPart"]
-
 logger = get_logger(__name__)
 
 SWEEP_S: Final = 0.5

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.rules import RuleConfig
     from flockmq_agent.world.values.paths import PathEntry
 
-__all__ = ["Rule", "RuleCommand", "shown_value"]
-
 _S: Final = 1_000_000_000
 SHOWN_CHARACTERS: Final = 32
 """Maximum number of characters of a value that are quoted in a message for users."""

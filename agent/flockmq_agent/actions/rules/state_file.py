@@ -17,8 +17,6 @@ from flockmq_agent.core.downtime import Downtime, SavedClock
 from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.runtime import StoredValue
 
-__all__ = ["FILE", "VALUES_MAX", "RuleStateFile", "SavedRuleValue"]
-
 FILE: Final = "rules.json"
 VALUES_MAX: Final = 4_096
 """Maximum number of saved values (about 600 KB). The most recently received ones are saved."""

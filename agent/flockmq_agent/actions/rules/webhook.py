@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.alert import Alert
 
-__all__ = ["Webhook"]
-
 POLL_S: Final = 0.2
 """Interval at which retries, and alerts that another device has left waiting, are looked for."""
 ANSWER_S: Final = 10.0

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 
-__all__ = ["Audience"]
-
 POLL_S: Final = 0.5
 ABSENT_S: Final = 10.0
 """The audience has left if nobody watches for this long. Reloading the page or retyping a command takes less."""

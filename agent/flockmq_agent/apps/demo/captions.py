@@ -13,8 +13,6 @@ from flockmq_agent.apps.demo.process import write_line
 if TYPE_CHECKING:
     import aiomqtt
 
-__all__ = ["INDENT", "Captions"]
-
 CAPTION_TOPIC: Final = "demo/caption"
 """The page shows the retained value of this topic above its map."""
 INDENT: Final = " " * 9

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from paho.mqtt.client import Client as PahoClient
 
-__all__ = ["keep_connected"]
-
 CONNECT_S: Final = 10.0
 """Timeout for connecting. A device answers at once, unless it is killed meanwhile."""
 RECONNECT_S: Final = 0.3

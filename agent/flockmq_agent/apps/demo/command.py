@@ -43,8 +43,6 @@ from flockmq_agent.apps.demo.scenario import ScenarioAction, timeline
 from flockmq_agent.apps.demo.screen import LiveTable, TextLines
 from flockmq_agent.core.config.paths import temporary_folder
 
-__all__ = ["demo"]
-
 HEADLESS_S: Final = 30.0
 """Default duration of a headless run."""
 LIVE_ROUND_S: Final = 60.0

@@ -13,34 +13,6 @@ import msgspec
 
 from flockmq_broker.api.errors import FlockmqError
 
-__all__ = [
-    "AllowPeers",
-    "BlockPeers",
-    "Command",
-    "CommandResult",
-    "DecisionMade",
-    "DeviceReady",
-    "EventPublished",
-    "EventReceived",
-    "FaultRequested",
-    "ForecastJudged",
-    "GetClock",
-    "GetDigest",
-    "GetStatus",
-    "LinkChanged",
-    "MalformedLineError",
-    "ModelActive",
-    "PublishModel",
-    "Record",
-    "StartFailed",
-    "StopDevice",
-    "StopSensors",
-    "read_command",
-    "read_records",
-    "write_command",
-    "write_records",
-]
-
 
 class MalformedLineError(FlockmqError):
     """A line is malformed."""

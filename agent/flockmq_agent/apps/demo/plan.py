@@ -18,19 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-__all__ = [
-    "CUT_OFF",
-    "DEVICES",
-    "KILLED",
-    "LINKS",
-    "OPERATOR",
-    "SITE",
-    "TTL_MS",
-    "WATCHED",
-    "DevicePlan",
-    "fleet_plan",
-]
-
 DEVICES: Final = ("j-1-1", "j-0-1", "j-1-0", "j-1-2", "j-2-1")
 """A junction and its four neighbours. Ports are numbered in this order."""
 LINKS: Final = (

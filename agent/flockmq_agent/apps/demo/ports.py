@@ -13,18 +13,6 @@ from flockmq_broker.api.errors import FlockmqError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "AMQTT_PORT_OFFSET",
-    "HOST",
-    "HTTP_PORT_OFFSET",
-    "PORT",
-    "TLS_PORT_OFFSET",
-    "PortUnavailableError",
-    "amqtt_port",
-    "first_port",
-    "is_free",
-]
-
 HOST: Final = "127.0.0.1"
 PORT: Final = 18831
 TLS_PORT_OFFSET: Final = 100

@@ -18,8 +18,6 @@ from flockmq_broker.api.errors import FlockmqError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-__all__ = ["SignalHandler", "exit_status", "run_until_one_ends", "write_line"]
-
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.result import RunOutcome
     from flockmq_agent.apps.demo.scenario import ScenarioStep
 
-__all__ = ["DemoRun", "LinkTimeoutError", "Screen"]
-
 LINK_S: Final = 120.0
 """Timeout for linking. Five Python processes need ten seconds on the slowest machine tested, and more under load."""
 SETTLE_S: Final = 60.0

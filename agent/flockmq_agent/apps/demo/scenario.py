@@ -10,8 +10,6 @@ from __future__ import annotations
 from enum import Enum, StrEnum
 from typing import Final, NamedTuple
 
-__all__ = ["FaultInjection", "ScenarioAction", "ScenarioStep", "timeline"]
-
 OUTAGE_S: Final = 3.0
 """Duration of an outage. It exceeds the timeout after which a neighbour is considered lost, so the others notice it."""
 

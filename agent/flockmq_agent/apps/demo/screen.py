@@ -10,8 +10,6 @@ from rich.live import Live
 from flockmq_agent.apps.demo.process import write_line
 from flockmq_agent.apps.demo.table import TableData, render
 
-__all__ = ["LiveTable", "TextLines"]
-
 
 class TextLines:
     """Prints one line for each event."""

@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["CHECK_S", "Step", "until"]
-
 CHECK_S: Final = 0.05
 
 

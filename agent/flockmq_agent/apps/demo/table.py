@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.recorder import Recorder
     from flockmq_agent.apps.demo.scenario import ScenarioStep
 
-__all__ = ["EVENTS", "TableData", "render", "watch_command"]
-
 WIDE_COLUMNS: Final = 110
 UNKNOWN: Final = "·"
 PERCENTS: Final = (50, 99)

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.demo.steps import Step
 
-__all__ = ["HallOptions", "demo"]
-
 HEADLESS_OPENING_S: Final = 40.0
 """The default time before the first fault in a headless run. The robots cross the walkway ten times in it."""
 LIVE_OPENING_S: Final = 20.0

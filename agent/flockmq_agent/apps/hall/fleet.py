@@ -11,8 +11,6 @@ from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq_agent.apps.demo.ports import PORT, TLS_PORT_OFFSET, amqtt_port
 from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS, SITE
 
-__all__ = ["FILES", "MODEL", "HallFleet", "device_toml"]
-
 FILES: Final = Path(__file__).parent / "devices"
 MODEL: Final = "speed"
 

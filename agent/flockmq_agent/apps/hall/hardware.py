@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
 
-__all__ = ["Hardware", "speed_topic"]
-
 SCAN_S: Final = 0.1
 STEP_S: Final = 0.02
 """The simulation's time step. A robot moves at most 3 cm in it."""

@@ -9,21 +9,6 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple, TypeAlias
 
-__all__ = [
-    "CAMERAS",
-    "DEVICES",
-    "LANES",
-    "LANE_ENDS_M",
-    "ROBOTS",
-    "SHELVES",
-    "SITE",
-    "WALKWAY",
-    "WALLS",
-    "Box",
-    "Point",
-    "Pose",
-]
-
 Point: TypeAlias = tuple[float, float]
 Pose: TypeAlias = tuple[float, float, float]
 """x, y, and the heading in radians."""

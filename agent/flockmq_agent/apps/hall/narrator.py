@@ -15,8 +15,6 @@ from flockmq_agent.contract.messages import ModelStatus
 if TYPE_CHECKING:
     import aiomqtt
 
-__all__ = ["MODEL_STATUSES", "Narrator"]
-
 MODEL_STATUSES: Final = f"flock/v1/{SITE}/model-status/#"
 
 

@@ -7,17 +7,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-__all__ = [
-    "AGE_MAX_S",
-    "CREEP_MPS",
-    "FALLBACK_MPS",
-    "INPUT_M",
-    "TOP_MPS",
-    "VERSIONS",
-    "WATCHED_M",
-    "Policy",
-]
-
 TOP_MPS: Final = 1.5
 CREEP_MPS: Final = 0.1
 """The speed without any clearance."""

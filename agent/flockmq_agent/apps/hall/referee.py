@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.hall.sight import View
     from flockmq_agent.apps.hall.simulation import Hall
 
-__all__ = ["INVARIANTS", "Referee", "Violation"]
-
 GROUND, DETECTED, LOST = "watched-ground", "detected-person", "lost-person"
 INVARIANTS: Final = GROUND, DETECTED, LOST
 PERSON_M: Final = 0.25

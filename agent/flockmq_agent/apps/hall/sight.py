@@ -11,8 +11,6 @@ from flockmq_agent.world.floor.geometry import to_pose
 if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Point, Pose
 
-__all__ = ["View", "way_m"]
-
 
 class View(NamedTuple):
     """A sensor's field of view."""

@@ -18,8 +18,6 @@ from flockmq_agent.world.floor.geometry import to_pose
 if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Point, Pose
 
-__all__ = ["CLOSE_M", "CLOSE_MPS", "Hall", "Robot"]
-
 PEOPLE: Final = 6
 WALKING_MPS: Final = (1.1, 1.5)
 KEEP_RIGHT_M: Final = 0.3

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
 
-__all__ = ["Story", "get_ready", "run_until"]
-
 FAST_MPS: Final = 1.3
 SLOW_MPS: Final = 1.1
 """A robot has been slowed down if it has fallen below FAST_MPS, and its command is below this."""

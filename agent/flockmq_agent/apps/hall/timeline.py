@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Point
     from flockmq_agent.apps.hall.sight import View
 
-__all__ = ["Scan", "Timeline"]
-
 ENTRIES_MAX: Final = 200
 """The entries of each list: 20 s at ten scans a second, in which a crawling robot passes a corner."""
 

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.swarm.layout import Ports
 
-__all__ = ["AgentExitedError", "Agents"]
-
 AWAY_S: Final = 8.0
 """How long a killed agent stays away at least. Its device misses it after five seconds."""
 

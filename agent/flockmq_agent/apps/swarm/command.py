@@ -33,8 +33,6 @@ from flockmq_agent.core.config.paths import temporary_folder
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["SwarmOptions", "demo"]
-
 
 @dataclass(frozen=True, slots=True)
 class SwarmOptions:

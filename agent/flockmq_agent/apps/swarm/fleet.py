@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.swarm.layout import Ports
 
-__all__ = ["SwarmFleet"]
-
 
 class SwarmFleet(OperatedFleet):
     """The devices. Each has the settings of `rover.toml`, with its own name, neighbours, paths and ports.

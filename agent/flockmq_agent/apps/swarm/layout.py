@@ -9,20 +9,6 @@ from typing import Final, NamedTuple
 from flockmq_agent.apps.demo.ports import HTTP_PORT_OFFSET, TLS_PORT_OFFSET, first_port, is_free
 from flockmq_agent.contract.errors import ConfigError
 
-__all__ = [
-    "AMQTT_PORT",
-    "DIALS",
-    "EAST",
-    "MODEL",
-    "PAGE_PORT",
-    "ROVERS",
-    "SITE",
-    "WEST",
-    "Ports",
-    "choose_ports",
-    "find_folder",
-]
-
 SITE: Final = "swarm"
 MODEL: Final = "drive"
 WEST: Final = ("r1", "r2", "r3")

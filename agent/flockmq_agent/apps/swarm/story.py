@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.swarm.layout import Ports
     from flockmq_agent.apps.swarm.watcher import Watcher
 
-__all__ = ["StepFailedError", "Story"]
-
 EFFECT_S: Final = 120.0
 """Timeout for the effect of a step. The slowest takes five seconds, and more under load."""
 READ_S: Final = 4.0

@@ -10,8 +10,6 @@ import sys
 import threading
 from pathlib import Path
 
-__all__: list[str] = []
-
 
 def _end_with_input() -> None:
     os.read(sys.stdin.fileno(), 1)

@@ -22,19 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.demo.captions import Captions
     from flockmq_agent.apps.swarm.layout import Ports
 
-__all__ = [
-    "AGENTS",
-    "BOULDER",
-    "SAMPLES",
-    "TASKS",
-    "Watcher",
-    "heartbeat_topic",
-    "model_status_topic",
-    "obstacle_topic",
-    "pose_topic",
-    "result_topic",
-]
-
 AGENTS: Final = "local/flockmq/agents"
 SAMPLES: Final = "local/flockmq/count/samples"
 TASKS: Final = "local/flockmq/set/tasks"

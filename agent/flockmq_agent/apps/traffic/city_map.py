@@ -7,8 +7,6 @@ from typing import Any, Final
 
 from flockmq_agent.apps.traffic.sensor import FRAME
 
-__all__ = ["PLAN", "PLAN_AREA_M", "floor_tables"]
-
 PLAN: Final = Path(__file__).parent / "city.png"
 """The roads of the recordings, as `tools/city_plan.py` draws them."""
 PLAN_AREA_M: Final = (-260, -135, 990, 900)

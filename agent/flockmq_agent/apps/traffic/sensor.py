@@ -33,8 +33,6 @@ from flockmq_broker.api.runtime import decode_text, get_logger
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
-__all__ = ["APPROACHES", "TraceSensor", "make", "shipped_traces"]
-
 logger = get_logger(__name__)
 
 APPROACHES: Final = ("n", "e", "s", "w")

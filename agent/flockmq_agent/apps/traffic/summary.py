@@ -5,8 +5,6 @@ from typing import Any, Final
 
 from flockmq_agent.contract.payloads.junction import JUNCTION_FIELDS
 
-__all__ = ["summarise_junction"]
-
 _NOT_CUSTOM: Final = JUNCTION_FIELDS | {"age_ms"}
 
 

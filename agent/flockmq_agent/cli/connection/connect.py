@@ -36,17 +36,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.password import Login
     from flockmq_broker.api.security import Trust
 
-__all__ = [
-    "LIMITED_HINT",
-    "WAIT_S",
-    "Target",
-    "connect",
-    "decoded",
-    "first_payload",
-    "listen",
-    "target_of",
-]
-
 
 class _Client(Protocol):
     closing_reason: str

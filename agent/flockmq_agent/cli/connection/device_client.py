@@ -40,8 +40,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.fleet_tls import BackboneTls, FleetTls
 
-__all__ = ["HUNG_UP", "ConnectionEndedError", "DeviceClient", "Message"]
-
 T = TypeVar("T")
 
 HUNG_UP: Final = "it closes the connection"

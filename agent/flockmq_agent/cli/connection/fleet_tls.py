@@ -11,8 +11,6 @@ from flockmq_broker.api.errors import NotAdmitted
 if TYPE_CHECKING:
     from flockmq_broker.api.security import Trust
 
-__all__ = ["BackboneTls", "FleetTls"]
-
 
 class FleetTls:
     """Connects with TLS to devices of a fleet, and checks their certificates.

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from paho.mqtt.client import MQTTMessage
     from paho.mqtt.reasoncodes import ReasonCode
 
-__all__ = ["ListeningClient", "listening"]
-
 T = TypeVar("T")
 
 

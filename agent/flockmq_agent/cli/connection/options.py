@@ -23,14 +23,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = [
-    "ConnectionOptions",
-    "connects_to_any_device",
-    "connects_to_device",
-    "run_async",
-    "with_options",
-]
-
 ResultT = TypeVar("ResultT")
 
 

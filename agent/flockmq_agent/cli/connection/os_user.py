@@ -2,8 +2,6 @@
 
 import getpass
 
-__all__ = ["os_user_name"]
-
 
 def os_user_name() -> str:
     """Return the operating system's name for the current user; empty if there is none."""

@@ -13,8 +13,6 @@ from flockmq_broker.api.runtime import passwords_in, read_passwords
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Login", "read_login", "read_new_password"]
-
 PASSWORD_LENGTH_MIN: Final = 8
 """Minimum characters, as in NIST SP 800-63B. Devices throttle guesses, but a stolen users file can be attacked much
 faster."""

@@ -9,8 +9,6 @@ import typer
 
 from flockmq_agent.contract.errors import ConfigError
 
-__all__ = ["CLEAN_SESSION", "NEVER_S", "ClientId", "CommandSession", "session_options"]
-
 NEVER_S: Final = 2**32 - 1
 """The session expiry interval that means "never expires"."""
 

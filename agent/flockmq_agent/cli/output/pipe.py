@@ -8,8 +8,6 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-__all__ = ["until_output_closes"]
-
 
 @asynccontextmanager
 async def until_output_closes() -> AsyncIterator[None]:

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.problem import Problem
 
-__all__ = ["headline", "health_verdict", "in_full", "in_one_line"]
-
 
 def health_verdict(problems: Sequence[Problem]) -> Text:
     """Return the overall verdict: "All is well", or the number of problems."""

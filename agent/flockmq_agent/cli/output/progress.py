@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.live import Live
 
-__all__ = ["progress", "waiting"]
-
 SHOWN_AFTER_S: Final = 1.0
 UPDATES_PER_S: Final = 4.0
 BAR_COLUMNS: Final = 20

@@ -9,8 +9,6 @@ from rich.markup import escape
 
 from flockmq_agent.cli.output.text import printable
 
-__all__ = ["console_for_tables", "escaped"]
-
 PIPE_COLUMNS: Final = 10_000
 """Console width for pipes. It exceeds any row, which has a few reasons of at most 200 characters each."""
 

@@ -8,8 +8,6 @@ from msgspec import Meta
 from flockmq_agent.contract.payloads.base import AtMs, Id, Payload
 from flockmq_agent.contract.typed_names import TypedName
 
-__all__ = ["VALUE_CHARACTERS_MAX", "Alert", "PendingWebhookCall", "State", "Value", "alert_number"]
-
 VALUE_CHARACTERS_MAX: Final = 200
 """Maximum length of a text in an alert; longer text is truncated."""
 CALLS_MAX: Final = 16

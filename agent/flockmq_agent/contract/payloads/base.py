@@ -8,20 +8,6 @@ from msgspec import Meta
 from flockmq_agent.contract.limits import AT_MS_MAX, COUNT_MAX
 from flockmq_broker.api.topics import INCARNATION_MAX
 
-__all__ = [
-    "AtMs",
-    "DurationMs",
-    "Id",
-    "Incarnation",
-    "Megabytes",
-    "Payload",
-    "SensorSecond",
-    "Sha256",
-    "Tally",
-    "Version",
-    "is_deeper",
-]
-
 # Patterns end in \Z since $ would let a newline follow.
 Id: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}\Z")]
 AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=AT_MS_MAX)]

@@ -7,8 +7,6 @@ from msgspec import Meta
 
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
 
-__all__ = ["COMMANDS_MAX", "TOPIC_CHARACTERS_MAX", "CommandStatus"]
-
 COMMANDS_MAX: Final = 8
 """Maximum commands of one device: the six axes of an arm, its gripper and one more."""
 TOPIC_CHARACTERS_MAX: Final = 256

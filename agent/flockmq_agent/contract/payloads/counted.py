@@ -8,8 +8,6 @@ from flockmq_agent.contract.limits import REPLICAS_MAX
 from flockmq_agent.contract.payloads.base import AtMs, Id, Payload, Tally
 from flockmq_agent.contract.typed_names import TypedName
 
-__all__ = ["Count", "CountReset", "Hourly", "SupersededCount"]
-
 StartId = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 

@@ -8,8 +8,6 @@ from msgspec import Meta
 from flockmq_agent.contract.payloads.floor import Frame
 from flockmq_agent.contract.text.names import as_id, short_hash
 
-__all__ = ["HALL_PREFIX", "HallPlan", "Outline", "SolidPlan", "hall_setting"]
-
 HALL_PREFIX: Final = "flockmq-hall-"
 FRAME_CHARACTERS_MAX: Final = 32 - len(HALL_PREFIX)
 """What the name of a setting leaves for the frame."""

@@ -13,8 +13,6 @@ from msgspec import Meta
 from flockmq_agent.contract.payloads.base import AtMs, Payload, SensorSecond
 from flockmq_agent.contract.text.typed_values import whole_numbers
 
-__all__ = ["APPROACHES", "JUNCTION_FIELDS", "JunctionReading", "as_junction", "is_junction"]
-
 APPROACHES: Final = 4
 """Roads that lead into a junction."""
 

@@ -10,8 +10,6 @@ from msgspec import Meta
 from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.base import Payload, Sha256
 
-__all__ = ["EXAMPLES_MAX", "LABELS_MAX", "LabelMean", "Lesson"]
-
 LABELS_MAX: Final = 64
 """Maximum labels that one device shares. People can reliably distinguish only a few, and 64 labels take 25 KB."""
 EXAMPLES_MAX: Final = 200

@@ -5,19 +5,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-__all__ = [
-    "BAD",
-    "DISAGREEMENT",
-    "FAILING",
-    "FOR_S_MAX",
-    "LEVELS",
-    "NOTE",
-    "PROBLEMS_SENT_MAX",
-    "READER",
-    "TEXT_CHARACTERS_MAX",
-    "Problem",
-]
-
 FAILING: Final = "failing"
 """Severity: the device cannot do its work, so clients should use another device."""
 BAD: Final = "bad"

@@ -4,8 +4,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["KEPT_MAX", "ReleaseAnswer"]
-
 KEPT_MAX: Final = 32
 """Maximum number of lost objects that an answer names. They fill about ten lines of a terminal."""
 

@@ -30,8 +30,6 @@ from flockmq_agent.contract.payloads.command import COMMANDS_MAX, CommandStatus
 from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
 from flockmq_agent.contract.typed_names import TypedName
 
-__all__ = ["Offer", "Resources"]
-
 
 class Offer(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A model, or a stage of a model, that a device serves to other devices."""

@@ -6,8 +6,6 @@ from typing import Any, Final
 
 import orjson
 
-__all__ = ["may_have_long_number", "read_json"]
-
 may_have_long_number: Final = re.compile(r"\d{19}").search
 """Searches a JSON text for what may be an integer of more than 64 bits. Such a number is an id."""
 _BITS_64: Final = range(-(2**63), 2**64)

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["state_phrase"]
-
 _PHRASES: Final = {
     "failed": "has failed",
     "refused": "was refused",

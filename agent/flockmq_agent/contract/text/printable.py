@@ -3,8 +3,6 @@
 import re
 from typing import Final
 
-__all__ = ["for_terminal", "one_line", "printable"]
-
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]|\r(?!\n)")
 
 

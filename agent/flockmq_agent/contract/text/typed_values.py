@@ -11,8 +11,6 @@ from typing import Any, Final
 
 from flockmq_agent.contract.errors import ConfigError
 
-__all__ = ["beside", "exists", "expanded", "find_nan", "is_in_seconds", "whole_numbers"]
-
 _VARIABLE: Final = re.compile(r"\$([A-Za-z_]\w*|\{\w+\})", re.ASCII)
 _YEAR_S: Final = 366 * 86_400
 _SECONDS_MAX: Final = 100_000_000_000

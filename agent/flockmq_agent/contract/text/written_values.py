@@ -21,15 +21,6 @@ import math
 import re
 from typing import Final
 
-__all__ = [
-    "UNAVAILABLE",
-    "Notation",
-    "TableNotation",
-    "is_id_field",
-    "is_placeholder",
-    "value_of",
-]
-
 _SWITCHES: Final = {"ON": True, "OFF": False}
 _MODES_MIN: Final = 2
 """How many other upper-case words a field needs before ON and OFF count as modes. A single word may only mean that a

@@ -10,8 +10,6 @@ import ipaddress
 import re
 from typing import Final, NamedTuple
 
-__all__ = ["Address", "AddressError", "asks_for_tls", "is_loopback", "parse_address"]
-
 _ENCRYPTED: Final = {
     **dict.fromkeys(("mqtt", "tcp", "http"), False),
     **dict.fromkeys(("mqtts", "ssl", "tls", "https"), True),

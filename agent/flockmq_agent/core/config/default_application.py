@@ -6,8 +6,6 @@ It is named by strings and paths only, since the layers below `apps` must not im
 from pathlib import Path
 from typing import Final
 
-__all__ = ["FEATURES_FACTORY", "MODELS_FOLDER", "MODEL_NAME", "PATH_OPTIONS", "SENSOR_FACTORY"]
-
 SENSOR_FACTORY: Final = "flockmq_agent.apps.traffic.sensor:make"
 FEATURES_FACTORY: Final = "flockmq_agent.apps.traffic.forecast:make"
 MODEL_NAME: Final = "forecaster"

@@ -11,8 +11,6 @@ from typing import Final
 
 from flockmq_agent.core.config.tables.amqtt import PORT, STANDARD_PORT
 
-__all__ = ["TABLES", "without_replaced_tables"]
-
 _BROKER: Final = f"[broker]\nport = {PORT}\n"
 _AMQTT: Final = f"[amqtt]\nport = {STANDARD_PORT}\nguarded = true\n"
 TABLES: Final = _BROKER, _AMQTT

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from types import ModuleType
 
-__all__ = ["FactoryFailed", "call_factory"]
-
 
 class FactoryFailed(ConfigError):
     """A factory raised an exception that is none of flockmq's."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-__all__ = ["parse_table", "read_table"]
-
 _BYTES_MAX: Final = 1024 * 1024
 """Maximum file size: ten times the largest useful configuration."""
 _DEPTH_MAX: Final = 128

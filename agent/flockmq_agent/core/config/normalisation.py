@@ -28,8 +28,6 @@ from flockmq_agent.core.config.tables import amqtt
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["normalize_values"]
-
 _LISTENERS: Final = ("broker", "tls", "http")
 _FOREIGN: Final = ("hub", "bridge")
 _REMOTE: Final = ("neighbour", *_FOREIGN)

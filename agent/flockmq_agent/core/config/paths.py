@@ -11,8 +11,6 @@ from flockmq_agent.contract.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["path_exists", "temporary_folder"]
-
 
 def path_exists(path: Path) -> bool:
     """Return whether a file or folder exists.

@@ -17,8 +17,6 @@ from flockmq.earlier_names import current_name
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.tables.sensors import SensorConfig
 
-__all__ = ["MQTT_FACTORY", "SHORT_FORMS", "expand_short_form"]
-
 MQTT_FACTORY: Final = "flockmq_agent.sensors.mqtt.sensor:make"
 SHORT_FORMS: Final = {
     "sensor": {

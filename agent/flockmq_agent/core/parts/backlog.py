@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["LATE_NS", "ReportBacklog"]
-
 LATE_NS: Final = 50_000_000
 """The age from which a report may wait: half the time to its successor. A device that keeps up gets it far sooner."""
 SLICE_NS: Final = 5_000_000

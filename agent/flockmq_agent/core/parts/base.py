@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.problems.finding import ProblemFinding
 
-__all__ = ["CurrentValues", "Drills", "Listeners", "Part", "PartTasks"]
-
 Listeners: TypeAlias = "Mapping[Any, Callable[..., None]]"
 PartTasks: TypeAlias = "Mapping[str, Callable[[], Awaitable[None]]]"
 Drills: TypeAlias = "Mapping[str, Callable[[str], None]]"

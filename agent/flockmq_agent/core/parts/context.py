@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Calls, Node
     from flockmq_broker.api.security import TlsAt
 
-__all__ = ["PartContext"]
-
 
 class PartContext(NamedTuple):
     """The services passed to each part's constructor."""

@@ -21,8 +21,6 @@ from flockmq_broker.api.topics import classify
 if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
 
-__all__ = ["LocalDevice"]
-
 logger = get_logger(__name__)
 
 

@@ -18,15 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.values.paths import ValuePath
 
-__all__ = [
-    "AnswersFloorQueries",
-    "CountsResults",
-    "HasInputPaths",
-    "OverridesConfig",
-    "ReadsClientTopics",
-    "RunsModel",
-]
-
 
 class RunsModel(Protocol):
     """The part that runs the device's own model."""

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["PartSupervisor"]
-
 logger = get_logger(__name__)
 
 Found = TypeVar("Found")

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.world.reducer import World
 
-__all__ = ["DeviceProblems", "free_share"]
-
 
 class DeviceProblems:
     """Tracks the problems of one device and of its fleet.

@@ -6,8 +6,6 @@ from typing import Final
 from flockmq_agent.contract.payloads.problem import DISAGREEMENT
 from flockmq_agent.core.problems.finding import ProblemFinding
 
-__all__ = ["disagreement", "some_of"]
-
 NAMED_MAX: Final = 4
 """Maximum number of topics or devices that a problem names. More would not fit into its text."""
 

@@ -6,8 +6,6 @@ from typing import NamedTuple
 
 from flockmq_agent.contract.payloads.problem import BAD
 
-__all__ = ["ProblemFinding"]
-
 
 class ProblemFinding(NamedTuple):
     """A problem that is present now. The first fields are those of `Problem`."""

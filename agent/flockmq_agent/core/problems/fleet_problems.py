@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["fleet_problems"]
-
 UNHEARD_S: Final = 10.0
 """Grace period after a start, before a device without heartbeats is reported. Heartbeats come at least every 3 s."""
 TOGETHER_NS: Final = 3_500_000_000

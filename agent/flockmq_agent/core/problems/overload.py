@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.reports.fields import DeviceReport
     from flockmq_agent.core.reports.process_usage import LoopLoad
 
-__all__ = ["blame_cpu", "overload_problems"]
-
 BUSY_SHARE: Final = 0.9
 """The share of the time in which an event loop that cannot keep up runs, or waits for a core. An estimate."""
 LATE_MS: Final = 100.0

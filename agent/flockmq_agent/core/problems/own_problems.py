@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.reports.fields import DeviceReport, SensorState
 
-__all__ = ["IPV6_REMEDY", "full_tables", "own_problems"]
-
 NO_RESULT_S: Final = 20.0
 """Time for which a model may get readings and give no result: enough for other devices to start. An estimate."""
 ALONE_S: Final = 10.0

@@ -15,8 +15,6 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["ProblemList", "problem_of"]
-
 _Key = tuple[str, str, str]
 
 PROBLEMS_MAX: Final = 100

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.problem import Problem
     from flockmq_agent.core.reports.fields import DeviceReport
 
-__all__ = ["report_problems"]
-
 
 def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
     """Return all problems, worst first. Brokers without an agent and releases up to 0.3.0 send no list."""

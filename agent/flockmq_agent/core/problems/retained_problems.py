@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.node import MeshStatistics
 
-__all__ = ["RetainedProblems"]
-
 DELETION_NAMED_S: Final = 24 * 3600.0
 """How long a deletion with a future stamp is reported. Deleting the topic is the remedy, so it must end the problem."""
 SETTLED_S: Final = 3.0

@@ -6,8 +6,6 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_broker.api.node import Neighbour
 from flockmq_broker.api.topics import is_id
 
-__all__ = ["check_name", "check_neighbour", "check_port", "check_text"]
-
 PORT_MAX = 65_535
 
 

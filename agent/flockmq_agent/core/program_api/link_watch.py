@@ -12,8 +12,6 @@ from flockmq_broker.api.runtime import timeout_ms
 if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
 
-__all__ = ["LinkWatch"]
-
 
 class LinkWatch:
     """Watches the links of one node.

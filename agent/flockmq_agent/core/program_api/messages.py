@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Version
     from flockmq_broker.api.runtime import Payload
 
-__all__ = ["Message", "MessageStream", "QoS", "Will"]
-
 MESSAGES_MAX: Final = 10_000
 """Maximum messages queued for a slow reader; equal to the embedded broker's limit for a slow subscriber."""
 BYTES_MAX: Final = 8 * 1024 * 1024

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["MessageStreams"]
-
 
 class MessageStreams:
     """The open streams of one node.

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import QoS
     from flockmq_broker.api.node import CompletionCallback, Node, SharedMessage
 
-__all__ = ["WorkStream", "call_soon"]
-
 logger = get_logger(__name__)
 
 

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import NodeStatistics, PeerStatistics, RetainedStatistics
     from flockmq_broker.api.security import CredentialUpdater, Trust
 
-__all__ = ["SHARES", "device_report", "identity_report", "node_report"]
-
 REVOKED_SHOWN: Final = 16
 """Maximum number of revoked devices that the report names. An estimate of how many a person reads."""
 

@@ -11,38 +11,6 @@ from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_broker.api.node import LogStatistics, MissedMessages
 
-__all__ = [
-    "BridgeStatus",
-    "ContentState",
-    "DeltaCounters",
-    "DeviceReport",
-    "DiscoveryStatus",
-    "Download",
-    "HistoryStatus",
-    "HourlyStatus",
-    "HttpStatus",
-    "HubStatus",
-    "IdentityState",
-    "KnownDeviceStatus",
-    "LearningState",
-    "LinkStatus",
-    "ModelState",
-    "NodeReport",
-    "OffloadedModelStatus",
-    "OffloadingStatus",
-    "PowerStatus",
-    "RemoteWorkerStatus",
-    "RetainedShare",
-    "RetainedUse",
-    "RuleStatus",
-    "SensorState",
-    "ServedModelStatus",
-    "SilentReading",
-    "TagsState",
-    "TopologyStatus",
-    "WorkerStatus",
-]
-
 
 class LinkStatus(msgspec.Struct, frozen=True):
     """A link to a neighbour."""

@@ -11,17 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = [
-    "IDLE",
-    "CpuMeter",
-    "LoopLoad",
-    "LoopMeter",
-    "battery_percent",
-    "memory_free_mb",
-    "rss_mb",
-    "temperature_c",
-]
-
 _PAGE_MB: Final = os.sysconf("SC_PAGE_SIZE") / 1e6
 _POWER: Final = Path("/sys/class/power_supply")
 _SCHEDULER: Final = Path("/proc/thread-self/schedstat")

@@ -9,8 +9,6 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from pathlib import Path
 
-__all__ = ["Connection", "FleetAccess", "ReceivedMessage"]
-
 
 class ReceivedMessage(Protocol):
     """A message that a connection has received."""

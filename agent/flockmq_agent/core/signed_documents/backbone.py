@@ -39,16 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.access import Connection, FleetAccess, ReceivedMessage
     from flockmq_agent.core.signed_documents.kinds import DocumentKind
 
-__all__ = [
-    "IN_FLIGHT_MAX",
-    "SAVED_AFTER",
-    "BackboneSession",
-    "open_backbone_session",
-    "retain",
-    "retained_at_backbone",
-    "save",
-]
-
 _MARKER_TOPIC: Final = "flock/v1/all/asking"
 _SESSION_FILTERS: Final = ("flock/v1/+/summary", "flock/v1/+/revocation/+", *SIGNED_TOPICS)
 WAIT_S: Final = 10.0

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.history import ManifestHistory, PastVersion
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["ConflictTracker", "are_concurrent", "superseded_topic_of"]
-
 TASKS_MAX: Final = 64
 """Maximum number of superseded documents being stored or published at once. Human operators publish fewer."""
 

@@ -12,8 +12,6 @@ from flockmq_broker.api.runtime import get_logger, run_to_completion, start_task
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["WriteRetrier"]
-
 logger = get_logger(__name__)
 
 RETRY_S: Final = 10.0

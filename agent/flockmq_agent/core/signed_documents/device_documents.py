@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["DeviceDocuments"]
-
 logger = get_logger(__name__)
 
 

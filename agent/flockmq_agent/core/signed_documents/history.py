@@ -32,16 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
-__all__ = [
-    "FailedManifest",
-    "HighestCounter",
-    "ManifestHistory",
-    "OperatorKey",
-    "PastVersion",
-    "TriedVersion",
-    "is_concurrent_with",
-]
-
 OPERATORS_MAX: Final = 64
 """Maximum number of operators whose counters are remembered. Only the fleet's authority can certify more operators. The
 value is an estimate, not measured."""

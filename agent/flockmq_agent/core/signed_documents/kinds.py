@@ -8,8 +8,6 @@ from flockmq_agent.contract.errors import AgentError, ModelUnusable, SettingErro
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC, VERSIONS_TOPIC
 from flockmq_broker.api.topics import classify
 
-__all__ = ["MODEL", "SETTING", "DocumentKind", "format_key", "key_of", "kind_of"]
-
 
 class DocumentKind(NamedTuple):
     """The properties of one kind of signed document.

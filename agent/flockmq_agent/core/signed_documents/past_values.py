@@ -12,8 +12,6 @@ from flockmq_broker.api.security import manifest_in, read_envelope
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable
 
-__all__ = ["PastValues", "values_in", "within_limit"]
-
 PastValues: TypeAlias = dict[str, dict[str, str]]
 """By a setting's key, then by the digest of a version: its value as JSON, oldest first."""
 CHARACTERS_MAX: Final = 2 * 1024 * 1024

@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ManifestRestorer", "random_pause_s"]
-
 PAUSE_S: Final = 0.05
 """Maximum jitter per live device: about the time that a publish needs to reach the other devices. The value is an
 estimate, not measured."""

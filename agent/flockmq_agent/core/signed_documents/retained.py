@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
 
-__all__ = ["FleetSnapshot", "fetch_retained", "publish_retained"]
-
 WAIT_S: Final = 10.0
 """Timeout for a device's answer. A device publishes its report every second, and accepts a publish within a round trip
 unless it is very busy."""

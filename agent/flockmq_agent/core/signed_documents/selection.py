@@ -33,15 +33,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.history import ManifestHistory
     from flockmq_broker.api.security import ManifestSignature, ModelTrust
 
-__all__ = [
-    "Document",
-    "DocumentRefusedError",
-    "DocumentValidator",
-    "SupersededError",
-    "read_document",
-    "signature_text",
-]
-
 VALUE_CHARACTERS: Final = 100
 """Maximum length of a setting's value in its history."""
 _UNSIGNED: Final = "nobody"

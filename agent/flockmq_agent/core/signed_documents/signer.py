@@ -40,8 +40,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.selection import Document
 
-__all__ = ["SIGNED_TOPICS", "Signer", "trust_of"]
-
 SIGNED_TOPICS: Final = (
     "flock/v1/+/setting/+",
     "flock/v1/+/device-setting/+/+",

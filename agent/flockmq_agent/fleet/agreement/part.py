@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Request
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["AgreementPart"]
-
 SERVICE: Final = "flockmq-agreement"
 LASTING_S: Final = 30.0
 """Longer than repairs take; also the interval of the digest of settings. An estimate."""

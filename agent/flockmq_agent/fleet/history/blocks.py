@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Mapping, Sequence
 
-__all__ = ["ValueSummary", "merged", "pack", "unpack"]
-
 _ROW_BYTES: Final = 2 + 3 * 8
 _LEVEL: Final = 6
 """zlib's default level, which takes 30 us for an hour of one value."""

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterator, Mapping, Sequence
     from pathlib import Path
 
-__all__ = ["HOUR", "HistoryFile", "MinuteRecord", "StoredEvent"]
-
 logger = get_logger(__name__)
 
 VERSION: Final = 1

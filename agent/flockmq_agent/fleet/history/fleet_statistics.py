@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["LatencySample", "Pair", "pair_of", "pairs_up", "second_of"]
-
 Pair: TypeAlias = tuple[str, str]
 """Two linked devices, in alphabetical order."""
 

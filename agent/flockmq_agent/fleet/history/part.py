@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["HistoryPart"]
-
 logger = get_logger(__name__)
 
 LOAD_S: Final = 5.0

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelStatus
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["EventJournal", "JournalEvent"]
-
 Level: TypeAlias = Literal["good", "bad", "note"]
 
 

@@ -52,8 +52,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.history.stops.records import StoredStop
     from flockmq_agent.world.reducer import World
 
-__all__ = ["FILE", "HistoryRecorder"]
-
 logger = get_logger(__name__)
 
 FILE: Final = "history.sqlite"

@@ -16,8 +16,6 @@ from flockmq_agent.contract.text.written_values import value_of
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["InvalidCountError", "numbers_of", "total_increase"]
-
 NUMBERS_MAX: Final = 64
 """Maximum length of an array of numbers in a reading. The value is an estimate, not measured."""
 AT_ONCE_MAX: Final = 1_000_000

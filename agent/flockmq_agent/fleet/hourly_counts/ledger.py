@@ -21,8 +21,6 @@ from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.payloads.counted import Hourly
 from flockmq_broker.api.runtime import StoredValue
 
-__all__ = ["FILE", "HourlyLedger", "HourlyResult"]
-
 FILE: Final = "hourly.json"
 RESULTS_MAX: Final = 168
 """Maximum number of results waiting for the disk or the mesh: a week. The oldest are dropped, and their hours get no

@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["HourlyCountsPart"]
-
 HOUR_MS: Final = 3_600_000
 POLL_S: Final = 1.0
 """Interval for checking whether the hour has changed."""

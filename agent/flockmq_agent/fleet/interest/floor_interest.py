@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Polygon
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["FloorInterest"]
-
 ONCE_AGE_MS_MIN: Final = 500
 """A command with a shorter `age_max_ms` cannot wait until lost datagrams are noticed, so its inputs take both ways."""
 NEARBY_WISHES_MAX: Final = 32

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["EVERYWHERE", "Box", "footprint_of", "kinds_of", "slack_m"]
-
 FIXED_SLACK_M: Final = 1.0
 """How far a fixed observer's footprint may grow between two samples: it detects a little beyond its coverage."""
 MOVING_SLACK_M: Final = 4.0

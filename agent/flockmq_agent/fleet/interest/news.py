@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Polygon, TrackReport
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["SAMPLE_MS", "ReportNews", "sample_interval_ms"]
-
 SAMPLE_MS: Final = 2_000
 """The longest time between two samples. It is below the lifetimes of reports and readings, and below the 3 s after
 which a command's device counts as gone."""

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import DatagramClient, DatagramServer
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["InterestPart"]
-
 RENEW_S: Final = 1.0
 """How often the wishes are derived again."""
 

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
 
-__all__ = ["Surroundings", "Wanted"]
-
 AHEAD_S: Final = 3.0
 """How far ahead a moving device looks. A wish changes what links carry at once, but a channel may take this long."""
 SILENT_NS: Final = 60_000_000_000

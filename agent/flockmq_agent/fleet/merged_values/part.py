@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["MergedValuesPart"]
-
 COMPARE_S: Final = 1.0
 OBSTACLES_S: Final = 0.1
 """Minimum time between two lists of obstacles."""

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Store
     from flockmq_broker.api.security import TlsAt
 
-__all__ = ["identity_from", "make_node", "neighbourhood_settings", "users_from"]
-
 
 def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> Node:
     """Create the device's node. Raises FlockmqError."""

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.security import CredentialUpdater
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["NetworkPart"]
-
 
 class NetworkPart(Part):
     """The part that manages a device's neighbours and credentials."""

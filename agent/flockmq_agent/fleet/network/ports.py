@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_broker.api.errors import CannotListen
 
-__all__ = ["WithoutAmqttPart", "is_taken", "name_key", "with_free_ports"]
-
 logger = get_logger(__name__)
 
 _GENERATED: Final = AmqttConfig(port=STANDARD_PORT, guarded=True)

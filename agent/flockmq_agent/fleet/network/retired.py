@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_broker.api.security import BundleAuthenticator
 
-__all__ = ["RetiredDevices"]
-
 logger = get_logger(__name__)
 
 

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ObserverPart"]
-
 
 class ObserverPart(Part):
     """Passes events on to the observer of a device."""

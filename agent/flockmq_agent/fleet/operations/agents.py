@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["LocalAgents"]
-
 _STORED: Final = "agent "
 """The prefix of the names of stored values."""
 

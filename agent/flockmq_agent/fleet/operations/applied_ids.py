@@ -13,8 +13,6 @@ from flockmq_agent.contract.limits import OPERATION_IDS_MAX
 if TYPE_CHECKING:
     from flockmq_broker.api.node import StoredValues
 
-__all__ = ["AppliedIds"]
-
 _STORED: Final = "operation "
 """The prefix of the names of stored values. The name ends with a key's digest, and the value is its serial number."""
 

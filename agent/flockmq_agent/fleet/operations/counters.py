@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["FleetCounters"]
-
 COUNTERS_MAX: Final = 512
 """Maximum number of counters with unpublished changes: 32 lines for each of 16 cameras."""
 STARTS_LISTED: Final = 8

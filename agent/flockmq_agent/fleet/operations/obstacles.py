@@ -52,8 +52,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ReportedObstacles"]
-
 _MS: Final = 1_000_000
 _QUOTA: Final = CLASS_QUOTAS["obstacle"]
 RENEWAL_MARGIN_MS: Final = 1_000

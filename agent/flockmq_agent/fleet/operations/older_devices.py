@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.reducer import World
 
-__all__ = ["older_device_problems"]
-
 
 def older_device_problems(world: World) -> Iterator[ProblemFinding]:
     """Yield a note for each living device that lacks something which is in use."""

@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Request
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["OperationsPart", "Writer"]
-
 logger = get_logger(__name__)
 
 CHECK_S: Final = 1.0

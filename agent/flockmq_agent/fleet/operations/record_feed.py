@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Event, Node
 
-__all__ = ["RecordFeed"]
-
 
 class RecordFeed:
     """Follows the records of one site. `on_ended` is called with the topic of each that ends without a message."""

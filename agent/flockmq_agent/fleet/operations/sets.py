@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["SharedSets"]
-
 logger = get_logger(__name__)
 
 RANDOM_BITS: Final = 14

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.tables import StoredRecord
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["SharedTables"]
-
 SLICE_RECORDS: Final = 8
 SLICE_PAUSE_S: Final = 0.001
 """An obstacle may wait for one slice on each device, which takes about a millisecond on a slow core. Such a core clears

@@ -18,8 +18,6 @@ from flockmq_agent.contract.limits import POWER_W_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["HWMON", "PowerSensor", "find_sensor"]
-
 HWMON: Final = Path("/sys/class/hwmon")
 MONITORS: Final = re.compile(r"(ina|isl|ltc|pac)\d+\w*|power_meter")
 """The drivers of monitor chips with a shunt, such as the INA219, INA226 and INA3221, and of a server's ACPI meter."""

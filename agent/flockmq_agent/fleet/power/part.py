@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import PartTasks
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["PowerPart"]
-
 SAMPLE_S: Final = 0.97
 """Interval between two samples. At a whole second, each would meet a periodic model in the same phase."""
 SAMPLES_MAX: Final = 32

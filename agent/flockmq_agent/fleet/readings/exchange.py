@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.readings.replica import ReadingsReplica
     from flockmq_broker.api.node import Calls, Request
 
-__all__ = ["SERVICE", "ReadingsExchange"]
-
 SERVICE: Final = "flockmq-readings"
 PAGE_BYTES: Final = 56 * 1024
 """A call or answer ends with the reading that exceeds this size, which takes under five seconds at 100 kbit/s."""

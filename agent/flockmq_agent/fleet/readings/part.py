@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ReadingsPart"]
-
 SAVE_S: Final = 1.0
 """Interval at which changed readings are stored."""
 RETRY_S: Final = 30.0

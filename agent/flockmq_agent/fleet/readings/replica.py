@@ -26,16 +26,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.reducer import World
 
-__all__ = [
-    "ALL_QUIET",
-    "CHECKSUM_MODULUS",
-    "Reading",
-    "ReadingsReplica",
-    "Version",
-    "Versions",
-    "quiet_before",
-]
-
 Version: TypeAlias = tuple[Incarnation, Annotated[int, Meta(ge=0, le=2**63 - 1)]]
 """The incarnation and the hybrid clock under which a reading was published."""
 Versions: TypeAlias = dict[Id, Version]

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.fleet.readings.replica import ReadingsReplica
 
-__all__ = ["FILE", "ReadingsFile"]
-
 FILE: Final = "readings.bin"
 STORED_BYTES_MAX: Final = 4_096
 """Larger readings, such as windows of samples, are not stored: they would use up the write rate of all others."""

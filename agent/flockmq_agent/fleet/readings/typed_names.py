@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["TypedReadings"]
-
 
 class TypedReadings:
     """The readings with typed names, as the programs of one device publish and subscribe to them."""

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["Halls", "hall_in_force"]
-
 
 def hall_in_force(floor: FloorConfig, plan: HallPlan, *, is_confirmed: bool = True) -> Hall:
     """Return the hall of a plan's frame on a device with this `[floor]`."""

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.commissioning import ApplyOverride
 
-__all__ = ["Overrides"]
-
 logger = get_logger(__name__)
 
 

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.settings.store import SettingStore
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["SettingsPart"]
-
 
 class SettingsPart(Part, OverridesConfig):
     """The part that receives operators' settings and passes them to `SettingStore`."""

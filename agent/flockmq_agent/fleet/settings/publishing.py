@@ -41,8 +41,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
 
-__all__ = ["SettingChange", "SettingResult", "publish_setting", "publish_setting_to_sites"]
-
 DEVICES: Final = "flock/v1/+/status/+"
 ANSWER_S: Final = 3.0
 """Timeout for a site's first answer. A connected site answers within a second."""

@@ -6,8 +6,6 @@ import msgspec
 
 from flockmq_agent.core.signed_documents.history import PastVersion  # noqa: TC001 - msgspec reads the annotations
 
-__all__ = ["KnownSetting"]
-
 
 class KnownSetting(msgspec.Struct, frozen=True):
     """A setting, as a device reports it."""

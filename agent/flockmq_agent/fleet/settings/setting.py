@@ -20,16 +20,6 @@ from flockmq_agent.core.config.error_messages import normalised_number
 from flockmq_agent.core.interfaces.commissioning import is_hall
 from flockmq_broker.api.topics import COUNTER_MAX, Id, is_id
 
-__all__ = [
-    "SETTINGS_MAX",
-    "VALUE_BYTES_MAX",
-    "WHEN_FULL",
-    "Setting",
-    "check_name",
-    "encode_value",
-    "read_setting",
-]
-
 SETTINGS_MAX: Final = 1_000
 """Maximum number of settings in a site: 20 for each of 50 devices. Each change writes the history of all settings to
 disk. An unset setting keeps its slot, because its counter is needed to reject earlier values. The value is an estimate,

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.selection import Document
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["UnconfirmedWork", "without_successor"]
-
 ID_CHARACTERS: Final = 16
 """How much of a document's digest its topic has."""
 DOCUMENTS_MAX: Final = 128

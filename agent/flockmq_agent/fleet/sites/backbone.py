@@ -65,8 +65,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.security import CredentialUpdater
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["BackboneConnection"]
-
 logger = get_logger(__name__)
 
 TICK_S: Final = 0.1

@@ -13,8 +13,6 @@ from flockmq_broker.api.mqtt import levels_overlap
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["merge_overlapping"]
-
 
 def merge_overlapping(filters: Iterable[str]) -> set[str]:
     """Return non-overlapping filters that match at least all the topics that `filters` match."""

@@ -26,22 +26,6 @@ from msgspec.structs import replace
 
 from flockmq_broker.api.topics import COUNTER_MAX, Id, TopicError, check_topic_filter, is_id
 
-__all__ = [
-    "ALL_SUMMARIES",
-    "AWAY_MS",
-    "FILTERS_MAX",
-    "FILTER_CHARACTERS_MAX",
-    "SiteSummary",
-    "SubscriptionInterest",
-    "decode_interest",
-    "decode_summary",
-    "mark_clock",
-    "read_clock",
-    "remote_site_of",
-    "summary_topic",
-    "wanted_by_topic",
-]
-
 PREFIX: Final = "flock/v1/"
 ALL_SUMMARIES: Final = f"{PREFIX}+/summary"
 """The only filter with a wildcard at the site level that subscribes to remote sites."""

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.sites.messages import SiteSummary
     from flockmq_agent.fleet.sites.remote_subscriptions import RemoteSites
 
-__all__ = ["SitesPart"]
-
 
 class SitesPart(Part):
     """The part that gives a device access to remote sites, and runs its gateway if one is configured."""

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["RemoteSiteView"]
-
 PAUSE_NS: Final = 3_000 * MS
 """The view's clock freezes after this long without a heartbeat. Each device sends a heartbeat at least every three
 seconds, and counts as lost after four."""

@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Calls, Request
 
-__all__ = ["READINGS_SERVICE", "SERVICE", "RemoteSites"]
-
 logger = get_logger(__name__)
 
 SERVICE: Final = "elsewhere"

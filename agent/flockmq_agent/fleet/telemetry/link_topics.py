@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
 
-__all__ = ["LinkTopics"]
-
 
 class LinkTopics:
     """The link topics that one device writes.

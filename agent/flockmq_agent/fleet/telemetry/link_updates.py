@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.node import PeerStatistics
 
-__all__ = ["FORGET_S", "LinkState", "LinkUpdates"]
-
 REFRESH_S: Final = 60.0
 """Interval at which link states are republished. They have QoS 0, so this bounds the effect of a lost one."""
 FORGET_S: Final = 3_600.0

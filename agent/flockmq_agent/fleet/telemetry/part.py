@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["TelemetryPart"]
-
 HEARTBEAT_S: Final = 1.0
 """The interval of heartbeats in a small fleet (flockmq_agent/world/liveness.py)."""
 SLOW_S: Final = 5.0

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["Presence"]
-
 REFUTATION_MAX: Final = 2**REFUTATION_BITS - 1
 LOST_AGAIN_NS: Final = 10_000_000_000
 """Retry interval for declaring a device lost that is still listed as up; the mesh may have been full. The value is an

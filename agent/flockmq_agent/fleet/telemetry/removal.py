@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["delete_former_alerts", "delete_former_names", "remove_device"]
-
 
 def remove_device(
     here: LocalDevice, world: Snapshot, name: bytes, *, secured: bool

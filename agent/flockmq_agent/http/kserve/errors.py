@@ -6,8 +6,6 @@ from enum import Enum
 
 from flockmq_agent.http.kserve.limits import TEXT_MAX
 
-__all__ = ["InferenceErrorCode", "InferenceRefusedError"]
-
 
 class InferenceErrorCode(Enum):
     """Why a request was refused. Each value is the HTTP status and the name of the gRPC status code."""

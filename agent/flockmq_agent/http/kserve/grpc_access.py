@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.security import Trust
 
-__all__ = ["GrpcAccess", "MemberAccess", "ProgramAccess"]
-
 
 class GrpcAccess(Protocol):
     """An authentication and authorisation policy for gRPC calls."""

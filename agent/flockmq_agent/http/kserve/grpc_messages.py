@@ -14,8 +14,6 @@ from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefuse
 from flockmq_agent.http.kserve.limits import FIELDS_MAX, PLAIN_BYTES_MAX
 from flockmq_agent.inference.engine.runtimes.protobuf import read_varint
 
-__all__ = ["SERVICE", "message", "read_message"]
-
 PACKAGE: Final = "inference"
 SERVICE: Final = f"{PACKAGE}.GRPCInferenceService"
 

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.http.kserve.grpc_access import GrpcAccess
     from flockmq_agent.http.kserve.service import OpenInference
 
-__all__ = ["GrpcServer"]
-
 logger = get_logger(__name__)
 
 CONTENTS: Final = {

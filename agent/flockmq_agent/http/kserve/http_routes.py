@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.http.kserve.service import InferenceResponse, OpenInference
 
-__all__ = ["InferenceRoutes"]
-
 _GZIP: Final = b"\x1f\x8b"
 """The magic number of gzip."""
 HEAD_LENGTH: Final = "Inference-Header-Content-Length"

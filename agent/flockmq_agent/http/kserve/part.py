@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.reports.fields import HttpStatus
     from flockmq_agent.http.kserve.grpc_server import GrpcServer
 
-__all__ = ["KServePart"]
-
 
 class KServePart(Part):
     """The Open Inference Protocol endpoints of a device that has `[http]` and takes part in offloading.

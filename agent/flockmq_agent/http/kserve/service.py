@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.serving.served_model import ServedModel
     from flockmq_agent.inference.offload.wire.messages import Failure, StageReport
 
-__all__ = ["EXTENSIONS", "InferenceResponse", "OpenInference"]
-
 EXTENSIONS: Final = ("binary_tensor_data",)
 PLATFORM: Final = "flockmq"
 

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
 
-__all__ = ["AS_BYTES", "DATATYPES", "FLOAT", "TEXT", "RequestTensor", "as_bytes", "datatype_of"]
-
 FLOAT: Final = "FP32"
 TEXT: Final = "BYTES"
 LENGTH_BYTES: Final = 4

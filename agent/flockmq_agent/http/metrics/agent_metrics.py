@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.http.metrics.families import Families
     from flockmq_agent.world.reducer import World
 
-__all__ = ["report_metrics", "world_metrics"]
-
 _SKIPPED: Final = ("superseded", "late", "stale", "failed")
 """Reasons why a reading led to no result, as `inference/loop.py` counts them."""
 

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.runtime import Histogram
 
-__all__ = ["MetricsCollector"]
-
 
 class MetricsCollector(Collector):
     """Collects and serves the metrics of one device.

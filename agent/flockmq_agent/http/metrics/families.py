@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.runtime import Histogram
 
-__all__ = ["Families", "count", "counts", "gauge", "gauges", "histograms"]
-
 Families: TypeAlias = "Iterable[Metric]"
 Key = TypeVar("Key", str, tuple[str, str], tuple[str, str, str])
 """The values of a metric's labels."""

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["LatencyHistograms"]
-
 
 class _Inference(msgspec.Struct):
     """The one field of `Inference` that the histogram needs."""

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import NodeStatistics, PeerStatistics
     from flockmq_broker.api.security import Trust
 
-__all__ = ["identity_metrics", "node_metrics"]
-
 _DROPPED: Final = {
     "slow subscriber": "shed",
     "absent subscriber": "dropped_offline",

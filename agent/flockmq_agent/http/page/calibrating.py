@@ -23,8 +23,6 @@ from flockmq_broker.api.topics import Id  # noqa: TC001 - msgspec reads the anno
 if TYPE_CHECKING:
     from flockmq_broker.api.node import Calls
 
-__all__ = ["send_calibration"]
-
 
 class _Query(CalibrationRequest, frozen=True, kw_only=True):
     device: Id

@@ -21,8 +21,6 @@ from flockmq_agent.http.page.requests import read_query
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-__all__ = ["send_camera_settings"]
-
 
 class _Frames(msgspec.Struct):
     aspect: Annotated[float, msgspec.Meta(ge=0.01, le=100)] | None = None

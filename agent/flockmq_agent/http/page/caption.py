@@ -8,8 +8,6 @@ import msgspec
 
 from flockmq_agent.http.page.limits import CAPTION_BYTES_MAX
 
-__all__ = ["CAPTION_TOPIC", "Caption", "read_caption"]
-
 CAPTION_TOPIC: Final = "demo/caption"
 
 

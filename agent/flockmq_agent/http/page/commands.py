@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.command import CommandStatus
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["command_records"]
-
 
 def command_records(
     world: Snapshot, live_payload: Callable[[str], bytes | None]

@@ -17,8 +17,6 @@ from aiohttp import hdrs, web
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
 
-__all__ = ["FILES", "PageFiles"]
-
 FILES: Final = Path(__file__).parent / "browser"
 _INDEX: Final = "index.html"
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}

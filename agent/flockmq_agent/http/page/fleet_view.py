@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.steps import Steps
     from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
 
-__all__ = ["Changes", "FleetView"]
-
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 Changes: TypeAlias = "dict[str, dict[str, Any]]"

@@ -23,16 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.view import Zone
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = [
-    "FloorSources",
-    "hall_record",
-    "object_record",
-    "observer_record",
-    "place_record",
-    "scanned_record",
-    "zone_record",
-]
-
 _Key = tuple[str, str]
 """A frame, and a name in it."""
 

@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Calls, Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ImageRoutes"]
-
 FORWARDED: Final = ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via")
 """Headers that reverse proxies add."""
 _JPEG: Final = b"\xff\xd8"

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.inference.learning.learner import Learner
 
-__all__ = ["LabelRoutes"]
-
 
 class LabelRoutes:
     """The routes that list and teach labels.

@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
 
-__all__ = ["LiveFeed"]
-
 _MESSAGE_BYTES_MAX: Final = 1_024
 """Size limit of incoming messages. Pages send none."""
 _encode: Final = msgspec.json.Encoder().encode

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.view import Seen
 
-__all__ = ["MapObjects", "Objects", "ReportedObjects"]
-
 Objects = dict[tuple[str, str], FloorObject]
 """By frame and id."""
 

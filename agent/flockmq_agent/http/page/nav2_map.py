@@ -16,8 +16,6 @@ from flockmq_broker.api.mqtt import MIB
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["read_map"]
-
 IMAGE_BYTES_MAX: Final = 32 * MIB
 """A PGM of 290 by 290 m at Nav2's usual 5 cm."""
 _PNG: Final = b"\x89PNG\r\n\x1a\n"

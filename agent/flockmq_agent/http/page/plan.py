@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import PlanConfig
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
 
-__all__ = ["FloorPlan"]
-
 _TYPES: Final = {b"\x89PNG\r\n\x1a\n": "image/png", b"\xff\xd8\xff": "image/jpeg"}
 """Content types, by the bytes with which their files begin."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.topics import TopicTree
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["SiteQueries", "TopicsQuery", "ValueQuery"]
-
 
 class TopicsQuery(msgspec.Struct, frozen=True):
     """A query for topics."""

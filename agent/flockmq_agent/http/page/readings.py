@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["ReadingsQuery", "find_readings", "shown_value"]
-
 KINDS: Final = ("sensor", "inference", "hourly", "count")
 _TIMES: Final = frozenset({OWN_TIME, "from_ms"})
 CHOSEN_MAX: Final = 24

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.actions.release.part import ReleasePart
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
 
-__all__ = ["ReleaseRoute"]
-
 
 class _ReleaseRequest(msgspec.Struct, forbid_unknown_fields=True):
     device: Id

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.fleet.sites.part import SitesPart
 
-__all__ = ["RemoteSitePage", "RemoteSitePages"]
-
 POLL_S: Final = 1.0
 """Interval between checks for new events, the same as for a device's own page."""
 

@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_broker.api.node import Node
 
-__all__ = ["PageRequests", "check_operator", "check_reader", "read_query"]
-
 QueryT = TypeVar("QueryT")
 
 

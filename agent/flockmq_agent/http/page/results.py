@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Inference
     from flockmq_agent.world.snapshot import Heard
 
-__all__ = ["result_record"]
-
 CLASSES_SHOWN: Final = 3
 OUTPUTS_SHOWN: Final = 4
 VALUES_SHOWN: Final = 4

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.api.node import Node
 
-__all__ = ["RollbackOutcome", "RollbackRunner"]
-
 STOPPED: Final = "the device stops, and nothing was published"
 
 

@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Node
 
-__all__ = ["LivePage"]
-
 
 class _Ticket(NamedTuple):
     client: HttpClient

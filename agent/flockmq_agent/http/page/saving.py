@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
 
-__all__ = ["SaveRoute"]
-
 
 class _SaveRequest(msgspec.Struct, forbid_unknown_fields=True):
     device: Id

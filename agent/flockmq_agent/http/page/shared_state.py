@@ -11,8 +11,6 @@ from flockmq_agent.http.page.readings import shown_value
 if TYPE_CHECKING:
     from flockmq_agent.world.tables import TableSummary
 
-__all__ = ["count_record", "set_record", "table_record"]
-
 
 def count_record(name: str, total: int) -> tuple[str, Any]:
     """Return the page's key, and a counter's total."""

@@ -9,8 +9,6 @@ from typing import TypeAlias, TypeVar
 
 from flockmq_agent.http.page.limits import SLICE_S
 
-__all__ = ["Steps", "in_slices"]
-
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 """Work that yields wherever it may be paused, and returns its result."""

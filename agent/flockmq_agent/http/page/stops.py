@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_broker.api.node import Calls
 
-__all__ = ["StopsRoute"]
-
 
 class StopsRoute:
     """Passes the page's queries on to the device that they name."""

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["TopicTree"]
-
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 _OBSTACLE: Final = "/obstacle/"
 _LAST: Final = chr(0x10FFFF)

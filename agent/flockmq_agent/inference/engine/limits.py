@@ -10,16 +10,6 @@ from typing import Final, Self
 
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
 
-__all__ = [
-    "LATE_TRIES_MAX",
-    "PUBLISHED_VALUES_MAX",
-    "ROWS_MAX",
-    "TENSORS_MAX",
-    "TEXT_CHARACTERS_MAX",
-    "InferenceLimits",
-    "LoopLimits",
-]
-
 ROWS_MAX: Final = 256
 """Maximum batch size. Small models gain little from larger batches, which delay other readings. An estimate."""
 TENSORS_MAX: Final = 64

@@ -11,8 +11,6 @@ from enum import StrEnum
 from importlib.util import find_spec
 from typing import Final, NamedTuple, Self
 
-__all__ = ["COMPILED_KINDS", "SOURCE_KINDS", "Kind", "Traits", "kind_of"]
-
 
 class Traits(NamedTuple):
     """The properties of a kind of model file."""

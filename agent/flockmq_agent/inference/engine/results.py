@@ -21,19 +21,6 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = [
-    "Busy",
-    "ClientStatistics",
-    "InferenceResult",
-    "InputIncomplete",
-    "InputRefused",
-    "ModelInfo",
-    "NoModel",
-    "Provenance",
-    "Stream",
-    "WorkerLost",
-]
-
 
 class NoModel(InferenceError):
     """An inference was requested before a model was loaded."""

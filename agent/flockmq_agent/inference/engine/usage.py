@@ -11,8 +11,6 @@ from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.backend import NAME_CHARACTERS_MAX, StateKind, TensorInfo
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
 
-__all__ = ["AS_DECLARED", "NAMES_BYTES_MAX", "Classes", "PixelScaling", "Usage"]
-
 NAMES_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of all class names. BirdNET's 6,522 names take a quarter of that."""
 

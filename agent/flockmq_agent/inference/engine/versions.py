@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     Check = Callable[[InferenceClient, ModelInfo], Awaitable[str]]
 
-__all__ = ["LoadedVersion", "ModelFile"]
-
 
 class ModelFile(NamedTuple):
     """A model file and its SHA-256 in lower-case hex."""

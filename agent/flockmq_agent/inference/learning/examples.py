@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
     from pathlib import Path
 
-__all__ = ["BYTES_MAX", "ExampleFolder", "StoredLesson"]
-
 logger = get_logger(__name__)
 
 BYTES_MAX: Final = 32 * 1024 * 1024

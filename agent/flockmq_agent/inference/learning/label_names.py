@@ -11,9 +11,6 @@ from typing import Final
 
 from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
 
-__all__ = ["label_key", "name_problem", "normalise_label"]
-
-
 JOINERS: Final = dict.fromkeys(map(ord, "\u200c\u200d"))
 """Zero-width joiners: not printable, but allowed because Persian words and many emoji need them."""
 KEYS_MAX: Final = 4_096

@@ -25,15 +25,6 @@ from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = [
-    "FEATURES_MAX",
-    "MAKER_LABELS_MAX",
-    "VALUES_MAX",
-    "LabelFileError",
-    "LabelSpace",
-    "Vector",
-]
-
 Vector = npt.NDArray[np.float32]
 
 VALUES_MAX: Final = 128

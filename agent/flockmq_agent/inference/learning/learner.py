@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
     from flockmq_agent.world.reducer import World
 
-__all__ = ["SECONDS", "Learner", "TeachingResult"]
-
 logger = get_logger(__name__)
 
 SECONDS: Final = 5.0

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.learning.examples import StoredLesson
     from flockmq_agent.inference.learning.label_space import Vector
 
-__all__ = ["OwnLabel", "OwnLesson", "OwnLessons", "fewer_recognised"]
-
 TESTED: Final = 5
 SHARED_FROM: Final = 3
 """Minimum number of examples for sharing a label. A mean of fewer describes one moment rather than the label."""

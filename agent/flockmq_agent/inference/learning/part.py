@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["LESSONS", "NO_LEARNING", "LearningPart", "MakesLearner"]
-
 LESSONS: Final = "lessons"
 """The folder of lessons, in the device's state."""
 NO_LEARNING: Final = "to teach this device labels, add [learn] to its device.toml"

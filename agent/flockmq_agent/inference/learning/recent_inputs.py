@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.learning.label_space import Vector
 
-__all__ = ["SECONDS_MAX", "RecentInput", "RecentInputs", "examples_among"]
-
 SECONDS_MAX: Final = 60.0
 """Maximum age of a buffered input. People do not remember the exact timing of older events."""
 BYTES_MAX: Final = 16 * 1024 * 1024

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.learning.learner import Learner
 
-__all__ = ["TeachingAnswer", "TeachingRequest", "TeachingRequests"]
-
 WAITING_MAX: Final = 16
 """Maximum number of requests that wait for the disk. A person teaches one label at a time. An estimate."""
 

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.learning.label_space import Vector
 
-__all__ = ["MAKER", "OWN", "OWN_VOTES", "LabelVotes", "NearestLabel", "weighted_median"]
-
 MAKER: Final = "/maker"
 OWN: Final = "/own"
 """MAKER and OWN are the teacher ids of the model's maker and of this device. No device id contains a slash."""

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Variant
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
 
-__all__ = ["VersionErrors"]
-
 ERROR_MAX: Final = 1e30
 """Errors from this size on are ignored: a sensor without a value may report the largest possible number."""
 VERSIONS_MAX: Final = 4

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.loop import Decision
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
 
-__all__ = ["ForecastScorer"]
-
 logger = get_logger(__name__)
 
 

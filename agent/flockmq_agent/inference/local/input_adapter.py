@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["AdapterContext", "FilledInput", "InputAdapter", "Trigger"]
-
 logger = get_logger(__name__)
 
 LOGGED_MAX: Final = 8

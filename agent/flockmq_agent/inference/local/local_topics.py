@@ -11,8 +11,6 @@ from flockmq_broker.api.topics import TopicError, check_topic_name
 if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["LOCAL", "LocalPath", "is_new_reading", "parse_local_path"]
-
 LOCAL: Final = "local/"
 
 

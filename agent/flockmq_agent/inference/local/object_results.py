@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.messages import Inference
 
-__all__ = ["ObjectResults"]
-
 OUTPUTS_BYTES_MAX: Final = 512
 """Maximum size of the outputs that are repeated for an object, as JSON. Sixteen scores fit."""
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.world.values.floor_values import FloorMoment
 
-__all__ = ["OccupancyGrid"]
-
 
 class OccupancyGrid(NamedTuple):
     """The input source `{ grid = [rows, columns], cell_m = ... }`."""

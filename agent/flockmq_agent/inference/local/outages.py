@@ -10,8 +10,6 @@ from typing import Final
 
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 
-__all__ = ["Outages"]
-
 INTERVALS: Final = 9
 """Number of recent intervals whose median is the usual one. An estimate."""
 LONGER: Final = 3

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
     from flockmq_agent.inference.engine.tensors.image_input import PictureLayout
 
-__all__ = ["PictureSource"]
-
 
 class PictureSource:
     """The source of the input `name`, from its table in `inputs`. Raises ConfigError."""

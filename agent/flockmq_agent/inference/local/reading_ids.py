@@ -12,8 +12,6 @@ from flockmq_agent.contract.limits import READING_ID_BYTES_MAX, READING_LEVELS_M
 from flockmq_agent.contract.payloads.base import is_deeper
 from flockmq_broker.api.runtime import write_json
 
-__all__ = ["id_in", "id_of"]
-
 
 class _Identified(msgspec.Struct):
     id: msgspec.Raw

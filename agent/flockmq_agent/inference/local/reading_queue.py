@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.local.input_adapter import Trigger
     from flockmq_agent.inference.loop import LoopStatistics
 
-__all__ = ["QUEUE_BYTES_MAX", "STREAM_QUEUE", "ReadingQueue"]
-
 STREAM_QUEUE: Final = 4_096
 """Default length of the queue: two minutes of sound in frames of 30 ms, so that a recording may arrive at once."""
 QUEUE_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.loop import LoopClient
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
 
-__all__ = ["ResultCache"]
-
 
 class _Cached(NamedTuple):
     revision: int

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.result_topic import ResultTopic
     from flockmq_agent.world.reducer import World
 
-__all__ = ["ResultPublisher"]
-
 
 class ResultPublisher:
     """Turns the decisions of a model into messages."""

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.engine.results import ModelInfo
 
-__all__ = ["SaturationCheck", "unscaled_problems"]
-
 LASTING_S: Final = 5.0
 """Time for which inputs must saturate before that is a problem. An estimate."""
 

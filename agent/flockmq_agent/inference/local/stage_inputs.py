@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["StageInputs"]
-
 LASTING_S: Final = 5.0
 """Time for which a value must be unusable before that is a problem. An estimate."""
 

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.local.input_adapter import AdapterContext
 
-__all__ = ["UserFeatures"]
-
 NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
 
 

@@ -23,19 +23,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
 
-__all__ = [
-    "CASES_BYTES_MAX",
-    "CASES_MAX",
-    "CASE_NAME_MAX",
-    "Case",
-    "CaseMisfitError",
-    "Expectation",
-    "describe_tensors",
-    "describe_violation",
-    "inputs_of",
-    "merge_cases",
-]
-
 CASES_MAX: Final = 100
 """Maximum number of cases of a version. Each costs every device one inference in the trial."""
 CASES_BYTES_MAX: Final = 32 * 1024

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.usage import Classes
 
-__all__ = ["ClassMapping", "MappedScores", "class_mapping"]
-
 MAPPINGS_MAX: Final = 128
 """Number of cached mappings: two versions of each of the 64 experts that `[ask]` may name."""
 

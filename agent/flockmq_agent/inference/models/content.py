@@ -27,8 +27,6 @@ from flockmq_agent.inference.models.limits import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Content", "content_of", "read_model", "sha256_of"]
-
 DIGEST_BYTES: Final = 32
 _DIGESTS_CHARACTERS_MAX: Final = (CHUNKS_MAX * DIGEST_BYTES + 2) // 3 * 4
 

@@ -17,17 +17,6 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-__all__ = [
-    "ContentDamagedError",
-    "ContentMissingError",
-    "ContentStoreFullError",
-    "ContentTooLargeError",
-    "DeltaRefusedError",
-    "DiskFailed",
-    "RetryLaterError",
-    "TransferError",
-]
-
 
 class TransferError(Exception):
     """Base class of errors that stop a fetch."""

@@ -52,8 +52,6 @@ if TYPE_CHECKING:
 
     Accepts = Callable[[str, str], ManifestValidator]
 
-__all__ = ["DeviceModels", "find_holders"]
-
 HOLDING: Final = RUNNING | {"waiting", "held"}
 """States of a version whose files the device has."""
 

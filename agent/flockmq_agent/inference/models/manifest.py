@@ -46,39 +46,6 @@ from flockmq_agent.inference.models.limits import DELTAS_MAX
 from flockmq_broker.api.security import DAY_MS
 from flockmq_broker.api.topics import COUNTER_MAX
 
-__all__ = [
-    "EXPECTED_MAX",
-    "EXPIRY_DAYS_MAX",
-    "INPUT_BYTES_MAX",
-    "LABELS_MAX",
-    "MANIFEST_BYTES_MAX",
-    "NOT_SHARED",
-    "STAGES_MAX",
-    "TENSOR_NAMES_MAX",
-    "TENSOR_NAME_MAX",
-    "Delta",
-    "Detection",
-    "Draft",
-    "InvalidManifestError",
-    "Manifest",
-    "RolloutPolicy",
-    "Sample",
-    "Stage",
-    "StageRequirements",
-    "Tensor",
-    "TensorForm",
-    "Tensors",
-    "Variant",
-    "encode_manifest",
-    "guarded",
-    "manifest_from_draft",
-    "manifest_of_stage",
-    "needs_of",
-    "read_manifest",
-    "status_name",
-    "unguarded",
-]
-
 MANIFEST_BYTES_MAX: Final = 224 * 1024
 """Maximum size of a manifest. With signature, keys and certificate it stays below the mesh's limit of 256 KiB per
 message. Three variants of 64 MiB, the largest size that is loaded, need 50 KB for the digests of their chunks; the

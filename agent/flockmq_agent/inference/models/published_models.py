@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.models.manifest import Manifest
 
-__all__ = ["PublishedModels"]
-
 
 class PublishedModels:
     """The published manifests, including those of models that this device does not run.

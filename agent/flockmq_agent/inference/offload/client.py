@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.strategies.base import OffloadPlan
 
-__all__ = ["OffloadingClient"]
-
 M = TypeVar("M")
 
 

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces
     from flockmq_agent.inference.offload.runner import JobRunner
 
-__all__ = ["Answered", "SharedModels", "packed_input"]
-
 DISCOVERY_S: Final = 10.0
 """Time after start-up by which a device has received all offers. They are published every 5 s, and links take a moment
 to connect."""

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.offload import PrivacyConfig
 
-__all__ = ["Privacy", "PrivacyBudget", "PrivacyRefusedError"]
-
 logger = get_logger(__name__)
 
 FILE: Final = "privacy.json"

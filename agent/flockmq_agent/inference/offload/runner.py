@@ -53,8 +53,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Calls, Request
 
-__all__ = ["InferenceJob", "JobAdapter", "JobResult", "JobRunner", "ModelMisfitError"]
-
 LATE_MS: Final = 20.0
 LATE_FACTOR: Final = 3.0
 """When a request is abandoned, the worker counts as failed if it has been silent for longer than both LATE_MS and

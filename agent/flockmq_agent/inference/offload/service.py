@@ -79,8 +79,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Calls
 
-__all__ = ["OffloadManager"]
-
 
 NICE: Final = 5
 """Niceness of workers that serve other devices. Under contention they get a third of the CPU time of a local worker."""

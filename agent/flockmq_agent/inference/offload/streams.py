@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 
 from flockmq_agent.inference.offload.wire.messages import StreamStep
 
-__all__ = ["OpenStreams"]
-
 STREAMS_MAX: Final = 1_024
 """Beyond this number, the least recently used stream ends. A device's programs need two for each model or version."""
 

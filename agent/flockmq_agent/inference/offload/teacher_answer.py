@@ -8,8 +8,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest
 
-__all__ = ["TeacherAnswer"]
-
 
 class TeacherAnswer(NamedTuple):
     """A usable answer of a teacher, in terms of the student's classes. Its arrays must not be modified."""

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.inference.models.manifest import Manifest
 
-__all__ = ["ReaderCheckPart"]
-
 _Advisers: TypeAlias = set[tuple[str, tuple[str, ...]]]
 """Pairs of a model, and the teacher or the experts that some device asks beside it."""
 

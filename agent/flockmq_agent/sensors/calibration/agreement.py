@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.calibration.matching import Guess, Matcher
     from flockmq_agent.sensors.camera.geometry.camera import Array
 
-__all__ = ["agrees"]
-
 FRAMES_MAX: Final = 900
 """The size of the sample: all frames of the longest calibration, at five a second."""
 MATCHED_S_MIN: Final = 15

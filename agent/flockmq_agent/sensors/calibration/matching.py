@@ -18,8 +18,6 @@ from flockmq_agent.sensors.camera.geometry.camera import Array, Camera, turned
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["GATE", "NUDGE", "Freedom", "Guess", "Matcher", "edges_and_errors"]
-
 BOX_ERROR: Final = 0.05
 """The error of a box's middle and edges, as a share of its longer side."""
 GATE: Final = 3.0

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.calibration.watch import CameraWatch
     from flockmq_broker.api.node import Request
 
-__all__ = ["CalibrationPart"]
-
 POLL_S: Final = 0.2
 """The interval at which frames and reports are recorded, which is a camera's default period."""
 IDLE_S: Final = 2.0

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.fitting import Pairs
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["lack_of", "propose"]
-
 BOXES_MAX: Final = 400
 """The size of the sample. More boxes repeat the same places."""
 MATCHES_MIN: Final = 40

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.calibration.matching import Matcher
 
-__all__ = ["DELAYS_S", "search", "sized"]
-
 LENSES: Final = ((0.6, 0.0), (0.9, -0.3), (0.85, 0.0), (1.2, -0.2), (1.7, 0.0), (2.5, 0.0))
 """The first guesses of the focal length, in image heights, and of `bend`: views from 112 to 40 degrees wide."""
 DELAYS_S: Final = (-0.3, 0.1, 0.5, 1.0, 1.5)

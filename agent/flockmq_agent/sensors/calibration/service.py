@@ -4,8 +4,6 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-__all__ = ["SERVICE", "CalibrationProgress", "CalibrationRequest", "Proposal"]
-
 SERVICE: Final = "flockmq-calibrate"
 
 

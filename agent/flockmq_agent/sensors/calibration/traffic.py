@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.camera import Array
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["STEP_S", "Traffic"]
-
 STEP_S: Final = 0.25
 """The interval at which objects are tabulated. A walker's path is straight for that long."""
 GAP_S_MAX: Final = 1.1

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.calibration.traffic import Traffic
     from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
 
-__all__ = ["WINDOW_S", "TurnCheck"]
-
 WINDOW_S: Final = 20.0
 """The traffic that one comparison takes. The second after a bump ends within a minute."""
 TURN_MIN: Final = math.radians(1.4)

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.floor_view import FloorView
     from flockmq_agent.sensors.camera.scene import FrameBoxes
 
-__all__ = ["ROUND_S", "CameraWatch"]
-
 ROUND_S: Final = 30
 """The traffic before the first search, and between two. Ten seconds of unrelated walks may fit by chance."""
 CALIBRATION_S_MAX: Final = 180

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["BestImages", "CameraImages"]
-
 IMPROVEMENT_MIN: Final = 1.1
 """Factor by which an image must beat the previous best, since each costs milliseconds to crop and encode."""
 GAP_NS: Final = 200_000_000

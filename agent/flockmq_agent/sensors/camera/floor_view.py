@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["FloorView", "heights_of"]
-
 HEIGHTS_M: Final = {"person": 1.7}
 """Heights that need no setting. Only a kind with a height can be placed by its top while its foot is hidden."""
 SIDE_MIN: Final = 1e-4

@@ -12,8 +12,6 @@ from typing import Final
 
 from flockmq_agent.core.problems.finding import ProblemFinding
 
-__all__ = ["FrameRate"]
-
 COUNTING_MIN: Final = 1.5
 """Frames per second below which walkers move too far between two frames to keep their ids. Counting still works well at
 two frames a second, which a camera that is polled for snapshots almost reaches (docs/features/counting.md)."""

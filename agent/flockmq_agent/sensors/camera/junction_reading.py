@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.tracking.tracker import Track
     from flockmq_agent.sensors.tracking.kalman import Covariance
 
-__all__ = ["FREE_MPS", "ApproachCounter"]
-
 APPROACHES_NAME: Final = "approaches"
 """The name of the reading, for a named camera."""
 FREE_MPS: Final = 13.9

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.capture.reader import Frame, Picture
 
-__all__ = ["CELL", "MotionGate"]
-
 CELL: Final = 8
 """The side of a cell, in pixels of the model's input: the stride of detectors' finest grid."""
 CHANGE_MIN: Final = 10

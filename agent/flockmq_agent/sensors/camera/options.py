@@ -18,8 +18,6 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Options", "check_geometry", "read_camera_options", "read_with_lens"]
-
 Part = Annotated[float, Meta(ge=0, le=1)]
 Side = Annotated[int, Meta(ge=32, le=4096)]
 Points = tuple[tuple[float, float], ...]

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.polygons import Point
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["PhotoResult", "draw", "find_objects", "read_photo", "write_photo"]
-
 PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of a photo: more than any camera's JPEG."""
 POLL_S: Final = 0.2

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.tracking.lens import Lens
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["FrameBoxes", "Scene"]
-
 OBJECTS_NAME: Final = "objects"
 """The name of the reading that counts kinds, for an unnamed camera."""
 KINDS_MAX: Final = 100

@@ -14,8 +14,6 @@ from flockmq_agent.sensors.camera.options import Options, check_geometry
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["check_setting", "geometry_of", "overridden"]
-
 KEYS: Final = (*Geometry.__struct_fields__, "delay_ms", "view_checked")
 """The options that a setting may override. Sources, models and who sees pictures stay with the device's owner."""
 

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.floor.gating import Expected
 
-__all__ = ["resolved"]
-
 SUPPORT_GATE: Final = 6.0
 """The squared Mahalanobis distance within which an object supports a place, as it does 95 % of its own detections."""
 

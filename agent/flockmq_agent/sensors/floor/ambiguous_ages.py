@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
     from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["AgedPoses", "common_coverage"]
-
 
 class AgedPoses:
     """The poses of a robot's sensor during one scan, for each interpretation of the ambiguous ages.

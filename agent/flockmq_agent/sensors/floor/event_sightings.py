@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
     from flockmq_agent.world.floor.view import Floor
 
-__all__ = ["EventSightings"]
-
 ZONE_MARGIN_M: Final = 0.2
 """How far an obstacle must be outside a zone to have left it. Somebody on the edge then causes no stream of events."""
 

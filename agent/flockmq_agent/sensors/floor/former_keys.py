@@ -32,17 +32,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import Sighting
 
-__all__ = [
-    "ambiguous_in",
-    "ambiguous_in_pose",
-    "ambiguous_in_sighting",
-    "former_frame",
-    "former_stamps",
-    "items_of",
-    "says_invalid",
-    "with_documented_keys",
-]
-
 KEY_CHARACTERS_MAX: Final = 32
 """Release 0.6.0 gave no meaning to any longer key."""
 KEYS_MAX: Final = 256

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.reducer import World
 
-__all__ = ["frame_problems"]
-
 SETTLE_S: Final = 10.0
 """How long another device may take to name its frame, or to publish its first report."""
 

@@ -23,19 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.fusion import Estimate, Member
     from flockmq_agent.world.floor.view import Floor
 
-__all__ = [
-    "GATE",
-    "NEIGHBOURS_M",
-    "Expected",
-    "Views",
-    "are_apart",
-    "cell_of",
-    "cells_around",
-    "costs_of",
-    "merge_candidates",
-    "trail_to",
-]
-
 GATE: Final = 16.0
 """The squared Mahalanobis distance up to which a detection may belong to an object: four standard deviations."""
 MERGE_GATE: Final = 10.0

@@ -14,8 +14,6 @@ from flockmq_agent.core.config.tables.floor import heading_problem
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
 
-__all__ = ["HeadingCheck"]
-
 TURN_NS: Final = 1_000_000_000
 """No robot makes a full turn in this time, but a heading in degrees changes by more than 2π in it."""
 PAUSE_NS: Final = 2 * TURN_NS

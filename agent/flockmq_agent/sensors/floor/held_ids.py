@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.own_track import OwnTrack
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
 
-__all__ = ["HeldIds"]
-
 
 class HeldIds:
     """Sets `Track.is_held` for one observer.

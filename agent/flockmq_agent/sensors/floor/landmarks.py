@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Track
     from flockmq_agent.world.floor.view import Floor
 
-__all__ = ["LANDMARKS_MAX", "LandmarkKeeper"]
-
 LANDMARKS_MAX: Final = 12_000
 """Maximum landmarks in a frame. They take 12,000 of the 20,000 retained topics that a fleet's programs share."""
 MOVED_M: Final = 0.5

@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.sensors.floor.poses import PoseHistory
 
-__all__ = ["LastView"]
-
 RANGE_M: Final = 10.0
 """The range of an observer that states none: about that of a depth camera, or of a detector of legs."""
 CORNERS: Final = 12

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.reducer import World
 
-__all__ = ["OwnLayout", "frame_level"]
-
 SETTLE_S: Final = 10.0
 """How long another device may take to send its first report, or to apply a new hall."""
 NAMED_MAX: Final = 4

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 
-__all__ = ["BIAS_M", "DETECTION_OFF_M", "KEEP_S", "MISSES_MAX", "VELOCITY_HITS", "OwnTrack"]
-
 BIAS_M: Final = 0.1
 """The error of an observer's calibration or pose. It does not average out over scans."""
 KEEP_S: Final = 2.0

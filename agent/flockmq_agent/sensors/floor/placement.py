@@ -29,18 +29,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
     from flockmq_agent.world.floor.visibility import Occluders
 
-__all__ = [
-    "carried",
-    "check_polygon",
-    "coverage_of",
-    "detection_of",
-    "event_distance_m",
-    "mounted",
-    "pixel_problem",
-    "with_invertible_error",
-    "with_pose_error",
-]
-
 RANGE_ERROR: Final = 0.04
 """The error of a distance as a share of it, as measured for the cameras of small robots (MRCLAM)."""
 SPEED_ERROR_MPS: Final = 0.3

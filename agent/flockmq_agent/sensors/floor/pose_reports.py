@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import BodyConfig
     from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["PoseReporter"]
-
 MOVING_MS: Final = 40
 """Minimum time between two reports, in which a robot moves a few centimetres."""
 STANDING_MS: Final = 220

@@ -10,8 +10,6 @@ from flockmq_agent.core.interfaces.sensor import AmbiguousKey
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Repetitions"]
-
 SAME_SECOND_NS: Final = 1_200_000_000
 """For how long a stamp in whole seconds may stay the same: a second, and an estimate of the jitter of delivery."""
 SECONDS_MAX: Final = 1e11

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Polygon, Track
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
 
-__all__ = ["ReportPacer"]
-
 REPORT_S: Final = 0.2
 """A report that would say nothing new is left out only if the next scan is due within this time of the last report.
 So more frequent scans never make the evidence older."""

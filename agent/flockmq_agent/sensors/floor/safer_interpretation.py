@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Pose, TrackReport
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey, Sighting
 
-__all__ = ["SaferInterpretation", "remedy_for"]
-
 
 class SaferInterpretation(NamedTuple):
     """The ambiguous keys that affect one scan."""

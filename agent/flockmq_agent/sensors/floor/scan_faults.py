@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import FloorScan
 
-__all__ = ["ANY_KIND", "UNREADABLE", "RecentUnplaced", "ScanFaults"]
-
 ANY_KIND: Final = ""
 """Stands for the kind of a detection if that is unknown."""
 UNREADABLE: Final = "?"

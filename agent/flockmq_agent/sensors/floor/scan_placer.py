@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.poses import PoseHistory
     from flockmq_agent.world.floor.hall import Hall
 
-__all__ = ["EXTENT_M_MAX", "PlacedScan", "ScanPlacer"]
-
 HELD_RELATIVE_MS: Final = 200
 """How long a value may be held and still be placed with the present pose: a robot drives about 0.3 m."""
 FRAME_CHARACTERS_MAX: Final = 32

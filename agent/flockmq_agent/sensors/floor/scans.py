@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.core.config.tables.floor import FloorConfig
 
-__all__ = ["FROZEN", "RepeatedScanError", "ScanSensor", "read_scan", "scan_of"]
-
 FORGET_S: Final = 3_600.0
 """How long a program that has fallen silent is a problem. After that its observer ends, unless `[floor]` names it."""
 SCAN_BYTES_MAX: Final = 256 * 1024

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point, Pose
     from flockmq_agent.sensors.floor.scan_faults import ScanFaults
 
-__all__ = ["EXAMPLE", "SAME_ANGLE_RAD", "kind_of", "read_sighting"]
-
 SAME_M: Final = 0.06
 """By how much `x` and `x_m` may differ, if one is rounded to one decimal."""
 SAME_ANGLE_RAD: Final = 0.06

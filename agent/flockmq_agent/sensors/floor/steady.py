@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.floor.own_track import OwnTrack
 
-__all__ = ["steady_tracks"]
-
 RIVAL_M: Final = 0.8
 """A detection and a track that are nearer than this may belong together, even if another fits better."""
 _x: Final = itemgetter(0)

@@ -68,8 +68,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Point, TrackState
     from flockmq_agent.core.interfaces.sensor import FloorDetection
 
-__all__ = ["FloorTracker", "TrackerSettings"]
-
 # The values below were chosen on recordings of people and robots; docs/developers/floor.md has the method.
 OWN_GATE: Final = 2.0
 """The squared Mahalanobis distance up to which a detection continues this observer's own track, even if other

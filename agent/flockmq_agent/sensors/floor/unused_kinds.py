@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import FloorConfig
     from flockmq_agent.world.reducer import World
 
-__all__ = ["UnusedKinds"]
-
 NAMED_MAX: Final = 6
 """The kinds that are kept for each observer, which are those that a message names."""
 

@@ -13,8 +13,6 @@ from flockmq_agent.core.config.tables.floor import FloorConfig, Points, floor_pr
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["overridden_zones"]
-
 
 def overridden_zones(floor: FloorConfig, values: Mapping[str, Any]) -> dict[str, Points]:
     """Return the zones in force. A zone of the setting replaces the file's, and one without corners removes it.

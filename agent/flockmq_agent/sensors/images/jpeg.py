@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-__all__ = ["jpeg_of"]
-
 QUALITIES: Final = (85, 70, 50, 30)
 """JPEG qualities, tried in order until the file is small enough. If none suffices, the image's sides are halved."""
 

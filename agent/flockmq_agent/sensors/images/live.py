@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.node import Calls
 
-__all__ = ["SERVICE", "LiveFrame", "LiveFrames", "LiveRequest", "fetch_frame"]
-
 SERVICE: Final = "live-view"
 
 

@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.images.store import StoredImage
     from flockmq_broker.api.node import Request
 
-__all__ = ["ImagesPart"]
-
 logger = get_logger(__name__)
 
 FOLDER: Final = "pictures"

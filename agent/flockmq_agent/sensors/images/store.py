@@ -17,8 +17,6 @@ from flockmq_broker.api.security import DAY_MS
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["NAME", "ImageStore", "StoredImage"]
-
 NAME: Final = r"\d{13}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}\.jpg"
 _BLOCK: Final = 4096
 """The disk's block size; a file occupies whole blocks."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["decode_picture"]
-
 PIXELS_MAX: Final = 16_000_000
 """Maximum size of a picture: a phone's photo, which takes 48 MB when decoded."""
 

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["ObjectPictures"]
-
 SIDE_MAX: Final = 640
 """Maximum pixels on a side of the picture that is kept of each object in sight. Classifiers take up to 600."""
 REPEAT_NS: Final = 10_000_000_000

@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.model_pictures.objects import ObjectPictures
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ModelPicturesPart"]
-
 CHECK_S: Final = 0.2
 """Interval at which a camera checks the size that the running version takes: one frame at the default rate."""
 BACKLOG_S: Final = 0.01

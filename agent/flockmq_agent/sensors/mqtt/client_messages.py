@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ClientMessages", "ClientSubscriber", "DatedSubscriber", "filter_problem", "waited_ms"]
-
 OWN_PREFIXES: Final = ("flock/", "local/flockmq/")
 """Prefixes of the topics on which the device itself publishes."""
 OWN_TOPICS: Final = ("flock", "mesh")

@@ -33,15 +33,6 @@ from flockmq_agent.world.values.paths import fields_in
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-__all__ = [
-    "VALUE",
-    "FieldNotations",
-    "ForeignPayloadError",
-    "parsed",
-    "values_in",
-    "values_of",
-]
-
 VALUE: Final = "value"
 """The default field name for a plain value."""
 TEXT_CHARACTERS_MAX: Final = 256

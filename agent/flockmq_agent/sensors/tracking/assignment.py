@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["assign"]
-
 
 def assign(options: Sequence[Sequence[tuple[float, int]]], miss_cost: float) -> dict[int, int]:
     """Return the assignment with the least total cost, as the column of each row that has one.

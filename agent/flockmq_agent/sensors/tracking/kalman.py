@@ -8,8 +8,6 @@ Source: the continuous white noise acceleration model (Bar-Shalom, Li and Kiruba
 
 from __future__ import annotations
 
-__all__ = ["ConstantVelocityFilter", "Covariance", "mahalanobis"]
-
 Covariance = tuple[float, float, float]
 """A symmetric, positive definite 2x2 matrix as (xx, xy, yy)."""
 

@@ -9,8 +9,6 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-__all__ = ["GCounter", "PnCounter"]
-
 
 class GCounter(msgspec.Struct, frozen=True):
     """Counts up. Immutable: `increment` and `join` return a new counter."""

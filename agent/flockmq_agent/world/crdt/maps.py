@@ -13,8 +13,6 @@ import msgspec
 
 from flockmq_agent.world.crdt.registers import Register
 
-__all__ = ["JoinMap", "NewestMap", "Weight", "WeightedEntry"]
-
 ValueT = TypeVar("ValueT")
 
 SPARE_ITEMS = 256

@@ -20,8 +20,6 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-__all__ = ["Dot", "OrSet"]
-
 Dot = tuple[str, int]
 """(replica, number from 1)."""
 

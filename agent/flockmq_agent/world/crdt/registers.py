@@ -10,8 +10,6 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-__all__ = ["Register", "Stamp"]
-
 ValueT = TypeVar("ValueT")
 
 

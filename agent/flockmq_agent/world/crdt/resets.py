@@ -21,8 +21,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-__all__ = ["Mark", "Reset", "replaced_by"]
-
 _LAST: Final = attrgetter("last")
 
 

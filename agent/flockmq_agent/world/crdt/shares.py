@@ -13,8 +13,6 @@ import msgspec
 
 from flockmq_agent.world.crdt.resets import Mark, Reset
 
-__all__ = ["Share", "Sums", "add_up"]
-
 Sums: TypeAlias = tuple[int, int]
 """The sum of increments and the sum of decrements."""
 

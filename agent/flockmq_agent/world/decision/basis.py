@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.own_pose import OwnPose
     from flockmq_agent.world.floor.view import Floor
 
-__all__ = ["FloorBasis"]
-
 
 class FloorBasis:
     """The floors as they were at one moment. They stay as they are, so no later scan renews a result.

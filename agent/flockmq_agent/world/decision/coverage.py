@@ -21,17 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.raster import Window
 
-__all__ = [
-    "Views",
-    "distance_m",
-    "hides",
-    "is_within",
-    "may_hide",
-    "may_see",
-    "survey",
-    "watched_cells",
-]
-
 MASKS_MAX: Final = 256
 """Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
 SURVEYS_MAX: Final = 16

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.values.floor_values import FloorField
 
-__all__ = ["Curve", "Points", "interpolate"]
-
 Points: TypeAlias = tuple[tuple[float, float], ...]
 """Pairs of an input and its result, the lowest input first."""
 

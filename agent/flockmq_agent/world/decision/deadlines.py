@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.values.floor_values import FloorMoment
 
-__all__ = ["NEVER", "Deadline", "NamedSources", "OfGround", "of_ground", "of_pose", "oldest_scan"]
-
 LEASE_NS_MIN: Final = 1_000_000
 """A deadline has passed once less than the shortest lease is left."""
 NEAR_M: Final = 5.0

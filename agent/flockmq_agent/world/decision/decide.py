@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.decision.deadlines import NamedSources, OfGround
     from flockmq_agent.world.decision.settings import Settings
 
-__all__ = ["Decision", "Memory", "Result", "decide"]
-
 START_NS_MAX: Final = 5_000_000_000
 """Longest wait for observers after a start, however long evidence holds: twice the usual lifetime of a report."""
 BURST: Final = 3

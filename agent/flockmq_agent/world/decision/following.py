@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["EDGE_M", "SAME_ID_M", "Followed", "Following", "Others"]
-
 SUSTAINED_NS: Final = 300_000_000
 """For how long a track must be detected to count as a real object: three scans of a camera."""
 JITTER_NS: Final = 30_000_000

@@ -62,8 +62,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["MISS_NS", "Decider", "LostObjects", "LostTrack", "PossiblyOccupied", "Remembered"]
-
 EMPTY_NS: Final = 1_000_000_000
 """How long a place must look empty to end a hold, which is as long as a missed track counts."""
 MISS_NS: Final = 8_000_000_000

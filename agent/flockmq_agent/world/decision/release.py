@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.hall import Hall
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["Checked", "checked_range_m"]
-
 CHECKED_M: Final = 5.0
 """How far around a robot an operator looks, unless its inputs reach further: a little beyond the recommended range."""
 

@@ -9,8 +9,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.decision.curve import Points
     from flockmq_agent.world.floor.ground import Sector
 
-__all__ = ["Settings", "Watched"]
-
 
 class Watched(NamedTuple):
     """The ground around the device that observers must cover."""

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.hall import Hall
 
-__all__ = ["DETOUR_M_MAX", "Ways", "way_m", "ways_from"]
-
 DIAGONAL_SHARE: Final = math.sqrt(2) - 1
 """The share of the steps that also go diagonally, which gives a regular octagon."""
 ERROR_CELLS: Final = 2

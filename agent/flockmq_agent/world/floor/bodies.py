@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Track
     from flockmq_agent.world.floor.cautious import CautiousObject
 
-__all__ = ["NO_BODIES", "Bodies", "body_radius_m", "body_variance"]
-
 POSE_VARIANCE: Final = 0.01
 """The error of a robot's localisation, 0.1 m, squared (an estimate)."""
 RADIUS_M_MAX: Final = 10.0

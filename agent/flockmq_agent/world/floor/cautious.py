@@ -24,22 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
     from flockmq_agent.world.floor.fusion import Member
 
-__all__ = [
-    "MISSED_MS",
-    "SAME_PLACE_M",
-    "CautiousObject",
-    "cautious_objects",
-    "detected_ns",
-    "detected_place",
-    "from_tracks",
-    "gap_m",
-    "is_recent",
-    "predicted_place",
-    "reach_m",
-    "shift_change_m",
-    "with_shifted",
-]
-
 MISSED_MS: Final = 1_000
 """How long a track counts after its last detection. A detector that finds somebody in 70 % of five frames a second
 misses them for longer less than 0.1 % of the time."""

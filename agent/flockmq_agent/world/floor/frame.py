@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.world.floor.index import PatchKey
 
-__all__ = ["FrameState"]
-
 TILE_M: Final = 16.0
 """The side of a tile. A hall of 200 by 100 m with 10,000 landmarks has about 100 tiles with 100 each."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point, Track
 
-__all__ = ["Estimate", "Member", "clusters", "fuse"]
-
 AGREEMENT_MAX: Final = 36.0
 """The squared Mahalanobis distance between a track and its object at which they are split: six standard deviations.
 Honest observers in a crowd stay below it (measured)."""

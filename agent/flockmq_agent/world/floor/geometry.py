@@ -17,20 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
 
-__all__ = [
-    "contains",
-    "covers_point",
-    "cross_product",
-    "depth_in",
-    "flaw_of",
-    "from_pose",
-    "has_circle",
-    "opened",
-    "shape_of",
-    "sides_of",
-    "to_pose",
-]
-
 OUTLINES_MAX: Final = 128
 """Cached inner circles: those of the coverages near a device."""
 

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point, Polygon
     from flockmq_agent.world.floor.raster import Bounds
 
-__all__ = ["NO_HALL", "Hall", "Shelf", "boxes_touch"]
-
 TILE_M: Final = 8.0
 """The side of a tile of the spatial index. A robot's window touches about nine."""
 TILES_MAX: Final = 256

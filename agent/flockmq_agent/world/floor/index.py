@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     _Spot = tuple[Point, float, str]
     """The position of a track or a landmark, its bounding radius (see `reach_m`), and its kind."""
 
-__all__ = ["Circle", "Patch", "SpatialIndex"]
-
 ROUNDING_M: Final = 1e-6
 """Each circle is this much wider, so that no rounding error leaves out what is on its edge."""
 SKIN_M: Final = 4.0

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import FloorLayout, Polygon
     from flockmq_agent.world.floor.hall import Hall
 
-__all__ = ["Layouts"]
-
 
 class Layouts:
     """The hall, zones and fixed poses of one frame. A zone of the hall replaces those of devices with its name.

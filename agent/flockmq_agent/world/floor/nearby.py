@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.view import Floor
 
-__all__ = ["Nearby", "NearbySearch"]
-
 _nearest_first: Final = attrgetter("distance_m", "source.object.id")
 
 

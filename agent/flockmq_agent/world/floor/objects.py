@@ -21,17 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.world.floor.fusion import Estimate, Member
 
-__all__ = [
-    "PREDICTION_S_MAX",
-    "SAME_PLACE_M",
-    "FloorObject",
-    "FusionCache",
-    "fused_objects",
-    "object_of",
-    "objects_of",
-    "seniority",
-]
-
 SAME_PLACE_M: Final = 0.4
 """A landmark this near to another object of its kind is that object: half the width of a pallet."""
 PREDICTION_S_MAX: Final = 1.0

@@ -9,8 +9,6 @@ from flockmq_agent.world.floor.fusion import Member
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import TrackReport
 
-__all__ = ["POSE_REPORT", "Observing"]
-
 POSE_REPORT: Final = "pose-of-this-device"
 """The name under which a robot reports its own pose and body. Names of sensors are shorter."""
 LATE_PERIODS: Final = 1.5

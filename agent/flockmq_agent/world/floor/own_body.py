@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.fusion import Member
     from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["OwnBody"]
-
 
 class OwnBody:
     """The body of this device, as `body` in `[floor]` describes it."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     _Sample = tuple[int, Pose]
 
-__all__ = ["POSE_LIFETIME_NS", "OwnPose", "body_id"]
-
 POSE_LIFETIME_NS: Final = 1_500_000_000
 """For how long a pose is extrapolated, and by default counts. With one a second, each may be half a second late."""
 HISTORY_NS: Final = 5_000_000_000

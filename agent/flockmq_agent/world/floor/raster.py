@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point
 
-__all__ = ["BORDER_CELLS", "CELL_M", "Bounds", "Window", "bounds_of", "filled"]
-
 Bounds: TypeAlias = tuple[float, float, float, float]
 """The least x, least y, greatest x and greatest y."""
 CELL_M: Final = 0.1

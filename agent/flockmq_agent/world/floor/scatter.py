@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.index import Circle
 
-__all__ = ["Scatter"]
-
 T = TypeVar("T")
 
 

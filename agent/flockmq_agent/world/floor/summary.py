@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.view import Floor, Zone
 
-__all__ = ["around_summary", "floor_summary", "nearest_summary", "objects_summary", "zone_summary"]
-
 
 def floor_summary(floor: Floor, device: str, now_ns: int) -> dict[str, Any]:
     """Return the objects, zones, observers and poses of a floor, as a device knows them."""

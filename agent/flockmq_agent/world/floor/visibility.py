@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     _Wedge = tuple[float, float, _Line]
     """The least and the greatest bearing, and the line that ends the view between them."""
 
-__all__ = ["Occluders"]
-
 ARC_STEP_DEG: Final = 15.0
 """The angle between the points of a sector's arc. Its polygon is then at most 1 % short of the range."""
 NEAR_MAX: Final = 256

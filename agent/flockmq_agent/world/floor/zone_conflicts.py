@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import FloorLayout, Polygon
 
-__all__ = ["zone_conflicts"]
-
 
 def zone_conflicts(layouts: Mapping[str, FloorLayout]) -> dict[str, tuple[str, ...]]:
     """Return, by the name of each zone with differing polygons, one device for each polygon: the first by id.

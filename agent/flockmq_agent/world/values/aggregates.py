@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["FUNCTIONS", "RunningStatistics", "Statistics", "number_in"]
-
 FUNCTIONS: Final = ("min", "max", "mean", "sum", "count")
 _FRACTION_BITS: Final = 1_074
 """Every float is a whole multiple of two to the power of minus this."""

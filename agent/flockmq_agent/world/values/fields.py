@@ -9,8 +9,6 @@ import msgspec
 
 from flockmq_agent.contract.messages import Inference
 
-__all__ = ["split_field", "value_at"]
-
 
 def value_at(value: Any, place: str, missing: Any = None) -> Any:
     """Return the value at a dotted path. Field names may themselves contain dots, such as `PM2.5`.

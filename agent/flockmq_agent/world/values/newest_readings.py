@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["NewestReadings", "fields_of"]
-
 
 class NewestReadings(Mapping[tuple[str, str], dict[str, Any]]):
     """The fields of each sensor's newest reading, by (device, name). A `KeyError` lists the keys that exist.

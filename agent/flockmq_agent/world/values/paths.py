@@ -51,28 +51,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = [
-    "DEVICE",
-    "FLEET",
-    "LEAVES_MAX",
-    "RESULTS_MAX",
-    "PathEntry",
-    "PathMatch",
-    "Steps",
-    "ValuePath",
-    "ValuePathError",
-    "entries",
-    "entry",
-    "fields_in",
-    "leaves",
-    "mapping_of_kind",
-    "missing_field_text",
-    "parse_path",
-    "results_of",
-    "similar_paths",
-    "walk",
-]
-
 FLEET: Final = "fleet"
 """Placeholder for the device of a value that belongs to no device, such as a total."""
 DEVICE: Final = "{device}"

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["unit_of"]
-
 _UNITS: Final[dict[str, tuple[str, str | None]]] = {
     "celsius": ("°C", "temperature"),
     "percent": ("%", None),

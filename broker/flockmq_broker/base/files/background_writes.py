@@ -8,8 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TypeAlias
 
-__all__ = ["BackgroundWrites", "RunWrite", "write_now"]
-
 RunWrite: TypeAlias = Callable[[Callable[[], None]], None]
 """Runs a blocking write, or takes on the duty to run it until it succeeds."""
 

@@ -11,8 +11,6 @@ from flockmq_broker.base.logs import get_logger
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["damaged_files", "set_aside"]
-
 logger = get_logger(__name__)
 
 DAMAGED_MAX: Final = 5

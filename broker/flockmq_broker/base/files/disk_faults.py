@@ -15,8 +15,6 @@ from flockmq_broker.base.files.os_errors import why_unwritable
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["describe_disk_error", "is_damage", "is_disk_fault"]
-
 PROBE_BYTES: Final = 64 * 1024
 """Size of the test write. SQLite needs about as much for a transaction."""
 _ERRNOS: Final = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO))

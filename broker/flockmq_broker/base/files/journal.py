@@ -28,8 +28,6 @@ from zlib import crc32
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Journal", "JournalContent", "read_journal", "sync_directory"]
-
 MAGIC: Final = b"flockmq1"
 _HEAD: Final = struct.Struct(">8sI")
 _RECORD: Final = struct.Struct(">II")

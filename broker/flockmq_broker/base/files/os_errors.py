@@ -6,8 +6,6 @@ import re
 from pathlib import Path
 from typing import Final
 
-__all__ = ["error_text", "why_unwritable"]
-
 _ASYNCIO_PHRASES: Final = ("call failed", "attempting to bind")
 _NUMBER: Final = re.compile(r"\[Errno -?\d+\] ")
 

@@ -24,17 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-__all__ = [
-    "SECRET_BYTES_MAX",
-    "NewFile",
-    "passwords_in",
-    "read_passwords",
-    "read_private",
-    "read_secret",
-    "write_file",
-    "write_files",
-]
-
 SECRET_BYTES_MAX: Final = 4096
 """Maximum size of a secret. No key is longer, and a wrong path may lead to a file of any size."""
 

@@ -15,8 +15,6 @@ from flockmq_broker.base.files.secret_file import write_file
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["StateFile"]
-
 
 class StateFile:
     """Writes a file of a device's state. `StoredValue` adds reading and encoding.

@@ -25,8 +25,6 @@ from flockmq_broker.base.logs import get_logger
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["StoredValue"]
-
 logger = get_logger(__name__)
 
 T = TypeVar("T")

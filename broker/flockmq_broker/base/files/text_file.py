@@ -14,8 +14,6 @@ from flockmq_broker.base.errors import TextFileError
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["decode_characters", "decode_text", "read_text"]
-
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 

@@ -15,8 +15,6 @@ from typing import Final
 
 from flockmq_broker.base.runtime.libc import checked, libc
 
-__all__ = ["kill_process", "open_memory_file", "open_process", "reap_process"]
-
 _MFD_CLOEXEC: Final = 1
 _MFD_ALLOW_SEALING: Final = 2
 _F_ADD_SEALS: Final = 1033

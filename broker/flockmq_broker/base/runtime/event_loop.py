@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["give_way", "loop_factory"]
-
 IDLE_PASS_S: Final = 0.0002
 """A pass of the loop that is shorter than this has handled no message. An empty one takes 0.02 ms (measured)."""
 BUSY_PASSES_MAX: Final = 8

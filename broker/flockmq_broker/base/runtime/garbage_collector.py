@@ -20,8 +20,6 @@ from typing import Final
 
 from flockmq_broker.base.runtime.libc import libc
 
-__all__ = ["tune_gc"]
-
 YOUNG: Final = 250
 """Allocations between two collections of the youngest generation. Each takes 0.05 ms, and every tenth 0.3 ms. With
 2,000 they take 0.4 and 3.5 ms, for the same total: 1 % of the time at 5,000 messages a second. The collector's share of

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-__all__ = ["HostLookup"]
-
 SILENT_S: Final = 1.0
 """An address that stayed silent for this long is tried last next time. Attempts that are cancelled sooner were probably
 just no longer needed."""

@@ -6,8 +6,6 @@ from pathlib import Path
 
 from flockmq_broker.mesh import state_machine
 
-__all__ = ["is_compiled"]
-
 
 def is_compiled() -> bool:
     """Return whether a module of the message path was loaded from compiled code."""

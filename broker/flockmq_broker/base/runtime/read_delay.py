@@ -19,8 +19,6 @@ from typing import Final
 
 from flockmq_broker.base.runtime.libc import libc
 
-__all__ = ["ReadDelay"]
-
 CATCH_UP_DIVISOR: Final = 4
 """A peer is assumed to send its backlog at least this many times as fast as it has grown. The value is an estimate."""
 STALL_NS: Final = 30_000_000

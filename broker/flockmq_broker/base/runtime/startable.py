@@ -6,8 +6,6 @@ import warnings
 from abc import ABC, abstractmethod
 from typing import Self
 
-__all__ = ["Startable", "warn_not_started"]
-
 
 class Startable(ABC):
     """Starts when an `async with` block begins, and stops when it ends. After a failed start, it stops at once."""

@@ -16,8 +16,6 @@ from flockmq_broker.base.values.redaction import reason_of
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-__all__ = ["log_failure", "loop_defects", "report_defect", "start_task"]
-
 logger = get_logger(__name__)
 
 DEFECTS_MAX: Final = 16

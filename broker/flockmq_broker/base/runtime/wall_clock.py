@@ -21,16 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.state_machine import Mesh
 
-__all__ = [
-    "is_synchronised",
-    "keep_wall_clock",
-    "machine_boot",
-    "set_wall_clock",
-    "suspended_ms",
-    "uptime_ms",
-    "wall_ms",
-]
-
 _READ_INTERVAL_S = 1.0
 """How often the wall clock is read; for hybrid clocks only milliseconds matter."""
 

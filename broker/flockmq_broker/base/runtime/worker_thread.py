@@ -4,8 +4,6 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 
-__all__ = ["worker_thread"]
-
 
 @cache
 def worker_thread(name: str) -> ThreadPoolExecutor:

@@ -3,8 +3,6 @@
 import re
 from typing import Final
 
-__all__ = ["duration_text", "parse_duration"]
-
 DURATION_MAX_S: Final = 100 * 365 * 86_400
 """The longest accepted duration. Anything longer is taken for a typing error."""
 _UNITS: Final = {

@@ -6,8 +6,6 @@ from bisect import bisect_left
 from itertools import accumulate
 from typing import Final
 
-__all__ = ["BUCKETS_S", "Histogram"]
-
 BUCKETS_S: Final = (
     *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5),
     *(1.0, 2.5, 5.0, 10.0),

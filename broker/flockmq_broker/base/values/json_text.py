@@ -13,8 +13,6 @@ from typing import Any, Final
 
 import msgspec
 
-__all__ = ["to_builtins", "write_json"]
-
 _BYTES: Final = (bytes, bytearray, memoryview)
 
 

@@ -8,8 +8,6 @@ from typing import Any, Final, TypeAlias, TypeGuard
 
 from flockmq_broker.base.values.json_text import write_json
 
-__all__ = ["Payload", "is_bytes_or_text", "json_value", "payload_bytes"]
-
 Payload: TypeAlias = (
     bytes | bytearray | memoryview | str | float | Mapping[str, Any] | Sequence[Any]
 )

@@ -13,8 +13,6 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
-__all__ = ["hide_secrets", "reason_of", "root_reason", "traceback_of", "without_secrets"]
-
 HIDDEN: Final = "***"
 _REASON_CHARACTERS_MAX: Final = 200
 """Maximum length of an error text that is shown."""

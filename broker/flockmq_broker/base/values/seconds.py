@@ -5,8 +5,6 @@ from __future__ import annotations
 import math
 from numbers import Real
 
-__all__ = ["timeout_ms"]
-
 
 def timeout_ms(timeout: object) -> int:
     """Convert a number of seconds to milliseconds.

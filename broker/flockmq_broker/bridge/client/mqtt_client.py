@@ -51,19 +51,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.base.runtime.host_lookup import HostLookup
 
-__all__ = [
-    "LOGIN_REFUSED",
-    "STABLE_S_MIN",
-    "BrokerAddress",
-    "BrokerRefusedError",
-    "Client",
-    "Handler",
-    "NoConnackError",
-    "Timers",
-    "connect",
-    "reconnect_forever",
-]
-
 TIMEOUT_S: Final = 5.0
 """The default time for an answer. Third-party brokers are often far away, behind a mobile network (an estimate)."""
 GROWN_TIMEOUT_S_MAX: Final = 20.0

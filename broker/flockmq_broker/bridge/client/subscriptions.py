@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.client.mqtt_client import Client
 
-__all__ = ["PACKET_IDS", "Subscriptions", "in_packets"]
-
 FILTERS_MAX: Final = 8
 """Filters in one packet. AWS IoT Core disconnects a client that sends more."""
 HEAD_BYTES: Final = 13

@@ -29,8 +29,6 @@ from flockmq_broker.security.identity.pem import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["explain", "foreign_context"]
-
 PEM_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of a PEM file. All authorities of an operating system together have 220 KB."""
 _PLAIN: Final = "if that port is for plain MQTT, name the one for TLS, usually 8883, or remove tls"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from flockmq_broker.topics.topic_names import bridge_topic
 
-__all__ = ["ClaimTopics"]
-
 
 class ClaimTopics:
     """The claim topics of one bridge.

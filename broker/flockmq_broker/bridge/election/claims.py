@@ -29,8 +29,6 @@ from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges  # noqa: TC00
 from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
 from flockmq_broker.mesh.limits import MS
 
-__all__ = ["Claim", "GatewayElection", "SessionClaim"]
-
 CLAIM_MS: Final = 3_000
 """Lifetime of a claim. It equals the lifetime of the claim topic in the topic contract."""
 CLAIM_EVERY_MS: Final = 1_400

@@ -48,8 +48,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.hubs.session import SessionOutcome
     from flockmq_broker.server.links.padding import ConstantRatePacer
 
-__all__ = ["Hub", "HubAt", "HubStatistics"]
-
 logger = get_logger(__name__)
 
 PEERS_MAX: Final = 64

@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from flockmq_broker.server.ingress import Pipe
 
-__all__ = ["HubOwner"]
-
 
 class HubOwner(Protocol):
     """The part of the links' interface that a hub uses."""

@@ -14,8 +14,6 @@ from typing import Final
 from flockmq_broker.bridge.hubs.session import ENVELOPE_BYTES, PARTS_MAX
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX
 
-__all__ = ["HubSizes"]
-
 HANG_UPS: Final = 2
 """Disconnections before the packet size is halved. A single disconnection may be a restart."""
 OVERHEAD_BYTES: Final = ENVELOPE_BYTES + 2 + 100

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
     from random import Random
 
-__all__ = ["HubPeers"]
-
 CHOSEN: Final = 7
 """Number of devices chosen at random, besides the successor on the ring. Up to eight devices are thus fully linked, and
 in larger fleets each has about 16 links. The value is an estimate."""

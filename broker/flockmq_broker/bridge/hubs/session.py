@@ -36,17 +36,6 @@ from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, MS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "ENVELOPE_BYTES",
-    "PARTS_MAX",
-    "HubEnvelope",
-    "HubSession",
-    "SessionOutcome",
-    "announcement",
-    "is_announcement",
-    "is_envelope",
-]
-
 VERSION: Final = 1
 OFFER: Final = 1
 """Offers the sender's id for a session, and names the receiver's id, or 0 if that is unknown."""

@@ -21,8 +21,6 @@ from flockmq_broker.mqtt.properties import (
     with_length,
 )
 
-__all__ = ["OverlapDeduplicator", "identifier_of", "without_identifiers"]
-
 MESSAGES_MAX: Final = 2_000
 """Number of recent messages that are tracked, at 400 bytes each. Brokers send the copies of a message together."""
 

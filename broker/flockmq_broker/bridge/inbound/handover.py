@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.inbound.receiver import InwardForwarder
     from flockmq_broker.bridge.state_files import Responsibility
 
-__all__ = ["SessionHandover"]
-
 CAUGHT_UP_MS: Final = 1_000
 """A gateway has caught up if no message has waited longer than this for the mesh and its disk. An estimate."""
 PASSED_MS: Final = 2_000

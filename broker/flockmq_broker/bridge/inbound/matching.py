@@ -34,8 +34,6 @@ from flockmq_broker.mesh.limits import MS
 if TYPE_CHECKING:
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["CopyMatcher"]
-
 EXPECTED_MAX: Final = 20_000
 """Maximum expected copies, expected echoes and remembered pairs, at up to 300 bytes each: twenty times Mosquitto's
 default queue. Beyond that, the oldest is forgotten, and its message may be repeated."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-__all__ = ["IncomingMessage"]
-
 
 class IncomingMessage(NamedTuple):
     """A message that waits for the mesh."""

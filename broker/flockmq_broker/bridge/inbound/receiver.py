@@ -59,8 +59,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.outbound.sender import OutwardForwarder
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["InwardForwarder", "InwardOwner", "InwardRole"]
-
 RETRY_S: Final = 0.05
 """Time until a message that the mesh has refused is published again."""
 STORE_RETRY_S: Final = 1.0

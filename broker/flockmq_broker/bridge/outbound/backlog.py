@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Backlog"]
-
 READ_MESSAGES: Final = 500
 READ_BYTES: Final = 512 * 1024
 """Size of one read: a millisecond of work, and 25 round trips to the broker. The next read starts when less than half

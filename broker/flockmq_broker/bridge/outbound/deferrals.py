@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 
-__all__ = ["SHORT_PAUSE_MS_MAX", "Deferrals", "Refusal", "RefusedTopic"]
-
 PAUSE_MS_MIN: Final = 250
 PAUSE_MS_MAX: Final = 60_000
 """The pause after the first refusal on a topic, and the longest pause. Both are estimates."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 
-__all__ = ["TOO_LONG_BYTES", "WITNESSES_MAX", "RefusalEvidence"]
-
 T = TypeVar("T")
 
 ROUNDS_MIN: Final = 5

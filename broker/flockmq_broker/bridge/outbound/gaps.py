@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["CALL_S", "GapFetch", "GapFiller"]
-
 logger = get_logger(__name__)
 
 CALL_S: Final = 10.0

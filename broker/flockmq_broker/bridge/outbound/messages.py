@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.outbound.gaps import GapFetch
     from flockmq_broker.storage.delivery_log.entry import LogEntry
 
-__all__ = ["OutgoingMessage", "SendTicket"]
-
 
 class SendTicket(msgspec.Struct, gc=False):
     """Tracks one delivery-log entry on its way to the broker.

@@ -13,8 +13,6 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
-__all__ = ["NO_LIMITS", "Pace", "RateLimits"]
-
 BURST_S: Final = 0.12
 """How far queued messages may run ahead of the rate: just over the interval at which a bridge tries to send."""
 FRESH_BURST_S: Final = 1.0

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.filters import Filter
     from flockmq_broker.storage.delivery_log.entry import LogEntry
 
-__all__ = ["GatewayProgress"]
-
 UNREPORTED_MAX: Final = 200
 """Maximum number of sent but unreported messages. If this gateway dies, the others repeat these and those in flight."""
 OTHERS_MAX: Final = 8

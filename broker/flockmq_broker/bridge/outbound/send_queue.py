@@ -44,12 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.outbound.deferrals import RefusedTopic
     from flockmq_broker.bridge.outbound.pace import RateLimits
 
-__all__ = [
-    "IN_FLIGHT_MAX",
-    "PublishEncoder",
-    "SendQueue",
-]
-
 IN_FLIGHT_MAX: Final = 20
 """Maximum unacknowledged messages: by default, Mosquitto accepts no more from a client."""
 GROUP_MIN: Final = 5

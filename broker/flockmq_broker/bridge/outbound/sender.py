@@ -70,8 +70,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.outbound.pace import RateLimits
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["OutwardForwarder", "OutwardOwner"]
-
 logger = get_logger(__name__)
 
 RECENT_S: Final = 5.0

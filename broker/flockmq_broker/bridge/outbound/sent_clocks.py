@@ -18,8 +18,6 @@ from msgspec import Meta
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["ClockRanges", "SentClocks"]
-
 RANGES_MAX: Final = 512
 """Maximum ranges per stream: one for each message of two claims. Beyond that, the narrowest range of the older half is
 evicted."""

@@ -12,8 +12,6 @@ from flockmq_broker.mesh.wire.expiry import expiry_ms
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, split_properties
 from flockmq_broker.mqtt.user_properties.timestamp import TIME_PROPERTY
 
-__all__ = ["are_equal", "without_times"]
-
 EXPIRY_DIFFERENCE_MS: Final = 5_000
 """Values that expire within this time of each other count as equal. The value is an estimate."""
 

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.client.mqtt_client import Client, Handler
     from flockmq_broker.bridge.prefixes import TopicPrefixes
 
-__all__ = ["RetainedQuery"]
-
 QUIET_S: Final = 0.1
 """The query ends when no value has arrived for this time after the answer to the last ping. An estimate."""
 QUIET_ROUND_TRIPS: Final = 3

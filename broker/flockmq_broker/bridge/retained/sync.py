@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.outbound.sender import OutwardForwarder
     from flockmq_broker.bridge.retained.query import RetainedQuery
 
-__all__ = ["RetainedSync"]
-
 logger = get_logger(__name__)
 
 QUIET_S: Final = 0.3

@@ -12,20 +12,6 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from flockmq_broker.mesh.interest.wishes import TOPICS_MAX
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
-__all__ = [
-    "DATAGRAM_BYTES_MAX",
-    "OVERHEAD_BYTES",
-    "UNFRAGMENTED_BYTES_MAX",
-    "Address",
-    "Channel",
-    "Cipher",
-    "Datagram",
-    "Wish",
-    "channel_of",
-    "decode_wish",
-    "encode_wish",
-]
-
 DATAGRAM_BYTES_MAX: Final = 8_192
 """Seven packets, which arrive together about half of the time at 10 % loss. Anything longer takes only the links."""
 UNFRAGMENTED_BYTES_MAX: Final = 1_232

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.interest.wishes import Wishes
     from flockmq_broker.mesh.spread.intake import BundleIntake
 
-__all__ = ["POLL_MS", "DatagramReceiver"]
-
 POLL_MS: Final = 100
 """How often the driver calls `due_wishes`, and so how soon an unanswered wish is repeated: the period of a scan."""
 REPEAT_MS: Final = 500

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
     from flockmq_broker.mesh.spread.log import EncodedBundle
 
-__all__ = ["DatagramSender"]
-
 CHANNELS_MAX: Final = 256
 """One channel for each device of a large site. The one whose last wish is oldest gives way."""
 WISH_MS: Final = 5_000

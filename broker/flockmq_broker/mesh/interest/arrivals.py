@@ -6,8 +6,6 @@ from typing import Final
 
 from flockmq_broker.mesh.limits import MS
 
-__all__ = ["OVERDUE_MS", "Arrivals"]
-
 OVERDUE_MS: Final = 250
 """When the next value of a topic is overdue. Track reports come at least every 200 ms, so the one at 400 ms takes the
 links again, in time for a command whose inputs may be 500 ms old. Slower topics always take both ways."""

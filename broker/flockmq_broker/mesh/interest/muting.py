@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
-__all__ = ["Muting"]
-
 UNREAD_MS: Final = 1_500
 """How long a topic must have had no reader: time to derive a wish from its first message, or to connect again."""
 FORGET_MS: Final = 120_000

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
     from flockmq_broker.mesh.wire.control import Mutes
 
-__all__ = ["RENEW_MS", "PeerMutes", "mute_key"]
-
 RENEW_MS: Final = 15_000
 """How often a device repeats its whole list, which has 2 kB in a hall of 100 observers."""
 HOLD_MS: Final = 40_000

@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import Message  # noqa: TC001 - mypyc reads the annotation
 
-__all__ = ["PAUSE_MS", "Sampler", "Skipped"]
-
 PAUSE_MS: Final = 500
 """A topic pauses after this time, or half its message's lifetime. A slower topic consists of samples only."""
 EARLY_MS: Final = 200

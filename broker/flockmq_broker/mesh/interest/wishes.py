@@ -7,8 +7,6 @@ from typing import Final
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.hashes import text_hash
 
-__all__ = ["ORIGINS_MAX", "TOPICS_MAX", "Wishes"]
-
 ORIGINS_MAX: Final = 64
 """Each origin costs a socket and two small datagrams a second. A robot in a warehouse has about 15 around it."""
 TOPICS_MAX: Final = 64

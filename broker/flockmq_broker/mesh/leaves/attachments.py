@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.tree import BroadcastTrees
     from flockmq_broker.mesh.state import MeshState
 
-__all__ = ["Attachments"]
-
 ANSWER_MS: Final = 80
 """How long an uplink may take to answer a probe, besides a round trip. A value is overdue after 250 ms, a spare takes
 another round trip to answer, and the report at 400 ms is the last that can prevent a fallback at 500 ms."""

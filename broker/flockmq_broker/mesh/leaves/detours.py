@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.leaves.link_role import LinkRole
     from flockmq_broker.mesh.peer.peer import Peer
 
-__all__ = ["candidates_for", "is_redundant", "near_names"]
-
 DETOURS_NEEDED: Final = 2
 """The number of detours that make a link redundant. One is not enough: its failure may be the reason why a bundle is
 missing, and another must then announce that bundle."""

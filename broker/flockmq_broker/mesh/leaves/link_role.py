@@ -7,22 +7,6 @@ from typing import Final
 from flockmq_broker.mesh.leaves.withheld import Withheld
 from flockmq_broker.mesh.wire.control import Attachment
 
-__all__ = [
-    "ALL_LANES",
-    "DETACHED",
-    "HOPS_MAX",
-    "MEDIUM_NAMES",
-    "NEUTRAL",
-    "ORDINARY",
-    "SPARE",
-    "UNKNOWN",
-    "UPLINK",
-    "USE_NAMES",
-    "WIRED",
-    "WIRELESS",
-    "LinkRole",
-]
-
 UNKNOWN: Final = 0
 """The medium of a node without an agent, and of releases up to 0.6.0. All its links are ordinary."""
 WIRED: Final = 1

@@ -24,8 +24,6 @@ from flockmq_broker.mesh.wire.control import DISTANCE_MS_MAX
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
 
-__all__ = ["DETOUR_MS", "SHORT_MS", "Plan", "plan_wired", "plan_wireless"]
-
 DETOUR_MS: Final = 20
 """How much a resting link may add to a round trip. One way, that is a tenth of the time between two scans."""
 HYSTERESIS_MS: Final = 5

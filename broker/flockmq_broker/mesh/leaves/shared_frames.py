@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Message
 
-__all__ = ["AwaitedLanes", "SharedFrame", "are_periodic", "is_bookkeeping", "may_share_frame"]
-
 HELD_BYTES_MAX: Final = 16_384
 """A frame of this size is sent at once: about a tick's worth in a hall of 100 observers."""
 _PERIODIC: Final = re.compile(r"flock/v1/[^/]+/(?:heartbeat|resources)/[^/]+")

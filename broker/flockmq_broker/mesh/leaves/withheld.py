@@ -9,8 +9,6 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.frame import RESENT
 
-__all__ = ["Withheld", "as_resent"]
-
 WITHHELD_MS: Final = 700
 """A leaf replaces a silent uplink within 400 ms. The rest is for one retransmission on the spare."""
 WITHHELD_BYTES_MAX: Final = 128 * 1024

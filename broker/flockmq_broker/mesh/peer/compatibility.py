@@ -19,8 +19,6 @@ from flockmq_broker.mesh.wire.tags import with_tag
 if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
 
-__all__ = ["adapt_for_0_1_0"]
-
 
 def adapt_for_0_1_0(state: MeshState, stored: EncodedBundle, now_ns: int) -> EncodedBundle:
     """Return the bundle, or an expired one instead if this device stamped it ahead of its clock."""

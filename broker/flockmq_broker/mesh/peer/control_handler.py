@@ -69,8 +69,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 
-__all__ = ["ControlHandler"]
-
 _CONTROLS: Final = (
     frame.PING,
     frame.DIGEST,

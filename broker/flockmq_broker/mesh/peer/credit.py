@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from flockmq_broker.mesh.limits import CREDIT_BYTES, CREDIT_STEP_BYTES
 
-__all__ = ["Credit"]
-
 
 class Credit:
     """Credit-based flow control for both directions of one link, with cumulative byte counts.

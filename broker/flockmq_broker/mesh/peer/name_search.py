@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import UnicastId
 
-__all__ = ["BOOT_MIN", "BOOT_RANDOM_BITS", "NameSearch", "boot_frame", "decode_boot", "new_boot"]
-
 BOOT_MIN: Final = 1 << 62
 """The smallest boot number. Numbers of ordinary unicast bundles count from 1 and never reach it."""
 BOOT_RANDOM_BITS: Final = 28

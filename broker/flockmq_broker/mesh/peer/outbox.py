@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["BundleId", "Outbox", "id_of"]
-
 Slot: TypeAlias = "list[EncodedBundle]"
 """A queue slot: a list of one bundle, which a newer best-effort bundle can replace in place."""
 BundleId: TypeAlias = "tuple[Stream, Position, str]"

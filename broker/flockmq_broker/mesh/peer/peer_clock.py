@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["DRIFT_DIVISOR", "PeerClock"]
-
 DRIFT_DIVISOR: Final = 1_000
 """A bound loosens by 1 ms each second: NTP may slew each of two clocks by half of that."""
 

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.unicast import Unicast
     from flockmq_broker.mesh.state import MeshState
 
-__all__ = ["RecordDispatcher"]
-
 
 class RecordDispatcher:
     """Dispatches the records that one device receives."""

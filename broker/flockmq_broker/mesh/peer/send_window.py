@@ -22,8 +22,6 @@ from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import CREDIT_BYTES, MS
 
-__all__ = ["SendWindow"]
-
 QUEUE_MS: Final = 30
 """The queueing delay that a link may cause: a third of the time between two scans, and more than a busy turn takes."""
 RATE_MIN_BYTES_PER_MS: Final = 160

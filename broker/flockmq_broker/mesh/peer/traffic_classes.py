@@ -14,8 +14,6 @@ from flockmq_broker.mesh.wire.bundle import KEPT
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["Scheduler", "class_of", "is_timely", "is_timely_lifetime", "timely_lifetime_ms"]
-
 CONTROL: Final = 0
 URGENT: Final = 1
 TIMELY: Final = 2

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["fill_hole", "leave_branch", "on_new_incarnation", "on_new_neighbour", "on_record"]
-
 
 def on_new_incarnation(
     state: MeshState, first: Header, before: Position, now_ns: int, *, is_repeat: bool

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["GapSearch", "OpenGap"]
-
 
 class OpenGap:
     """A gap in a stream, with the requests made to fill it."""

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
     from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
 
-__all__ = ["HoleSearch"]
-
 
 class _Forwarded:
     """A range that this device has requested for others."""

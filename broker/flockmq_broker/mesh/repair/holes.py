@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Span, Stream
 
-__all__ = ["Holes"]
-
 
 class _Hole(NamedTuple):
     after: Position

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
 
-__all__ = ["KnownForks"]
-
 
 class KnownForks:
     """The latest forks of each stream, and the positions from which this device has entered its incarnations.

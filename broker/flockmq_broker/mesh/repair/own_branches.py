@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
 
-__all__ = ["on_received", "on_revoked", "requests"]
-
 
 def requests(state: MeshState, peer: Peer) -> list[BundleRequest]:
     """Return the requests that were not yet sent on the link to this neighbour."""

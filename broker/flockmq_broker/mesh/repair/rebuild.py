@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 
-__all__ = ["HistoryFetcher"]
-
 
 class _Request(NamedTuple):
     """The last request for a stream's history."""

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["follow_rename", "origin_of"]
-
 
 def origin_of(head: bytes) -> str:
     """Return the origin in a stored header; empty if the header is damaged."""

@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.control import BundleRange
     from flockmq_broker.mesh.wire.tags import TagFault
 
-__all__ = ["GapRepair", "RepairActions"]
-
 
 class RepairActions(NamedTuple):
     """The actions that are due."""

@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Header, Message, Stream
 
-__all__ = ["HistoryLoader", "restore"]
-
 
 def restore(
     state: MeshState, guard: BundleGuard, restored: RestoredState, changes: MeshChanges, now_ns: int

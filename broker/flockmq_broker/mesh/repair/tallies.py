@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
 
-__all__ = ["MessageCount", "Tallies", "Total"]
-
 
 class MessageCount(NamedTuple):
     """A number of missing or lost messages."""

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Stream
 
-__all__ = ["TallyExchange"]
-
 
 class TallyExchange:
     """Sends and answers the requests for totals of one device."""

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import DigestEntry
 
-__all__ = ["VersionVector"]
-
 
 class VersionVector:
     """The position and low-water mark of each stream, ordered by their last change."""

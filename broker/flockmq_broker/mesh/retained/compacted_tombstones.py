@@ -29,15 +29,6 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX
 from flockmq_broker.mesh.wire.hashes import HASH_MASK
 
-__all__ = [
-    "TOMBSTONE_BYTES",
-    "CompactedTombstone",
-    "CompactedTombstones",
-    "bucket_of",
-    "is_valid_tombstone",
-    "with_tombstone",
-]
-
 CompactedTombstone = tuple[int, int, int]
 """(clock, topic hash, rank)."""
 

@@ -18,8 +18,6 @@ from flockmq_broker.mesh.limits import (
 if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-__all__ = ["Differences"]
-
 _FORGET_NS: Final = 3 * RECONCILE_PAUSE_MAX_MS * MS
 """A difference that the reconciliations of this time have not found again is gone."""
 

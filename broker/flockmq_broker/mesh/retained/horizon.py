@@ -11,8 +11,6 @@ from typing import Final
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import TOMBSTONE_MS
 
-__all__ = ["horizon_of"]
-
 _HOUR: Final = (3600 * 1000) << LOGICAL_BITS
 
 

@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.mesh.wire.control import EntryRow
 
-__all__ = ["MapExchange", "enqueue", "take"]
-
 _Key = TypeVar("_Key")
 _EVERYTHING: Final[Range] = (0, 0)
 _ROW_BYTES: Final = 32

@@ -57,8 +57,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.pieces import Piece
 
-__all__ = ["MissingValues"]
-
 
 class _Request(msgspec.Struct, array_like=True, frozen=True):
     """Asks one device to send the first of the listed values that it has."""

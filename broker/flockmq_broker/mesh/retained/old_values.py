@@ -48,8 +48,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
 
-__all__ = ["OldValues"]
-
 _WAIT_NS: Final = TOMBSTONES_PAUSE_MS * MS
 """How long to wait for a value's tombstone, both after the inquiry and after the last answer for any waiting value."""
 

@@ -26,19 +26,6 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.topic_cache import remember
 from flockmq_broker.mesh.wire.bundle import is_device_id
 
-__all__ = [
-    "CONTROL",
-    "OWN",
-    "PROGRAMS",
-    "TABLES",
-    "RetainedQuotas",
-    "ShareUsage",
-    "is_of_users",
-    "is_record_topic",
-    "share_of",
-]
-
-
 PROGRAMS: Final = 0
 OWN: Final = 1
 CONTROL: Final = 2

@@ -21,8 +21,6 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["DIGITS", "WIDTH", "Range", "RangeTree", "contains"]
-
 Range = tuple[int, int]
 """(digits, prefix): all keys whose first hexadecimal digits are the prefix. (0, 0) contains everything."""
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
-__all__ = ["Recall", "RecallWait"]
-
 
 class Recall:
     """The topics that one device reads back, and the older values that its neighbours have answered with."""

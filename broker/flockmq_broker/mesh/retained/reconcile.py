@@ -84,8 +84,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.control import Digest, EntryRow
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["Reconciler"]
-
 _WORK: Final = "ranges and retained values"
 
 

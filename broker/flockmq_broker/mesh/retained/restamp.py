@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["restamp", "restamp_above"]
-
 
 def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
     """Correct all stamps since power-on by `behind_ms`."""

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-__all__ = ["RETURNED_MAX", "ReturnedValues"]
-
 RETURNED_MAX: Final = 1_000
 """Values that are remembered. Nobody checks more by hand, and their list is stored whole. An estimate."""
 

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
         CompactedTombstones,
     )
 
-__all__ = ["TombstoneExchange"]
-
 _BUCKETS_AT_ONCE: Final = 32
 """Buckets that are searched for one record: about 3 ms if they are full."""
 

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-__all__ = ["BEFORE_BOOT", "WriteTimes"]
-
 BEFORE_BOOT: Final = 0
 """The write time of a value from an earlier boot, to which the present lag does not apply."""
 

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
 
-__all__ = ["delivered_spans", "has_delivered_copy"]
-
 
 def delivered_spans(state: MeshState, stream: Stream, upto: Position) -> list[Span]:
     """Return the ranges of a stream up to a position that were neither passed over nor left as holes."""

@@ -24,16 +24,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Span, Stream
 
-__all__ = [
-    "bundles_after",
-    "check_size",
-    "drop_unfinished",
-    "join_history",
-    "join_in_order",
-    "join_late",
-    "without_unfinished",
-]
-
 
 def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
     """Raise MessageTooLongError if topic or payload is too long.

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.state import MeshState
 
-__all__ = ["Arrival", "last_arrivals"]
-
 
 class Arrival(NamedTuple):
     """A message that has arrived, or was published here."""

@@ -63,8 +63,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Stream
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["BundleBuilder"]
-
 
 class FinishedBundle(NamedTuple):
     """A numbered and encoded bundle of this device, ready to be sent."""

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Span
 
-__all__ = ["RepeatFilter"]
-
 
 class RepeatFilter:
     """Checks the first bundles of one incarnation of a stream against the ranges that it has `delivered` before."""

@@ -17,8 +17,6 @@ from flockmq_broker.mesh.limits import ROUTES_MAX
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
 
-__all__ = ["Routes"]
-
 
 class Routes:
     """The next hops for each device, at most two."""

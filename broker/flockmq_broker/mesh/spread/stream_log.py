@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["Content", "LogEntry", "StreamLog"]
-
 _POSITION: Final = attrgetter("position")
 
 

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.repeats import RepeatFilter
     from flockmq_broker.mesh.wire.bundle import Position, Span
 
-__all__ = ["AcceptResult", "BestEffortStream", "ReliableStream", "SequenceWindow"]
-
 _MASK: Final = (1 << DUPLICATE_WINDOW) - 1
 
 

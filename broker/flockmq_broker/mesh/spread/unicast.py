@@ -56,8 +56,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import UnicastId
 
-__all__ = ["Unicast", "check_unicast"]
-
 
 def check_unicast(to: str, lifetime_ms: int, *, retained: bool) -> None:
     """Raise ValueError if a unicast publish is outside its limits."""

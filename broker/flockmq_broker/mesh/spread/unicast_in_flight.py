@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["Flight", "Flights"]
-
 _RTT_WEIGHT: Final = 8
 _DEVIATION_WEIGHT: Final = 4
 """Weights of the previous values in the smoothed round trip and its deviation (RFC 6298)."""

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Message
 
-__all__ = ["PublishedWills", "as_published", "is_copy"]
-
 
 class PublishedWills:
     """The wills that one device has published or received."""

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["CertificateRequests", "ParkedRecord"]
-
 
 class ParkedRecord(NamedTuple):
     """A record that waits for a certificate."""

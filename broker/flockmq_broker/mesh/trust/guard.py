@@ -50,8 +50,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.control import Hello
     from flockmq_broker.mesh.wire.tags import TagFault
 
-__all__ = ["BundleGuard"]
-
 _KEPT_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & KEPT)
 _ANYBODY: Final = ""
 """An origin that owns no topic."""

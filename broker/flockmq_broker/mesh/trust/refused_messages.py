@@ -11,8 +11,6 @@ from typing import Final
 
 from flockmq_broker.mesh.limits import REFUSED_ORIGINS_MAX
 
-__all__ = ["OTHERS", "RefusedMessages"]
-
 OTHERS: Final = "other devices"
 """The key for origins beyond REFUSED_ORIGINS_MAX. Not a valid device id, so it cannot collide with one."""
 

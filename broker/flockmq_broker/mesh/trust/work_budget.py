@@ -10,8 +10,6 @@ from __future__ import annotations
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
-__all__ = ["WorkBudget"]
-
 
 class WorkBudget:
     """Counts steps of work within a time window.

@@ -23,8 +23,6 @@ import lz4.block
 
 from flockmq_broker.mesh.limits import BODY_BYTES_MAX, COMPRESSION_RATIO_MAX
 
-__all__ = ["DecompressionError", "compress", "decompress"]
-
 _LENGTH: Final = struct.Struct(">I")
 
 

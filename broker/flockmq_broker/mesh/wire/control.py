@@ -57,42 +57,6 @@ from flockmq_broker.mesh.wire.frame import (
     encode_record,
 )
 
-__all__ = [
-    "DETOURS_MAX",
-    "DISTANCE_MS_MAX",
-    "Ack",
-    "Attachment",
-    "BootId",
-    "BundleRange",
-    "BundleRequest",
-    "CertificateRequest",
-    "Certificates",
-    "Control",
-    "Digest",
-    "DigestEntry",
-    "Entries",
-    "EntryRequest",
-    "EntryRow",
-    "Forks",
-    "GraftPrune",
-    "Hello",
-    "IHave",
-    "Mutes",
-    "NoRoute",
-    "Ping",
-    "Proofs",
-    "Ranges",
-    "TallyRequest",
-    "TombstoneRequest",
-    "Tombstones",
-    "Totals",
-    "decode_control",
-    "encode_control",
-    "encode_control_body",
-    "pack_sums",
-    "unpack_sums",
-]
-
 Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 Signer = Annotated[int, msgspec.Meta(ge=1, le=(1 << 63) - 1)]
 """A public key, identified by 63 bits of its hash."""

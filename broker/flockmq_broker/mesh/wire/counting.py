@@ -14,8 +14,6 @@ from flockmq_broker.mesh.clock import LARGE_MARK
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["CLIENTS_TOPIC", "counted_messages", "counted_stamp", "uncounted_stamp"]
-
 CLIENTS_TOPIC: Final = "flock/v1/clients"
 """The topic of the notices about clients (`topics/clients_topic.py`). They share no bundle with other messages."""
 

@@ -12,17 +12,6 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-__all__ = [
-    "FALLBACK_BYTES_MAX",
-    "Lease",
-    "expiry_ms",
-    "read_lease",
-    "reduce_expiry",
-    "with_expiry",
-    "with_lease",
-    "without_lease",
-]
-
 FALLBACK_BYTES_MAX: Final = 1_024
 """The longest fallback of a lease. It travels with every message, and a motor's JSON takes some tens of bytes."""
 

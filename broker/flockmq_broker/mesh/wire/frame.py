@@ -16,24 +16,6 @@ from zlib import crc32
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, RECORDS_MAX
 from flockmq_broker.mesh.wire.bundle import BULK_PRIORITY, Header, InvalidBundleError, decode_header
 
-__all__ = [
-    "RESENT",
-    "InvalidFrameError",
-    "decode_bundle",
-    "decode_credit",
-    "decode_frame",
-    "decode_link_message",
-    "decode_record",
-    "decode_timed",
-    "encode_bundle",
-    "encode_credit",
-    "encode_frame",
-    "encode_link_message",
-    "encode_padding",
-    "encode_record",
-    "encode_timed",
-]
-
 VERSION: Final = 1
 """The version of the frame layout, in every frame."""
 PROTOCOL: Final = 1

@@ -15,8 +15,6 @@ from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX, ENTRY_HASHES_MAX
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["HASH_MASK", "entry_hash", "shortened", "text_hash"]
-
 HASH_MASK: Final = (1 << 64) - 1
 """Hashes and their sums are 64 bits."""
 

@@ -12,17 +12,6 @@ from flockmq_broker.mesh.limits import (
     TOPIC_CHARACTERS_MAX,
 )
 
-__all__ = [
-    "FLAG_RETAINED",
-    "INTEGER_MAX",
-    "QOS_SHIFT",
-    "VIA_SHIFT",
-    "Message",
-    "MessageWithProperties",
-    "decode_messages",
-    "encode_messages",
-]
-
 FLAG_RETAINED: Final = 0x01
 QOS_SHIFT: Final = 1
 VIA_SHIFT: Final = 3

@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["NARROW", "UPDATE", "WIDE", "is_narrow", "mark_of", "marked_stamp"]
-
 WIDE: Final = 0
 NARROW: Final = 0x7FFF
 """The highest counter that is neither a will's nor a large value's."""

@@ -27,8 +27,6 @@ from flockmq_broker.mesh.limits import PACKED_BODY_BYTES_MAX
 from flockmq_broker.mesh.wire.bundle import is_unicast, read_body_bytes
 from flockmq_broker.mesh.wire.frame import BUNDLE, BUNDLE_FIELDS, UNICAST, InvalidFrameError
 
-__all__ = ["DICTIONARY", "pack", "unpack"]
-
 DICTIONARY: Final = (
     b'"person":{"car":"zones":{"lines":{"entry":{"in":0,"out":0}}'
     b'/hourly/{"from_ms":1,"count":0,"noise":0.0}'

@@ -24,8 +24,6 @@ from flockmq_broker.mesh.wire.frame import (
     encode_record,
 )
 
-__all__ = ["PartAssembler", "split_record"]
-
 PART_BYTES: Final = 48 * 1024
 """Payload of one PART. Leaves space in a frame, so that a part does not need a frame of its own."""
 PARTS_MAX: Final = (2 * MESSAGE_BYTES_MAX) // PART_BYTES + 1

@@ -32,26 +32,6 @@ from flockmq_broker.mesh.wire.compression import decompress
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "PIECES_MAX",
-    "PIECES_TOPIC",
-    "REQUESTS_TOPIC",
-    "Piece",
-    "cut",
-    "cut_piece",
-    "digest_of",
-    "is_hidden",
-    "is_large",
-    "join",
-    "pieces_of",
-    "placeholder",
-    "read_digest",
-    "read_piece",
-    "read_pieces",
-    "seems_piece",
-    "start_digest",
-]
-
 PIECES_TOPIC: Final = "flock/v1/pieces"
 REQUESTS_TOPIC: Final = "flock/v1/piece-requests"
 _PIECES_TOPIC: Final = PIECES_TOPIC.encode()

@@ -24,8 +24,6 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.frame import SKIP, InvalidFrameError, encode_record
 
-__all__ = ["UNCOUNTED", "Skip", "SkippedBundles", "check_skip", "decode_skip", "encode_skip"]
-
 UNCOUNTED: Final = -1
 """The value of `Skip.messages` if the number is unknown."""
 _FIELDS: Final = struct.Struct(">Qq")

@@ -17,16 +17,6 @@ from flockmq_broker.mesh.wire.bundle import TAG_HEAD, Header, encode_header
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Message
 
-__all__ = [
-    "CONTROL_LANES",
-    "Authenticator",
-    "Authorisation",
-    "TagFault",
-    "UntrustedCertificateError",
-    "covered_bytes",
-    "with_tag",
-]
-
 CONTROL_LANES: Final = 2
 """The number of control lanes (priority 0). Their bundles are always signed by the origin, so no relay can forge them.
 """

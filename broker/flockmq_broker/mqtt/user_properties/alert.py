@@ -12,8 +12,6 @@ from typing import Final, Literal, NamedTuple
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.mqtt.properties import USER_PROPERTY, split_properties
 
-__all__ = ["AlertMark", "read_mark"]
-
 _PROPERTY_PREFIX: Final = bytes((USER_PROPERTY, 0, 5)) + b"alert"
 """The first bytes of the encoded property: its identifier and its name."""
 _MARK: Final = re.compile(

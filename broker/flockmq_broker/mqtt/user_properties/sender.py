@@ -4,8 +4,6 @@ from typing import Final
 
 from flockmq_broker.mqtt.properties import USER_PROPERTY, split_properties
 
-__all__ = ["read_sender", "with_sender"]
-
 CHARACTERS_MAX: Final = 200
 """Enough for the names of a certificate and a user. A client id may have thousands."""
 _PREFIX: Final = bytes((USER_PROPERTY, 0, 6)) + b"sender"

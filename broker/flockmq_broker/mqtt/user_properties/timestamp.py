@@ -4,8 +4,6 @@ from typing import Final
 
 from flockmq_broker.mqtt.properties import USER_PROPERTY
 
-__all__ = ["TIME_NAME", "TIME_PROPERTY", "with_time"]
-
 TIME_NAME: Final = "at_ms"
 TIME_PROPERTY: Final = bytes((USER_PROPERTY, 0, len(TIME_NAME))) + TIME_NAME.encode()
 """The prefix of the encoded property: its identifier and name."""

@@ -6,8 +6,6 @@ from enum import StrEnum
 
 import msgspec
 
-__all__ = ["LastMessage", "ReasonKind", "TraceAnswer", "TraceReason"]
-
 
 class ReasonKind(StrEnum):
     """The kinds of reasons why a receiver does not get a message."""

@@ -8,8 +8,6 @@ from typing import Final
 from flockmq_broker.node.site_filter import SITE_LEVELS
 from flockmq_broker.topics.topic_names import topic_matcher
 
-__all__ = ["near_miss"]
-
 _WILDCARDS: Final = frozenset("+#")
 SIMILAR: Final = 0.75
 """Minimum similarity of two levels for a typing error: `lamp` and `lamps`, `kitchen` and `kitchne`. An estimate."""

@@ -50,18 +50,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.tags import Authenticator
     from flockmq_broker.security.identity.member import Identity
 
-__all__ = [
-    "OriginPermissions",
-    "classes_for",
-    "client_may_publish",
-    "is_control_topic",
-    "needs_signature",
-    "origin_may_publish",
-    "refusal_of",
-    "refutable_status",
-    "right_for",
-]
-
 OWN_SERVICES: Final = frozenset(
     {
         "elsewhere",

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Identity
 
-__all__ = ["RIGHTS", "ClientKind", "Right", "kind_of", "may"]
-
 
 class ClientKind(StrEnum):
     """Kinds of clients: the columns of the table."""

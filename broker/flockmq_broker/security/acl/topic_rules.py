@@ -30,8 +30,6 @@ from flockmq_broker.topics.device_topics import (
     robot_to_release,
 )
 
-__all__ = ["Access", "Acl", "TopicRules"]
-
 
 class Access(Flag):
     """The access that a rule allows, named as in the ACL file."""

@@ -33,21 +33,6 @@ import msgspec
 
 from flockmq_broker.base.errors import EnrolmentFailed
 
-__all__ = [
-    "ENROLMENT_PORT",
-    "EXCHANGE_S",
-    "LINE_BYTES_MAX",
-    "TRIES_MAX",
-    "EnrolmentAnswer",
-    "EnrolmentCode",
-    "EnrolmentRequest",
-    "Invitation",
-    "fingerprint",
-    "make_code",
-    "proof",
-    "read_code",
-]
-
 FINGERPRINT_BYTES: Final = 16
 """Length of the fingerprint: 128 bits, so nobody can create another certificate with the same fingerprint."""
 SECRET_BYTES: Final = 10

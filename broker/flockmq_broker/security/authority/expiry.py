@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Certificate
 
-__all__ = ["ExpiryWatch", "ValidityPeriod", "authority_validity", "validity_of"]
-
 MEMBERS_MAX: Final = 16
 """Maximum other members named in warnings. If there are more, they are due together, and the same command renews them.
 An estimate, not measured."""

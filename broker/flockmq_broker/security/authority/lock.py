@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["lock_authority"]
-
 
 def _open_lock(directory: Path) -> int:
     """Open the lock file. On an unwritable disk, open the folder instead, so that read-only commands still work."""

@@ -21,19 +21,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-__all__ = [
-    "AuthorityRecord",
-    "IssuedCertificate",
-    "ambiguous_name_error",
-    "check_clock",
-    "check_name",
-    "check_site_is_no_device",
-    "check_site_name",
-    "find_members",
-    "split_member_name",
-    "unknown_member_error",
-]
-
 PAUSE_DAYS: Final = 90
 """The longest time between two changes of the record that is plausible on an unsynchronised clock. An estimate, not
 measured."""

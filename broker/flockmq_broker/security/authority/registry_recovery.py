@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Certificate
 
-__all__ = ["merge_from_devices"]
-
 
 def merge_from_devices(
     book: AuthorityRecord, authority: bytes, from_devices: Sequence[bytes], now_ms: int

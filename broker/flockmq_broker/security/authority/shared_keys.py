@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.authority.registry import AuthorityRecord, IssuedCertificate
     from flockmq_broker.security.identity.certificates import Key
 
-__all__ = ["SharedKeys"]
-
 
 class SharedKeys:
     """The shared keys in an authority's record, which the caller writes after each change.

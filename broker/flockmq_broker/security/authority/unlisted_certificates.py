@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.certificates import Issuer
 
-__all__ = ["credentials_of_authority", "credentials_of_broker"]
-
 
 def credentials_of_authority(
     issuer: Issuer, fleet: str, now_ms: int, life: timedelta

@@ -40,32 +40,6 @@ from flockmq_broker.security.identity.revoked import RANDOM_BITS
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-__all__ = [
-    "BACKDATED",
-    "PEM",
-    "SIGNATURE",
-    "Issuer",
-    "Key",
-    "PublicKey",
-    "common_name",
-    "host_names",
-    "is_renewed_authority",
-    "issue",
-    "issue_for_broker",
-    "key_bytes",
-    "key_number",
-    "make_key",
-    "make_request",
-    "make_revocation_list",
-    "public_key_of",
-    "read_key",
-    "read_request",
-    "read_revocation_list",
-    "revocation_times",
-    "self_signed",
-    "verify_member",
-]
-
 Key: TypeAlias = ec.EllipticCurvePrivateKey
 PublicKey: TypeAlias = ec.EllipticCurvePublicKey
 Names: TypeAlias = x509.SubjectAlternativeName

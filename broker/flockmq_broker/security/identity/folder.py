@@ -22,18 +22,6 @@ from flockmq_broker.base.files.secret_file import NewFile, write_file, write_fil
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = [
-    "AUTHORITY_FILE",
-    "CERTIFICATE_FILE",
-    "FLEET_KEY_FILE",
-    "KEY_FILE",
-    "MODEL_KEY_FILE",
-    "REVOKED_FILE",
-    "SIGNERS_FILE",
-    "hide_from_git",
-    "write_identity",
-]
-
 AUTHORITY_FILE: Final = "ca.pem"
 CERTIFICATE_FILE: Final = "own.pem"
 KEY_FILE: Final = "own.key"

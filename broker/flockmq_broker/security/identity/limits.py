@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["AUTHORITY_DAYS", "DAY_MS", "GRACE_DAYS", "LIFE_DAYS", "expires_soon", "is_due"]
-
 DAY_MS: Final = 86_400_000
 LIFE_DAYS: Final = 3_650
 """Default validity of a member's certificate. A certificate is renewed after half of its validity at the latest, so an

@@ -28,25 +28,6 @@ from flockmq_broker.topics.topic_names import is_id
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-__all__ = [
-    "CLOCK_SKEW_MS",
-    "RESERVED_SITE_NAMES",
-    "Certificate",
-    "CertificateStatus",
-    "Holder",
-    "Identity",
-    "InvalidCertificateError",
-    "Moment",
-    "Role",
-    "certificate_status",
-    "certificate_time",
-    "fleet_uri",
-    "identity_of_uri",
-    "identity_uri",
-    "read_certificate",
-    "site_uri",
-]
-
 _PREFIX: Final = "spiffe://"
 CLOCK_SKEW_MS: Final = 300_000
 """Maximum difference between two synchronised clocks, such as those of an operator and the authority."""

@@ -19,17 +19,6 @@ from flockmq_broker.security.identity.member import InvalidCertificateError
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = [
-    "CERTIFICATE",
-    "FLEET_KEY",
-    "PRIVATE_KEY",
-    "first_block",
-    "load_certificate",
-    "pem_blocks",
-    "read_authority",
-    "read_pem",
-]
-
 CERTIFICATE: Final = "CERTIFICATE"
 PRIVATE_KEY: Final = "PRIVATE KEY"
 FLEET_KEY: Final = "FLOCKMQ FLEET KEY"

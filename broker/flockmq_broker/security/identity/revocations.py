@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-__all__ = ["Revocations", "split_lists"]
-
 LISTS_BYTES_MAX: Final = 240 * 1024
 """Maximum size of the lists that this device forwards, to fit in one message of the mesh. Beyond this limit the oldest
 lists apply only on this device."""

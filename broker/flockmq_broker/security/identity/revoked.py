@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Final, Self
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["RANDOM_BITS", "RevokedSerials"]
-
 RANDOM_BITS: Final = 62
 """Random bits at the end of a serial number. The bits before them are the same in all certificates of one key."""
 

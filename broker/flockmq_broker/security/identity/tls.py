@@ -11,19 +11,6 @@ from __future__ import annotations
 import ssl
 from typing import Any, Final
 
-__all__ = [
-    "DISCONNECT_ERRORS",
-    "NOT_ADMITTED_HINT",
-    "PORTS_MIXED_UP_HINT",
-    "UNFINISHED_HANDSHAKES",
-    "WITHOUT_CERTIFICATE",
-    "explain",
-    "handshake_in_memory",
-    "is_for_links",
-    "serve_tls_1_2",
-    "tls_context",
-]
-
 DISCONNECT_ERRORS: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 """Errors when the peer disconnects during a handshake. They do not mean that a certificate was refused: diallers
 drop the slower of their parallel attempts."""

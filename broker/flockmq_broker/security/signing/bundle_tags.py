@@ -65,8 +65,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
     from flockmq_broker.mesh.wire.tags import Authorisation
 
-__all__ = ["BundleAuthenticator", "TagStatistics", "mac_tag", "signed_bytes"]
-
 MAC: Final = 1
 """The `tag_kind` of the wire format for `mac`."""
 SIGNED: Final = 2

@@ -38,19 +38,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.certificates import Key, PublicKey
 
-__all__ = [
-    "FLEET_KEYS_MAX",
-    "KEY_DAYS",
-    "OVERLAP_MS",
-    "FleetKey",
-    "KeyNotice",
-    "key_of_site",
-    "make_notice",
-    "new_key",
-    "numbers_in_notice",
-    "read_notice",
-]
-
 SECRET_BYTES: Final = 32
 FLEET_KEYS_MAX: Final = 3
 """Keys in a notice: the one in use and the two before it."""

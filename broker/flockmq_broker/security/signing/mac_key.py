@@ -9,8 +9,6 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import Final
 
-__all__ = ["MacKey"]
-
 _BLOCK_BYTES: Final = 64
 
 

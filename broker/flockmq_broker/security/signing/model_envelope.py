@@ -16,20 +16,6 @@ from msgspec import Meta
 from flockmq_broker.topics.contract import COUNTER_MAX
 from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the annotations
 
-__all__ = [
-    "ENVELOPE_BYTES_MAX",
-    "KEYS_MAX",
-    "KeyStatement",
-    "ManifestSignatureError",
-    "ModelEnvelope",
-    "SignedKey",
-    "is_superseded",
-    "manifest_in",
-    "one_line",
-    "read_envelope",
-    "write_envelope",
-]
-
 ENVELOPE_BYTES_MAX: Final = 248 * 1024
 """Maximum size of an envelope. With topic and header it still fits into a message of the mesh."""
 KEYS_MAX: Final = 8

@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.certificates import Key
     from flockmq_broker.security.identity.member import Certificate
 
-__all__ = ["ModelKey", "read_operator"]
-
 
 class _File(msgspec.Struct, frozen=True):
     """The content of the file."""

@@ -38,14 +38,6 @@ from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads 
 if TYPE_CHECKING:
     from flockmq_broker.security.identity.certificates import PublicKey
 
-__all__ = [
-    "ManifestSignature",
-    "signed_key",
-    "signed_manifest",
-    "verify_document",
-    "verify_manifest",
-]
-
 _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
 

@@ -25,8 +25,6 @@ from flockmq_broker.security.signing.model_signature import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-__all__ = ["ModelTrust"]
-
 RESULTS_MAX: Final = 256
 """Cached results: more than a fleet has models, under 1 KB each. The cache is emptied when it is full."""
 

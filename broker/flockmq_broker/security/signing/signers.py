@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.certificates import PublicKey
     from flockmq_broker.security.identity.member import Certificate
 
-__all__ = ["SIGNERS_MAX", "Signer", "Signers"]
-
 _PEM_END: Final = "-----END CERTIFICATE-----"
 SIGNERS_MAX: Final = 2_048
 """Certificates in memory, at about 2 KB each. Beyond this the least recently used one is dropped, and requested again

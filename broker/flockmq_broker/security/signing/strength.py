@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-__all__ = ["TagStrength"]
-
 
 class TagStrength(StrEnum):
     """How bundles are tagged on lanes other than control lanes, which are always signed."""

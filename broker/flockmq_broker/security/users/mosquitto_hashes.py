@@ -12,8 +12,6 @@ from base64 import b64decode
 from hmac import compare_digest
 from typing import Final
 
-__all__ = ["is_mosquitto_hash", "matches_mosquitto_hash", "why_unreadable"]
-
 _ITERATIONS_MAX: Final = 1_000_000
 """Passwords are checked one at a time, and this many iterations take about a second. Mosquitto 2.0 uses 101."""
 _FORMAT: Final = re.compile(

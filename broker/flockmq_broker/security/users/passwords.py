@@ -23,8 +23,6 @@ from typing import Final
 
 from flockmq_broker.security.users.mosquitto_hashes import is_mosquitto_hash, matches_mosquitto_hash
 
-__all__ = ["DUMMY_HASH", "hash_password", "is_hash", "matches"]
-
 LOG2_N: Final = 14
 R: Final = 8
 P: Final = 5

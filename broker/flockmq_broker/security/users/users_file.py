@@ -36,20 +36,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = [
-    "ANYBODY",
-    "FILE_BYTES_MAX",
-    "Anonymous",
-    "User",
-    "Users",
-    "UsersAt",
-    "UsersFile",
-    "change_users",
-    "check_user_name",
-    "parse_users",
-    "read_users",
-]
-
 USERS_MAX: Final = 1024
 """Maximum users (people and programs) of one device: one for each persistent session. Fleet-wide access uses
 certificates instead."""

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.statistics import Counters
 
-__all__ = ["PluginJudge"]
-
 logger = get_logger(__name__)
 
 

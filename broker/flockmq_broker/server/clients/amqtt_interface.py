@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.clients.wills.will import HeldWill
 
-__all__ = ["ClientHooks", "CrossingHooks", "InitialValue", "PortHooks"]
-
 
 class InitialValue(NamedTuple):
     """A retained message that is sent to a new subscription."""

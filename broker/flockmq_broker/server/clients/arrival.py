@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.transport.byte_stream import ConnectionTable
 
-__all__ = ["Arrival"]
-
 
 class Arrival:
     """An authenticated client that has no session yet. `client_id` is the id that it sent, or an assigned one."""

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["ClientRow", "TopicPreview", "count_connected", "list_clients", "writers_of"]
-
 SHOWN_MAX: Final = 5
 """Maximum topics that are listed per client; the rest are only counted. More do not fit in a row."""
 

@@ -17,8 +17,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from flockmq_broker.server.transport.tcp_state import TcpState
 
-__all__ = ["BlackHoles"]
-
 LARGE_BYTES: Final = 536
 """Every path carries segments of this size (RFC 9293)."""
 HEARD_MS: Final = 1_000

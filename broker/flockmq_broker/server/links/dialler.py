@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.links.fault_switch import FaultSwitch
     from flockmq_broker.server.links.link import Neighbour, Owner
 
-__all__ = ["Dialler", "LinkPresence"]
-
 logger = get_logger(__name__)
 
 CONNECT_TIMEOUT_S: Final = 2.0

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.ingress import Pipe
 
-__all__ = ["FaultSwitch"]
-
 
 class FaultSwitch:
     """Knows which neighbours are silenced."""

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.ingress import Pipe
 
-__all__ = ["NameCheck"]
-
 RESTART_S: Final = 60.0
 """If a device connects from a newer process within this time of losing its link, it is assumed to have restarted. A
 small computer boots in 40 s."""

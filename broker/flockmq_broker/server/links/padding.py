@@ -23,8 +23,6 @@ from flockmq_broker.mqtt.packets import publish_frames
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ConstantRatePacer", "SteadyTransport"]
-
 BEAT_S: Final = 0.2
 """The interval between beats. A message waits half of it on average. With shorter beats, headers take more than a sixth
 of the traffic."""

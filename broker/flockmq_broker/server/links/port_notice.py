@@ -13,8 +13,6 @@ from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
 
-__all__ = ["PORT_QUERY_PREFIX", "PortNotice", "ask_ports", "port_query_id", "read_notice"]
-
 PORT_QUERY_PREFIX: Final = f"{COMMANDS_PREFIX}ports-"
 _TOPIC_FIELD: Final = packets.string_field("mesh/link-port")
 

@@ -34,8 +34,6 @@ from flockmq_broker.mesh.limits import MS
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
-__all__ = ["FAR_MAX", "NEAR_MAX", "Candidate", "Topology", "TopologyKind"]
-
 TopologyKind: TypeAlias = Literal["static", "ring", "full", "nearest"]
 
 NEAR_MAX: Final = 16

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
-__all__ = ["HeadMessage", "backlog_head"]
-
 
 class HeadMessage(NamedTuple):
     """A message that is in flight or queued."""

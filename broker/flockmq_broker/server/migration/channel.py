@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.migration.host import MigrationHost
 
-__all__ = ["MigrationChannel"]
-
 logger = get_logger(__name__)
 
 _REQUEST_ID_BYTES: Final = 6

@@ -14,8 +14,6 @@ from flockmq_broker.server.migration.limits import CHECKPOINT_PARTS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Checkpoint", "Checkpoints", "VersionVector", "covers"]
-
 VersionVector: TypeAlias = dict[tuple[str, int], tuple[int, int]]
 """Version vector. By origin and lane: the incarnation and sequence number of the last delivered bundle."""
 

@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.wire import DirectoryNotice, MigrationRequest
 
-__all__ = ["SessionMigration"]
-
 
 class SessionMigration(Extension):
     """Migrates sessions to and from one device. Implements `MigrationHooks` for the device's router."""

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.owned_session import SessionIdentity
 
-__all__ = ["SessionDirectory"]
-
 _decode: Final = msgspec.json.Decoder(DirectoryNotice).decode
 
 

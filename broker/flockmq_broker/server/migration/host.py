@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.merging.history import StreamGap
 
-__all__ = ["MigrationDeclinedError", "MigrationError", "MigrationHost", "wait_until"]
-
 logger = get_logger(__name__)
 
 _PREFIX: Final = "moving "

@@ -9,8 +9,6 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 if TYPE_CHECKING:
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
 
-__all__ = ["session_key", "unclaimed_key"]
-
 
 def session_key(name: str, client: AdmittedClient) -> int | None:
     """Return the hash of a session's name and its client's roles.

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.history import SessionHistory
 
-__all__ = ["OwnedSession", "SessionIdentity", "new_random_id"]
-
 
 def new_random_id() -> int:
     """Return a random 53-bit id, which is unique among devices for practical purposes."""

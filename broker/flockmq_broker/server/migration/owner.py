@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.expiry_losses import ExpiryLosses
 
-__all__ = ["SessionOwner"]
-
 _NEVER_MOVES: Final = ("@program/", "@plugin:")
 """Parts of the names of programs' work queue memberships, and of sessions of clients that a plugin has admitted."""
 

@@ -15,8 +15,6 @@ from flockmq_broker.server.migration.limits import RELEASED_MAX
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
 
-__all__ = ["distant_id", "doubtful_ids", "ids_in_use"]
-
 _IDS: Final = 65_535
 _SPARE_IDS: Final = 64
 """Extra packet ids to release, for messages that a replica lacks, such as retained ones. The value is an estimate."""

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.migration.wire import RetainedVersions, UnconfirmedValues
 
-__all__ = ["ReconciledValues"]
-
 
 class ReconciledValues:
     """The most recent retained values that this device received by reconciliation."""

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["FilterTap", "check_filters", "collected_filters", "filters_hash", "message_hash"]
-
 
 def collected_filters(filters: Filters) -> frozenset[str]:
     """Return the filters whose messages wait in a session: those at QoS 1 and 2 that are not shared."""

@@ -19,8 +19,6 @@ from flockmq_broker.base.runtime.worker_thread import worker_thread
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ThreadedHandshake"]
-
 _THREAD: Final = "flockmq-handshakes"
 """One thread, so that handshakes never take more than one core. The loop's own pool may be waiting for a disk."""
 

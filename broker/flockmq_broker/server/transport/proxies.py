@@ -26,8 +26,6 @@ from flockmq_broker.server.transport.proxy_header import (
 )
 from flockmq_broker.server.transport.sockets import listen_on_ipv6_loopback
 
-__all__ = ["Peer", "Proxies", "with_peer"]
-
 logger = get_logger(__name__)
 
 Peer = tuple[str, int]

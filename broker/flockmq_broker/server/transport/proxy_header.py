@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 
 from flockmq_broker.base.errors import MalformedPacket
 
-__all__ = ["HEADER_BYTES_MAX", "SIGNATURES", "ProxyHeader", "parse_address", "parse_header"]
-
 HEADER_BYTES_MAX: Final = 4096
 """Maximum size of a header. With all extensions that HAProxy and cloud load balancers send, a header has a few hundred
 bytes."""

@@ -14,8 +14,6 @@ from flockmq_broker.server.transport.sockets import unread_bytes
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["LAST_STATE", "TcpState", "tcp_state"]
-
 LAST_STATE: Final = "last_tcp_state"
 """The extra information under which a transport that has lost its socket keeps that socket's state."""
 RETRANSMISSIONS: Final = 3

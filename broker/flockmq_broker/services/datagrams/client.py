@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.trust import TlsAt, Trust
     from flockmq_broker.services.rpc.calls import Calls
 
-__all__ = ["DatagramClient"]
-
 CHECK_S: Final = 1.0
 """How often a channel and its certificate are checked, and the first pause between two attempts."""
 RETRY_S_MAX: Final = 30.0

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.security.trust import Trust
 
-__all__ = ["SECRET_BYTES", "KeyGrant", "fetch_keys", "make_channel"]
-
 SECRET_BYTES: Final = 68
 """The channel's number, the origin's key, and the receiver's key."""
 EXCHANGE_S: Final = 3.0

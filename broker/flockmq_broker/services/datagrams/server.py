@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.services.rpc.calls import Calls
 
-__all__ = ["SERVICE", "DatagramOffer", "DatagramServer"]
-
 SERVICE: Final = "flockmq-datagrams"
 HOSTS_MAX: Final = 4
 """Addresses in an offer: a cable and a radio, each with IPv4 and IPv6."""

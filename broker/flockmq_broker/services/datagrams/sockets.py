@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.datagrams.channel import Address, Datagram
 
-__all__ = ["DatagramSocket", "addresses_towards"]
-
 READS_MAX: Final = 32
 """Datagrams that one socket reads in a turn, so that a flood leaves time for all else."""
 SEND_BUFFER_BYTES: Final = 1 << 20

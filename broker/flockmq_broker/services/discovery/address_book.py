@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.links.link import Neighbour
 
-__all__ = ["KNOWN_MAX", "AddressBook", "AddressSource", "KnownDevice"]
-
 KNOWN_MAX: Final = 256
 """Enough for several floors of devices on one network. About 500 bytes each; choosing among them takes 0.3 ms."""
 

@@ -30,15 +30,6 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.security.trust import Trust
 
-__all__ = [
-    "DEVICE_TOPIC",
-    "Introduction",
-    "IntroductionError",
-    "identify_device",
-    "identify_device_of_any_site",
-    "introduction",
-]
-
 DEVICE_TOPIC: Final = "local/flockmq/device"
 """Topic of a device's introduction, retained."""
 ASK_TIMEOUT_S: Final = 2.0

@@ -15,8 +15,6 @@ from flockmq_broker.services.discovery.medium import interfaces_by_address
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["needs_ipv6"]
-
 
 def needs_ipv6(neighbour_hosts: Iterable[str]) -> bool:
     """Return whether a neighbour is known by an IPv6 address, or this machine's network has only IPv6.

@@ -45,8 +45,6 @@ if TYPE_CHECKING:
 
     from zeroconf import Zeroconf
 
-__all__ = ["SERVICE_TYPE", "Mdns", "OwnService", "pick_address", "read_announcement"]
-
 logger = get_logger(__name__)
 
 SERVICE_TYPE: Final = "_flockmq._tcp.local."

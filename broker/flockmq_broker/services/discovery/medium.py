@@ -16,8 +16,6 @@ from flockmq_broker.services.datagrams.sockets import addresses_towards
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["Medium"]
-
 _RADIOS: Final = frozenset(("DEVTYPE=wlan", "DEVTYPE=wwan", "DEVTYPE=bluetooth"))
 _ETHERNET: Final = "1"
 """ARPHRD_ETHER of `linux/if_arp.h`."""

@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_broker.services.discovery.address_book import KnownDevice
     from flockmq_broker.services.discovery.mdns import Mdns
 
-__all__ = ["Neighbourhood", "NeighbourhoodSettings"]
-
 CHOOSE_S: Final = 1.0
 """Interval at which links are chosen again even without events, so that the timeouts below take effect."""
 CHOOSE_S_MIN: Final = 0.1

@@ -64,8 +64,6 @@ if TYPE_CHECKING:
 Handler: TypeAlias = "Callable[[Request], object]"
 """Answers a request, or is a coroutine that does: see `Calls.serve`."""
 
-__all__ = ["Calls", "Handler", "Request", "own_site"]
-
 logger = get_logger(__name__)
 
 

@@ -14,8 +14,6 @@ from flockmq_broker.base.multipart import BodyInvalid
 from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
 from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the annotations
 
-__all__ = ["DirectMessage", "decode_message", "encode_message"]
-
 
 class DirectMessage(msgspec.Struct, array_like=True, frozen=True):
     """A request or an answer."""

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["FEW_BYTES", "PublisherThrottle"]
-
 PINNED_PARTS: Final = 4
 """A reader may pin 1/PINNED_PARTS of the log. With more, it could be the largest reader of a full log, and lose."""
 GROWTH_PARTS: Final = 64

@@ -22,8 +22,6 @@ from flockmq_broker.mesh.limits import CLOCK_OFF_MS, CLOCK_SET_MS, CLOCK_STEP_MS
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
 
-__all__ = ["CLOCK", "LogClock", "Shift", "StoredClock", "resume_clocks"]
-
 CLOCK: Final = "clock"
 """The name of the `StoredClock` among the log's values."""
 

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Stream
     from flockmq_broker.storage.delivery_log.entry import LogEntry
 
-__all__ = ["ALONE", "RunTracker"]
-
 ALONE: Final = 0
 """The run of a message that implies nothing about other messages."""
 

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.shutdown import Shutdown
 
-__all__ = ["EARLY_EXPIRY", "Correction", "EarlyExpiry", "StoredExpiries"]
-
 EARLY_EXPIRY: Final = "early expiry"
 """The name of the `StoredExpiries` among the log's values."""
 READERS_MAX: Final = 128

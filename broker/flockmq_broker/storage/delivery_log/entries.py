@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry, LogQuery
     from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
-__all__ = ["LogEntries"]
-
 logger = get_logger(__name__)
 
 RETRY_S: Final = 1.0

@@ -16,20 +16,6 @@ from flockmq_broker.topics.obsolete import is_renewed_value, own_lifetime_ms
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-__all__ = [
-    "OVERHEAD_BYTES",
-    "LogEntry",
-    "LogQuery",
-    "ReadResult",
-    "Stamp",
-    "decode_entries",
-    "encode_entries",
-    "end_of",
-    "pick",
-    "size_of",
-    "slots_of",
-]
-
 OVERHEAD_BYTES: Final = 48
 """The size of an encoded entry without topic, payload and properties, for a device name of typical length."""
 _EXPIRED: Final = with_expiry(1)

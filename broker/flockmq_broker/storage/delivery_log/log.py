@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.early_expiry import Correction
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 
-__all__ = ["DeliveryLog"]
-
 logger = get_logger(__name__)
 
 LOSSES_MAX: Final = 20

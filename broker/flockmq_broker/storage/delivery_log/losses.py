@@ -6,15 +6,6 @@ from enum import StrEnum
 
 import msgspec
 
-__all__ = [
-    "LogStatistics",
-    "Loss",
-    "LossCause",
-    "MigrationStatistics",
-    "ReaderBacklog",
-    "ReaderKind",
-]
-
 
 class ReaderKind(StrEnum):
     """The kind of a log reader. The values are stored."""

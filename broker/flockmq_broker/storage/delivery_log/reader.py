@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entries import LogEntries
     from flockmq_broker.storage.delivery_log.entry import LogEntry, ReadResult
 
-__all__ = ["NOTES", "READER", "LogReader", "StoredReader"]
-
 logger = get_logger(__name__)
 
 T = TypeVar("T")

@@ -8,8 +8,6 @@ from flockmq_broker.mesh.wire.bundle import Position, lane_of
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.topics.contract import Priority
 
-__all__ = ["LANE", "SERVICE", "ReadingsRequest", "ReadingsResponse"]
-
 SERVICE: Final = "kept-readings"
 LANE: Final = lane_of(Priority.TELEMETRY, kept=True)
 """The lane of reliable readings."""

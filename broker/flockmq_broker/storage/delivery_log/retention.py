@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.segments import Segment
 
-__all__ = ["LogCompactor"]
-
 logger = get_logger(__name__)
 
 CHECK_S: Final = 5.0

@@ -27,16 +27,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.entry import LogQuery
 
-__all__ = [
-    "SegmentIndex",
-    "encode_block",
-    "encode_index",
-    "in_blocks",
-    "read_block",
-    "read_index",
-    "scan",
-]
-
 BLOCK: Final = b"fqB1"
 INDEX: Final = b"fqI1"
 BLOCK_BYTES: Final = 64 * 1024

@@ -47,8 +47,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.clock import LogClock
     from flockmq_broker.storage.delivery_log.entry import LogEntry, LogQuery
 
-__all__ = ["LOG_BYTES_MAX", "Segment", "SegmentFiles"]
-
 logger = get_logger(__name__)
 
 PREFIX: Final = "mesh.log."

@@ -12,8 +12,6 @@ from flockmq_broker.mesh.wire.counting import counted_messages
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
 
-__all__ = ["Shutdown", "shutdown_of"]
-
 
 class Shutdown(NamedTuple):
     """What the mesh had stored before a reboot. All times are wall times."""

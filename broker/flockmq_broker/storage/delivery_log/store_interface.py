@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.segments import SegmentFiles
     from flockmq_broker.storage.delivery_log.shutdown import Shutdown
 
-__all__ = ["LogChanges", "StoredLog"]
-
 
 class LogChanges(msgspec.Struct, array_like=True):
     """Changes of the log that have to be stored."""

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.store.state_store import Store
 
-__all__ = ["FILES_MAX", "BackgroundSync", "KernelSync"]
-
 FILES_MAX: Final = 2
 """How many files are synced at once."""
 

@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.store.session_journal import SessionChanges
     from flockmq_broker.storage.store.state_store import Store
 
-__all__ = ["Commits", "Durability"]
-
 
 SYNC_S: Final = 5.0
 """Interval at which everything is synced. A power cut loses at most this much with `Durability.PROCESS`. One sync per

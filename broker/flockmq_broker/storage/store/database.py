@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.store.session_changes import PendingSessions
     from flockmq_broker.storage.store.session_journal import StoredSession
 
-__all__ = ["Database"]
-
 VERSION: Final = 2
 
 

@@ -14,8 +14,6 @@ from flockmq_broker.base.files.disk_faults import is_disk_fault
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["lock_folder"]
-
 
 def lock_folder(folder: Path) -> int | None:
     """Create and lock a state folder, and return the lock's descriptor.

@@ -24,8 +24,6 @@ from flockmq_broker.storage.store.session_journal import SessionChanges
 if TYPE_CHECKING:
     from flockmq_broker.storage.store.session_journal import Change
 
-__all__ = ["decode_record", "encode_record"]
-
 _OLD_FIELDS: Final = 5
 """The number of fields of a retained value that release 0.1.0 knows: all but the properties."""
 

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-__all__ = ["ReplayResult", "drop_other_streams", "replay"]
-
 logger = get_logger(__name__)
 
 

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
-__all__ = ["salvage"]
-
 _TABLES: Final = (
     "retained",
     "retained_mqtt5",

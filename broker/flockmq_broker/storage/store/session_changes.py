@@ -14,8 +14,6 @@ from flockmq_broker.storage.store.session_journal import SessionChanges
 if TYPE_CHECKING:
     from flockmq_broker.storage.store.session_journal import Change
 
-__all__ = ["PendingSessions"]
-
 
 class _PendingSession:
     """The net changes of one session."""

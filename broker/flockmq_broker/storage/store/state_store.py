@@ -63,8 +63,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
 
-__all__ = ["Store"]
-
 logger = get_logger(__name__)
 
 FILE: Final = "mesh.sqlite"

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["WriteThread"]
-
 PATIENCE_S: Final = 0.01
 """How long the event loop waits for a write: a tenth of a usual scan period, and twice the time for which another
 thread may keep the interpreter."""

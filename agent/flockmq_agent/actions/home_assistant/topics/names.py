@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
 
-__all__ = ["device_id", "home_assistant_topics", "topics_below"]
-
 
 def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
     """Return a device's retained Home Assistant topics under any prefix, with the discovery topic first."""

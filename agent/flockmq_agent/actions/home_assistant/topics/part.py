@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import PartTasks
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["StaleTopicCleaner"]
-
 AGAIN_S: Final = 1.0
 """Interval between retries. Joining the mesh takes a second."""
 

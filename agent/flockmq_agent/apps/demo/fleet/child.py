@@ -45,8 +45,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.observer import Observer
     from flockmq_agent.device import Device
 
-__all__ = ["main", "serve"]
-
 logger = get_logger(__name__)
 
 STOP_S: Final = 4.0

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.ledger import EventLedger, FaultRecord
     from flockmq_agent.apps.demo.measure.recorder import Recorder
 
-__all__ = ["DeviceFleet"]
-
 
 class DeviceFleet:
     """The processes of all devices.

@@ -29,8 +29,6 @@ from flockmq_broker.api.errors import FlockmqError
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["DeviceCommandError", "DeviceProcess"]
-
 PIPE_BYTES: Final = 1024 * 1024
 """Size of the pipe for records: ten times what a device reports after a partition of a minute."""
 READ_BYTES: Final = 256 * 1024

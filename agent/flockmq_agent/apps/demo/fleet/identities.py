@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-__all__ = ["DESK", "VIEWER", "identity_of", "make_fleet"]
-
 DESK: Final = "desk"
 """Name of the operator who signs model versions."""
 VIEWER: Final = "viewer"

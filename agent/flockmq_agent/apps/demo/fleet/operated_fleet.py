@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-__all__ = ["OperatedFleet", "run_flockmq"]
-
 START_S: Final = 120.0
 """Timeout for starting. Five devices need ten seconds on two cores, and more under load."""
 

@@ -12,8 +12,6 @@ from flockmq_broker.api.security import DAY_MS, ModelKey
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["DemoOperator"]
-
 LIFE_DAYS: Final = 1
 """Validity of a signed manifest: longer than any demo."""
 

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from collections.abc import Collection
     from pathlib import Path
 
-__all__ = ["POLL_S", "DeviceExitedError", "DeviceStartError", "ProcessGroup"]
-
 POLL_S: Final = 0.02
 DRILLS_MAX: Final = 8
 """Maximum queued fault-injection requests. Further requests are ignored; nobody clicks that fast."""

@@ -28,8 +28,6 @@ from flockmq_agent.core.interfaces.observer import Observer
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Reporter"]
-
 
 class Reporter(Observer):
     """Writes records to a pipe.

@@ -28,8 +28,6 @@ from typing import Final
 from flockmq_agent.apps.demo.measure.partitions import LinkTracker, Separation
 from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram
 
-__all__ = ["EventLedger", "FaultRecord"]
-
 LAG_NS: Final = 2_000_000_000
 """Evaluation delay. Records are read every 20 ms, but a device that is starved of CPU may report a second late."""
 CATCH_UP_NS: Final = 3_000_000_000

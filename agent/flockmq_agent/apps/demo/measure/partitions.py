@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-__all__ = ["LinkTracker", "Separation"]
-
 
 class LinkTracker:
     """Tracks which ends of links are up, and since when."""

@@ -10,8 +10,6 @@ import math
 from collections import deque
 from typing import Final
 
-__all__ = ["PercentileHistogram", "RecentDurations"]
-
 BUCKET_WIDTH: Final = math.log(1.01)
 RECENT_MAX: Final = 4_096
 """Maximum number of recent values: ten seconds of 400 deliveries a second."""

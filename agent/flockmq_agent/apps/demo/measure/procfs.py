@@ -13,8 +13,6 @@ import time
 from pathlib import Path
 from typing import Final
 
-__all__ = ["cpu_s", "family", "own_start_ns", "rss_mb"]
-
 PROC: Final = Path("/proc")
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 # Fields of /proc/PID/stat, counted after the name in brackets; see proc(5).

@@ -19,8 +19,6 @@ from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram, Rec
 if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.ledger import EventLedger
 
-__all__ = ["Recorder"]
-
 RECENT_NS: Final = 10_000_000_000
 """Window of the latencies in the table: ten seconds, which is a few hundred values."""
 

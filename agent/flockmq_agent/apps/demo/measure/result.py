@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.ledger import EventLedger
     from flockmq_agent.apps.demo.measure.recorder import Recorder
 
-__all__ = ["Result", "RunOutcome", "build", "format_interrupted", "format_result", "has_passed"]
-
 Result: TypeAlias = dict[str, Any]
 
 

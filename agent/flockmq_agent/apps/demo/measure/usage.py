@@ -14,8 +14,6 @@ from flockmq_agent.apps.demo.measure import procfs
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Usage"]
-
 
 class Usage:
     """Memory and CPU time by device."""

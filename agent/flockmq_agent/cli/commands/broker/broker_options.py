@@ -12,8 +12,6 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["check_broker", "parse_neighbours"]
-
 
 def check_broker(name: str, host: str) -> None:
     """Check that the name is a valid id and the host a loopback address.

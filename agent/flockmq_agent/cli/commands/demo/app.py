@@ -9,8 +9,6 @@ from flockmq_agent.cli.arguments import (
     number_option,
 )
 
-__all__ = ["app"]
-
 app = typer.Typer(rich_markup_mode=None)
 
 

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator
     from flockmq_agent.inference.engine.results import ModelInfo
 
-__all__ = ["TrialModel", "configured_models", "try_accelerators"]
-
 RUNS: Final = 20
 """Number of timed inferences: enough for a median, and within ten seconds on the slowest known CPU."""
 COMPILED_SUFFIX: Final = "_edgetpu.tflite"

@@ -7,8 +7,6 @@ import typer
 
 from flockmq_agent.cli.arguments import Json, path_option
 
-__all__ = ["app"]
-
 app = typer.Typer(rich_markup_mode=None)
 
 

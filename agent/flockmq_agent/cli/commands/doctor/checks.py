@@ -39,8 +39,6 @@ from flockmq_broker.api.runtime import is_compiled, is_synchronised
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["doctor", "doctor_accelerator", "findings"]
-
 USUAL_CONFIG: Final = Path("device.toml")
 _WORST_FIRST: Final = ("missing", "warn", "ok")
 

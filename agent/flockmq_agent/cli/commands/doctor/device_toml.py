@@ -51,8 +51,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.amqtt import AmqttConfig
     from flockmq_agent.core.reports.fields import DeviceReport, OffloadingStatus
 
-__all__ = ["check_device_toml"]
-
 MDNS_GROUP: Final = "224.0.0.251"
 
 

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator
 
-__all__ = ["check_connection", "check_edge_tpus", "library_package"]
-
 USB_3_MBIT_S: Final = 5_000
 FORK_MARK: Final = "tf"
 """Matches the TensorFlow version that maintained builds of libedgetpu state, as in 16.0tf2.19.1. Google's builds state

@@ -5,8 +5,6 @@ from __future__ import annotations
 import socket
 from typing import Literal, NamedTuple
 
-__all__ = ["Finding", "check_port"]
-
 
 class Finding(NamedTuple):
     """The result of one check, with advice if there is a problem."""

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import FloorConfig
     from flockmq_agent.world.floor.ground import Need
 
-__all__ = ["check_guards"]
-
 
 def check_guards(config: Config) -> Iterator[Finding]:
     """Yield a warning for each guard that would suit a device, and that it lacks."""

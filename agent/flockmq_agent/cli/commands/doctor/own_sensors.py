@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import ObserverConfig
 
-__all__ = ["check_own_sensors"]
-
 POSES: Final = tuple(
     (x, y, math.radians(heading_deg))
     for heading_deg in range(0, 90, 5)

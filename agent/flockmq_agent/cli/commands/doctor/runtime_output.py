@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Final, TextIO
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["without_info_lines"]
-
 STANDARD_ERROR: Final = 2
 
 

@@ -14,8 +14,6 @@ from flockmq_broker.api.runtime import damaged_files
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["check_state_folder"]
-
 FREE_MB_MIN: Final = 64
 """Required free space: more than the mesh's store and the models need together."""
 MOUNTS: Final = Path("/proc/self/mounts")

@@ -7,8 +7,6 @@ import shutil
 import subprocess
 from typing import Final
 
-__all__ = ["output_of"]
-
 ADMIN_FOLDERS: Final = ("/usr/sbin", "/sbin")
 """The folders in which Debian keeps `iw`. They are missing from an ordinary user's PATH."""
 TIMEOUT_S: Final = 10.0

@@ -11,8 +11,6 @@ from flockmq_agent.cli.commands.doctor.system_programs import output_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["check_wifi"]
-
 INTERFACES: Final = Path("/sys/class/net")
 
 

@@ -62,22 +62,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.device_client import DeviceClient
 
-__all__ = [
-    "catch_up",
-    "confirm_clock",
-    "init",
-    "issue",
-    "keep",
-    "list_members",
-    "publish",
-    "renew",
-    "renew_members",
-    "revoke",
-    "rotate_key",
-    "values_for",
-    "warn_if_clock_unsynchronised",
-]
-
 OPERATOR_LIFE: Final = timedelta(minutes=10)
 PublishFunction: TypeAlias = "Callable[[Path, str], str]"
 """Takes the authority's folder and a broker's address, publishes the signed data, and returns the text to print."""

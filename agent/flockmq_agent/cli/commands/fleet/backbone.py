@@ -56,8 +56,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.security import IssuedCertificate
 
-__all__ = ["prepare", "publish_to_backbone"]
-
 CONFIGURATION: Final = """\
 # Where the sites of fleet {fleet} meet. Made by `flockmq fleet backbone`; run that again to renew the certificate.
 listener 8883

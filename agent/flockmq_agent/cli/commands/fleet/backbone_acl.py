@@ -21,8 +21,6 @@ from flockmq_broker.api.security import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["mosquitto_rules", "nats_users"]
-
 _EVERYTHING: Final = "flock/v1/#"
 _MEMBERS: Final = {
     Role.OPERATOR: ClientKind.OPERATOR,

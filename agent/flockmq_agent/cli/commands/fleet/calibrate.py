@@ -29,8 +29,6 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.access import FleetAccess
 
-__all__ = ["calibrate"]
-
 ASK_S: Final = 1.0
 REPEAT_S: Final = 10
 """The intervals at which the camera is asked, and at which an unchanged answer is printed."""

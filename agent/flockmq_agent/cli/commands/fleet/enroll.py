@@ -46,8 +46,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.security import EnrolmentCode
 
-__all__ = ["enroll"]
-
 ATTEMPTS: Final = 3
 RETRY_S: Final = 1.0
 """Delay between attempts. This value and ATTEMPTS are estimates; the user can run the command again."""

@@ -51,8 +51,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-__all__ = ["Invitee", "invite"]
-
 CONNECTIONS_MAX: Final = 8
 """Maximum concurrent connections, each limited to EXCHANGE_S. Only one device is expected."""
 DOCUMENTATION_ADDRESS: Final = ("198.51.100.1", 9)

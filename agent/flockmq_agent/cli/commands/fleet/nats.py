@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-__all__ = ["CLUSTER_FILE", "NODES_MIN", "SITES_FILE", "nats_files"]
-
 NODES_MIN: Final = 3
 """Minimum cluster size. A cluster of two nodes would stop when either node fails."""
 SITES_FILE: Final = "sites.conf"

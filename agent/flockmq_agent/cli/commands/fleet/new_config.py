@@ -23,8 +23,6 @@ from flockmq_broker.api.runtime import write_file
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = ["configure"]
-
 PAGE: Final = "[http]\n"
 """The table that enables the device's web page, for browsers on the same machine."""
 

@@ -20,8 +20,6 @@ from flockmq_broker.api.security import AUTHORITY_FILE, KEY_FILE, Authority, Rol
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
 
-__all__ = ["OWN_SITE", "check_own_device", "make_own_device", "own_device"]
-
 CONFIG: Final = Path("device.toml")
 IDENTITY: Final = Path("identity")
 OWN_SITE: Final = "home"

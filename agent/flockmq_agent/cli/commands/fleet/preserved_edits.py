@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["UNEDITED_SUFFIX", "with_edits"]
-
 UNEDITED_SUFFIX: Final = ".made"
 """Suffix of the unedited copy's file name."""
 

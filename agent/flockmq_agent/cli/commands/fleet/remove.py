@@ -22,8 +22,6 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["remove"]
-
 WAIT_S: Final = 10.0
 """Timeout for the answer. A device answers in its next turn, which takes a tenth of a second under load, or seconds on
 a CPU shared with other programs."""

@@ -14,8 +14,6 @@ from flockmq_agent.fleet.settings.report import KnownSetting
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["print_saved_work"]
-
 
 def print_saved_work(operator: str, report: bytes | None) -> None:
     """Print the settings whose last change is this operator's, given a device's report; None if no device was asked."""

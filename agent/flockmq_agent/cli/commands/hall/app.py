@@ -9,8 +9,6 @@ from flockmq_agent.cli.arguments import Json
 from flockmq_agent.cli.commands.setting.app import After, Sites
 from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
 
-__all__ = ["app"]
-
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.hall import HallPlan
     from flockmq_agent.fleet.settings.publishing import SettingResult
 
-__all__ = ["read_hall", "set_hall", "show"]
-
 DECIMALS: Final = 3
 """Lengths are rounded to millimetres. Drawing programs export 15 digits, which would triple the setting's size."""
 

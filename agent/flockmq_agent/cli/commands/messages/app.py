@@ -14,8 +14,6 @@ from flockmq_agent.cli.connection.options import (
 )
 from flockmq_agent.contract.text.typed_values import expanded
 
-__all__ = ["app"]
-
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,

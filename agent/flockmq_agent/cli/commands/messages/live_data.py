@@ -12,8 +12,6 @@ from flockmq_broker.api.topics import classify
 if TYPE_CHECKING:
     from flockmq_agent.cli.commands.messages.message_line import MessageLine
 
-__all__ = ["LiveData", "command_topics"]
-
 _LEASE: Final = re.compile(r"[0-9]{7} [0-9]{15} ")
 _FLOOR_CLASSES: Final = frozenset({"tracks", "landmark", "floor"})
 

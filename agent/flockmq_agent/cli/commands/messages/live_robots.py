@@ -14,8 +14,6 @@ from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.device_client import DeviceClient
 
-__all__ = ["LiveRobots"]
-
 LISTEN_S: Final = 11.0
 """How long no device must name a command. Each names its commands every five seconds, and one message may be lost."""
 

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import Observation
 
-__all__ = ["try_mappings"]
-
 
 def try_mappings(path: Path, words: Sequence[str]) -> bool:
     """Print what each mapping knows after some messages, and return whether nothing was refused.

@@ -14,8 +14,6 @@ from flockmq_broker.api.mqtt import properties as of_mqtt
 if TYPE_CHECKING:
     import aiomqtt
 
-__all__ = ["MessageLine", "MessageProperties", "encoded", "line_of"]
-
 Text = Annotated[str, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX - 3)]
 """A string short enough for an MQTT 5 property."""
 

@@ -4,8 +4,6 @@ from typing import Annotated
 
 import typer
 
-__all__ = ["Count", "Filters", "Qos", "checked_filters"]
-
 Filters = Annotated[
     list[str] | None,
     typer.Argument(metavar="FILTER", help="Topic filters, such as home/#; by default all topics."),

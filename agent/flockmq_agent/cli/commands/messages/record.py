@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.cli.connection.listening_client import ListeningClient
 
-__all__ = ["record"]
-
 
 async def record(
     target: Target,

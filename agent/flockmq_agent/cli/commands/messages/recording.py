@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from io import BufferedReader
     from pathlib import Path
 
-__all__ = ["HEADER", "Recording", "open_recording"]
-
 FORMAT: Final = "flockmq recording"
 VERSION: Final = 1
 LINE_BYTES_MAX: Final = 6 * MESSAGE_BYTES_MAX + 256 * KIB

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.cli.connection.device_client import DeviceClient
 
-__all__ = ["due_times", "replay"]
-
 UNACKNOWLEDGED_MAX: Final = 20
 """Maximum messages in flight; the same window as paho's."""
 

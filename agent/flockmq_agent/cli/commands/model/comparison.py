@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.model.recorded_device import Decision, Moment
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["Comparison", "Difference", "OutputRange", "VersionSummary", "plain_values"]
-
 PROBLEMS_MAX: Final = 20
 """Maximum number of different reasons that are counted for a version. One that quotes a value differs each time."""
 DIFFERENCES_MAX: Final = 100

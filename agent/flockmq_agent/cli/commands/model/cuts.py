@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.cutting.stages import StagedVersion
     from flockmq_agent.inference.models.manifest import Stage
 
-__all__ = ["describe_needs", "parse_stage", "print_cuts", "print_stages"]
-
 NEEDS: Final = {
     "sensor": StageRequirements(sensor=True),
     "edgetpu": StageRequirements(accelerator="edgetpu"),

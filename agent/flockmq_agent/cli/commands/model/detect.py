@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.photo_check import PhotoResult
 
-__all__ = ["detect"]
-
 CAMERA: Final = "flockmq_agent.sensors.camera.sensor:make"
 
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.models.manifest import Draft
 
-__all__ = ["DetectorOptions", "describe_detector", "prepare_detector"]
-
 
 class DetectorOptions(NamedTuple):
     """The command-line options that describe a detection model."""

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
 
-__all__ = ["files_beside", "files_by_folder", "find_examples", "read_examples"]
-
 Levels: TypeAlias = tuple[float, float]
 
 IMAGES: Final = frozenset({".jpg", ".jpeg", ".png"})

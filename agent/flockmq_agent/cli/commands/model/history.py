@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["history", "print_history"]
-
 
 def history(target: Target, name: str | None, *, as_json: bool) -> None:
     """Print the versions, newest last.

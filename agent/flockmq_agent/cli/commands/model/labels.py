@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.models.manifest import Draft
 
-__all__ = ["ExampleOptions", "PackedLabels", "add_labels", "check_labels", "print_labels"]
-
 HELD_OUT: Final = 5
 """One in HELD_OUT examples is held out for testing. The last examples of each label are chosen, since consecutive
 examples of a recording are similar."""

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["read_number_table"]
-
 TABLE_BYTES_MAX: Final = 256 * 1024 * 1024
 """Maximum file size, about ten million numbers. Larger tables are better saved as `.npy`."""
 CELL_CHARACTERS: Final = 32

@@ -10,27 +10,6 @@ from flockmq_agent.cli.arguments import (
     path_option,
 )
 
-__all__ = [
-    "Bases",
-    "Constants",
-    "Days",
-    "DetectorFormat",
-    "Deviation",
-    "Examples",
-    "FeaturesOutput",
-    "IgnoreReaders",
-    "ImageSizeOption",
-    "Labels",
-    "LegacyWaitOption",
-    "Length",
-    "Mean",
-    "Name",
-    "PackageName",
-    "States",
-    "Wait",
-    "Within",
-]
-
 Name = Annotated[str, typer.Argument(help="Name of the model.")]
 PackageName = Annotated[
     str,

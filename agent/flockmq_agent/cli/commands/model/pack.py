@@ -65,8 +65,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Variant
     from flockmq_agent.inference.models.packing.builder import VersionDescription
 
-__all__ = ["key", "pack", "verify"]
-
 
 def pack(
     files: Sequence[Path],

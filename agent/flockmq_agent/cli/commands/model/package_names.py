@@ -12,8 +12,6 @@ from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.package import Package
 
-__all__ = ["find_package"]
-
 
 def find_package(name: str) -> Package:
     """Return a package by its folder, or by its name if it ships with flockmq.

@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.models import ModelConfig
     from flockmq_agent.core.interfaces.backend import Array, Backend
 
-__all__ = ["Decision", "Moment", "RecordedDevice"]
-
 SILENCE_MAX_NS: Final = 60_000_000_000
 """How long a model with floor inputs goes on running after the last message. Reports have expired by then, and a wrong
 time in a file must not cost years of inferences."""

@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.learning.refit.outcome import Outcome
     from flockmq_agent.inference.models.manifest import Draft
 
-__all__ = ["refit"]
-
 FORGETTING_SHARE: Final = 0.05
 """The share of people's labels among the examples from which the command warns of forgetting. A teacher's answers cost
 at most three points, since they give every class a score. An estimate."""

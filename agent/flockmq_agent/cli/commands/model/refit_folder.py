@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.usage import Usage
     from flockmq_agent.inference.models.packages.package import Package
 
-__all__ = ["refit_on_folder"]
-
 FILES_MAX: Final = 5_000
 """Maximum number of files. The fifth that is held back takes 600 MB as pictures of 224 x 224."""
 

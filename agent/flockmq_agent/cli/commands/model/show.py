@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 
-__all__ = ["list_models", "status"]
-
 MODELS: Final = "flock/v1/+/model/+"
 STATUSES: Final = "flock/v1/+/model-status/+/+"
 

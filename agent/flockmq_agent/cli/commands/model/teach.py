@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["forget", "labels", "teach"]
-
 WAIT_S: Final = 10.0
 """Timeout for the answer. A device writes the examples to its disk before it answers."""
 

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.packages.package import Package
 
-__all__ = ["TrialReport", "export_inputs", "try_recording"]
-
 SHOWN_MAX: Final = 10
 """Number of differences that are printed as text, the largest ones. They fill a screen."""
 VALUES_SHOWN_MAX: Final = 40

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
     from flockmq_agent.inference.models.manifest import Draft
 
-__all__ = ["check_pixels", "describe_usage", "parse_usage", "read_classes", "softmax_position"]
-
 KEEP: Final = "keep"
 
 

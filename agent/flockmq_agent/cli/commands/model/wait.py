@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.inference.models.manifest import Manifest
 
-__all__ = ["wait_for_version"]
-
 
 GIVE_UP_S: Final = 5.0
 """Grace period after a rejection, for other devices to report that they are adopting the version. The value is an

@@ -18,8 +18,6 @@ from flockmq_agent.cli.connection.options import (
 from flockmq_agent.cli.connection.session import ClientId
 from flockmq_agent.contract.errors import ConfigError
 
-__all__ = ["app"]
-
 app = typer.Typer(rich_markup_mode=None)
 
 Topic = Annotated[

@@ -13,8 +13,6 @@ from flockmq_agent.contract.errors import ConfigError
 if TYPE_CHECKING:
     from flockmq_agent.cli.commands.messages.message_line import MessageProperties
 
-__all__ = ["PropertyOptions", "property_options"]
-
 
 class PropertyOptions(NamedTuple):
     """The property options as given on the command line, not yet validated."""

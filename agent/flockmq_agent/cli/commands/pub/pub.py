@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.messages.message_line import MessageProperties
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["Repetition", "check_payload", "check_topic", "content_of", "pub"]
-
 READ_BYTES: Final = 64 * 1024
 
 

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.cli.connection.device_client import DeviceClient
 
-__all__ = ["release_robot"]
-
 WAIT_S: Final = 10.0
 """Timeout for the answer: the device's call to the robot, with a margin for a busy CPU."""
 

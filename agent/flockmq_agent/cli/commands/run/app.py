@@ -9,8 +9,6 @@ from flockmq_agent.cli.arguments import (
     path_option,
 )
 
-__all__ = ["app"]
-
 app = typer.Typer(rich_markup_mode=None)
 
 

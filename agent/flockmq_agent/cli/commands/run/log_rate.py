@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["LogRateLimit"]
-
 LINES_MAX: Final = 20
 """Maximum lines per call site and WINDOW_S. An estimate: a fleet of ten logs about this many when it links up."""
 WINDOW_S: Final = 60.0

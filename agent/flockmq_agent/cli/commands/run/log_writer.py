@@ -11,8 +11,6 @@ from typing import Final, TextIO
 
 from flockmq_agent.contract.text.printable import for_terminal
 
-__all__ = ["BackgroundLogHandler"]
-
 WAITING_BYTES_MAX: Final = 1024 * 1024
 """Limit on the lines that wait: some thousands. Further ones are dropped, and their number is logged."""
 FLUSH_S: Final = 1.0

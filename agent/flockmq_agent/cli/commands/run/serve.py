@@ -40,8 +40,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.node import Neighbour, Node
 
-__all__ = ["run_broker", "run_device"]
-
 NO_IDENTITY: Final = (
     "%s has no identity ([tls]), so messages are not authenticated: anyone who reaches its ports, and any relay, can "
     "forge them; use it only on one machine or a closed network"

@@ -14,8 +14,6 @@ import sys
 from pathlib import Path
 from typing import Final
 
-__all__ = ["SystemdNotifier", "how_to_start", "is_journal"]
-
 UNIT: Final = Path("/etc/systemd/system/flockmq.service")
 """The service that `deploy/pi/install` installs."""
 

@@ -7,8 +7,6 @@ import typer
 from flockmq_agent.cli.arguments import Json
 from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
 
-__all__ = ["After", "Sites", "app"]
-
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.fleet.settings.publishing import SettingChange, SettingResult
 
-__all__ = ["confirm", "history", "known_settings", "restore", "set_for_all", "show"]
-
 
 def set_for_all(
     target: Target, change: SettingChange, sites: tuple[str, ...]

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.node import LogStatistics, Loss, ReaderBacklog
 
-__all__ = ["render_backlogs"]
-
 
 def render_backlogs(log: LogStatistics, console: Console) -> None:
     """Print backlogs, losses and the sessions that can migrate; nothing if there are none."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.commands.status.world_fields import FloorView, WorldView, ZoneView
 
-__all__ = ["render_objects"]
-
 
 def render_objects(view: WorldView, console: Console) -> None:
     """Print what a device knows of objects and zones."""

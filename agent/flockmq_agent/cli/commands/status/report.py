@@ -13,8 +13,6 @@ from flockmq_agent.contract.local_topics import NODE_TOPIC, STATUS_TOPIC
 from flockmq_agent.core.problems.report_problems import report_problems
 from flockmq_agent.core.reports.fields import DeviceReport
 
-__all__ = ["fetch_report", "read_report", "status"]
-
 
 async def status(target: Target, *, as_json: bool, only_check: bool = False) -> int:
     """Print a device's latest report. Return the exit status: 1 if `only_check` is set and there are problems.

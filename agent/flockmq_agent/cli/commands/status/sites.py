@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["render", "sites"]
-
 WAIT_S: Final = 10.0
 """Timeout for the first summary. The gateway answers within a second, or 4 s after it was started."""
 QUIET_S: Final = 0.5

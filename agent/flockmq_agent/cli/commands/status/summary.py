@@ -31,8 +31,6 @@ if TYPE_CHECKING:
         WorkerStatus,
     )
 
-__all__ = ["render", "render_problems"]
-
 SOURCES: Final = {"configured": "configuration", "seed": "a seed", "mdns": "mDNS"}
 """Display text for each source from which a device can discover another."""
 ROUTINE: Final = frozenset({

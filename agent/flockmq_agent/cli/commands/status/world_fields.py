@@ -8,8 +8,6 @@ from typing import Any
 
 import msgspec
 
-__all__ = ["DeviceView", "FloorView", "LinkView", "WorldView"]
-
 
 class ObstacleView(msgspec.Struct, frozen=True):
     """An obstacle."""

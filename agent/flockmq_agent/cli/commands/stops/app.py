@@ -13,8 +13,6 @@ from flockmq_agent.cli.connection.options import (
     run_async,
 )
 
-__all__ = ["app"]
-
 app = typer.Typer(rich_markup_mode=None)
 
 

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.fleet.history.stops.records import Scene, StopRecord
 
-__all__ = ["minute_ms", "print_stops"]
-
 WAIT_S: Final = 20.0
 """Timeout for the answer: the device's call, and that of one query before it."""
 _WORDS: Final = {"stop": "stopped", "fallback": "fell back", "go": "went on"}

@@ -16,8 +16,6 @@ from flockmq_agent.cli.connection.options import (
 from flockmq_agent.cli.connection.session import CommandSession, session_options
 from flockmq_agent.contract.errors import ConfigError
 
-__all__ = ["app"]
-
 app = typer.Typer(rich_markup_mode=None)
 
 MoreFilters = Annotated[

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     import aiomqtt
 
-__all__ = ["OutputForm", "format_message", "printer"]
-
 BYTES_SHOWN_MAX: Final = 64
 """Maximum bytes shown of a binary payload."""
 DAY_SHOWN_MS: Final = 12 * 3_600_000

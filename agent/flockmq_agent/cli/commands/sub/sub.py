@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.device_client import DeviceClient
     from flockmq_agent.cli.connection.listening_client import ListeningClient
 
-__all__ = ["MessageSelection", "sub"]
-
 
 class MessageSelection(NamedTuple):
     """The messages that `flockmq sub` prints, and the conditions on which it stops."""

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.cli.connection.device_client import DeviceClient, Message
 
-__all__ = ["trace"]
-
 WAIT_S: Final = 10.0
 """Timeout for the connected device to identify itself."""
 ANSWER_S: Final = 3.0

@@ -14,8 +14,6 @@ from flockmq_broker.api.node import ReasonKind, TraceAnswer
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["DeviceTraceResult", "TraceState", "lines_of"]
-
 
 class TraceState(StrEnum):
     """The outcome of querying a device."""

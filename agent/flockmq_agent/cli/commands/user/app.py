@@ -7,8 +7,6 @@ import typer
 
 from flockmq_agent.cli.arguments import Json, RoleName, path_option
 
-__all__ = ["app"]
-
 app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,

@@ -24,8 +24,6 @@ from flockmq_broker.api.security import (
     read_users,
 )
 
-__all__ = ["add", "import_mosquitto", "list_users", "remove"]
-
 
 def add(file: Path, name: str, role: Role | None) -> None:
     """Add a user, or change a user's password.

@@ -14,8 +14,6 @@ from flockmq_agent.core.config.tables.brokers import (
 )
 from flockmq_agent.core.config.tables.types import ConfigTable
 
-__all__ = ["EVERYTHING", "PORT", "STANDARD_PORT", "AmqttConfig"]
-
 STANDARD_PORT: Final = 1883
 PORT: Final = 1884
 """amqtt's default port, and flockmq's own if amqtt has `STANDARD_PORT`."""

@@ -30,16 +30,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import BridgeAt, HubAt
     from flockmq_broker.api.security import Trust
 
-__all__ = [
-    "BackboneSettings",
-    "BridgeConfig",
-    "CrossingConfig",
-    "Crossings",
-    "HubConfig",
-    "bridge_problem",
-    "foreign_problem",
-]
-
 KEY_BYTES_MIN: Final = 16
 """Minimum size of a hub's key: 128 bits, if the bytes are random."""
 CROSSINGS_MAX: Final = 64

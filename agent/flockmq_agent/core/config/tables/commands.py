@@ -25,18 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.floor import FloorConfig
 
-__all__ = [
-    "VALUE",
-    "ModelCommandConfig",
-    "NearestConfig",
-    "PauseConfig",
-    "PauseStateConfig",
-    "WatchedConfig",
-    "commands_problem",
-    "curve_warning",
-    "fill_payload",
-]
-
 VALUE: Final = "{value}"
 """The placeholder for the number in a template."""
 DEVICE: Final = "{device}"

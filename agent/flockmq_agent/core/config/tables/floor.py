@@ -31,20 +31,6 @@ from flockmq_broker.api.topics import is_id, topic_names
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-__all__ = [
-    "HEADING_RAD_MAX",
-    "BodyConfig",
-    "FloorConfig",
-    "ObserverConfig",
-    "PlanConfig",
-    "Points",
-    "floor_problem",
-    "heading_problem",
-    "place_problem",
-    "polygon_problem",
-    "wrapped",
-]
-
 Points: TypeAlias = tuple[tuple[float, float], ...]
 Place: TypeAlias = tuple[float, float, float]
 HEADING_RAD_MAX: Final = 2 * math.tau + 0.01

@@ -13,8 +13,6 @@ from flockmq_agent.core.config.tables.types import ConfigTable, Id
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["HOURLY_MAX", "HourlyConfig", "hourly_problem"]
-
 HOURLY_MAX: Final = 100
 """Maximum hourly counts; each costs one message per hour. The value is an estimate, not measured."""
 

@@ -9,23 +9,6 @@ from msgspec import Meta
 
 from flockmq_agent.core.config.tables.types import ConfigTable
 
-__all__ = [
-    "DEFAULT_COLUMNS",
-    "NEAREST_MAX",
-    "PICTURE_TABLES",
-    "CameraInput",
-    "ConstantInput",
-    "Crop",
-    "GridInput",
-    "NamedInput",
-    "NearestInput",
-    "ObjectsInput",
-    "PicturesInput",
-    "SamplesInput",
-    "WindowInput",
-    "is_picture_table",
-]
-
 NEAREST_MAX: Final = 256
 """Maximum rows of `nearest`, which is the number of tracks that one observer may have."""
 DEFAULT_COLUMNS: Final = ("x", "y", "vx", "vy", "present")

@@ -12,8 +12,6 @@ from flockmq_agent.core.config.tables.inputs import is_picture_table
 from flockmq_agent.core.config.tables.sensors import Factory
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
 
-__all__ = ["EDGE_TPU_PATTERN", "LearnConfig", "ModelConfig"]
-
 EDGE_TPU_PATTERN: Final = r"^(auto|off|usb(:\d+)?|pci(:\d+)?|:\d+)\Z"
 
 

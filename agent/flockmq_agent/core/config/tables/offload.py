@@ -13,8 +13,6 @@ from flockmq_agent.core.config.tables.types import ConfigTable, Id
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["SHARED_PATTERN", "AskConfig", "PrivacyConfig", "ShareConfig", "sharing_problem"]
-
 SHARED_PATTERN: Final = r"^[a-z0-9-]{1,32}(/[a-z0-9-]{1,32})?\Z"
 STATUS_NAME_MAX: Final = 32
 """A stage is called `{model}-{stage}` on `model-status/`, and names there have at most 32 characters."""

@@ -14,8 +14,6 @@ from flockmq_broker.api.topics import TopicError, check_topic_name
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["CommandConfig", "RuleConfig", "rules_problem"]
-
 COMMANDS_MAX: Final = 8
 """Maximum messages that one rule publishes. The value is an estimate, not measured."""
 PLACEHOLDERS: Final = ("rule", "device", "name", "state", "value", "id")

@@ -12,16 +12,6 @@ from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.tables.types import ConfigTable
 from flockmq_broker.api.runtime import parse_duration
 
-__all__ = [
-    "FACTORY_PATTERN",
-    "SENSOR_NAME_PATTERN",
-    "SENSOR_NAME_WORDS",
-    "Factory",
-    "SensorConfig",
-    "SensorsConfig",
-    "sensor_problem",
-]
-
 FACTORY_PATTERN: Final = r"^[A-Za-z_][\w.]*:[A-Za-z_]\w*\Z"
 SENSOR_NAME_PATTERN: Final = r"^[a-z0-9-]{0,15}\Z"
 SENSOR_NAME_WORDS: Final = "1 to 15 characters of a-z, 0-9 and -"

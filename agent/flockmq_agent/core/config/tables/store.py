@@ -10,8 +10,6 @@ from flockmq_agent.core.config.tables.types import ConfigTable
 from flockmq_broker.api.runtime import parse_duration
 from flockmq_broker.api.topics import TopicError, check_topic_filter
 
-__all__ = ["StoreConfig", "store_problem"]
-
 KEEP_TOPICS_MAX = 256
 """Maximum filters in `keep_topics`: as many as anybody writes by hand. The value is an estimate, not measured."""
 

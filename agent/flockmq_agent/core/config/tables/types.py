@@ -6,8 +6,6 @@ from typing import Annotated, Final, Self, TypeAlias
 import msgspec
 from msgspec import Meta
 
-__all__ = ["ID_PATTERN", "ID_WORDS", "ConfigTable", "Id", "RemotePort"]
-
 ID_PATTERN: Final = r"^[a-z0-9-]{1,32}\Z"
 ID_WORDS: Final = "1 to 32 characters of a-z, 0-9 and -"
 """ID_PATTERN in words, for error messages."""

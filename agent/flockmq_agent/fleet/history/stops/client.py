@@ -12,8 +12,6 @@ from flockmq_broker.api.errors import CallError, CallFailed, Refused
 if TYPE_CHECKING:
     from flockmq_broker.api.node import Calls
 
-__all__ = ["fetch_stops"]
-
 CALL_S: Final = 8.0
 """Time for the largest answer at 125 kbit/s."""
 

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Request
 
-__all__ = ["StopLog"]
-
 MINUTE_BYTES_MAX: Final = 48_000
 """The budget of a minute. With SQLite's overhead it is 320 MB a day (measured), which an SD card bears for years."""
 DETAILED_BYTES_MAX: Final = 32_000

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["StopsPart"]
-
 
 class StopsPart(Part):
     """Records the stops of a device with commands: on disk with `[history]`, and otherwise in memory."""

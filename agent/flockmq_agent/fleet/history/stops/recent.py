@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from flockmq_agent.fleet.history.stops.records import StoredStop
 
-__all__ = ["RecentStops"]
-
 BYTES_MAX: Final = 500_000
 """The size of all records: several hundred ordinary stops, or ten minutes of a command that keeps changing."""
 

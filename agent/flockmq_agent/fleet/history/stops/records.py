@@ -4,11 +4,6 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
-__all__ = [
-    "COUNT_MAX", "SERVICE", "Scene", "SceneObject", "SceneObserver", "SceneZone", "State", "StopRecord",
-    "StopsAnswer", "StopsQuery", "StoredStop",
-]  # fmt: skip
-
 SERVICE: Final = "flockmq-stops"
 COUNT_MAX: Final = 2_000
 """Most records in one answer: more than a minute can have."""

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.values.floor_values import FloorMoment
 
-__all__ = ["scene_of", "search_surroundings"]
-
 OBJECTS_MAX: Final = 16
 """Objects in a scene, at about 170 bytes each: four times what the usual model takes."""
 OBSERVERS_MAX: Final = 12

@@ -17,8 +17,6 @@ from flockmq_broker.api.runtime import TokenBucket, root_reason
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["PluginLog"]
-
 _LOGGERS: Final = ("amqtt", "asyncio", "flockmq.broker.server.clients.amqtt_port")
 _BURST: Final = 20
 _LINES_S: Final = 0.1

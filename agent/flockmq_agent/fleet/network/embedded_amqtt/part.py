@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import AmqttBroker, Node
     from flockmq_broker.api.security import UsersAt
 
-__all__ = ["AmqttPart"]
-
 logger = get_logger(__name__)
 
 START_S: Final = 60.0

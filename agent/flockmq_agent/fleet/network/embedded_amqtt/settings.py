@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.amqtt import AmqttConfig
 
-__all__ = ["Settings", "bypasses_guards", "read_settings"]
-
 FILE_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of amqtt's configuration, which may have the ACL of a thousand users."""
 _VALUES_MAX: Final = 500_000

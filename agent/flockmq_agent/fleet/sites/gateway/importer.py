@@ -33,8 +33,6 @@ from flockmq_broker.api.topics import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-__all__ = ["DeviceDelivery", "InterestChanges", "SiteImporter"]
-
 REPEAT_MS: Final = INTEREST_LIFETIME_MS // 3
 RETRY_MS: Final = 1_000
 """Delay before the full state is resent to a device that was unreachable."""

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["MeshView", "summarise"]
 TEXT_MAX: Final = 200
 """Maximum length of a problem text that remote sites accept in a summary."""
 

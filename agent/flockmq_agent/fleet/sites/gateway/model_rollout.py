@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_broker.api.node import Node
 
-__all__ = ["VersionImporter"]
-
 logger = get_logger(__name__)
 
 RETRY_S: Final = 60.0

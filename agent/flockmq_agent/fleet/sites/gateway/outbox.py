@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 from flockmq_broker.api.node import MS
 from flockmq_broker.api.topics import Priority, place
 
-__all__ = ["MESSAGE_OVERHEAD_BYTES", "ConflatingOutbox", "SiteMessage"]
-
 MESSAGE_OVERHEAD_BYTES: Final = 40
 """Headers of MQTT, TLS and TCP for a message, without its topic."""
 WAITING_BYTES_MAX: Final = 8 * 1024 * 1024

@@ -10,8 +10,6 @@ from typing import Final
 
 from flockmq_broker.api.node import MS
 
-__all__ = ["IngressLimit"]
-
 BYTES_MAX: Final = 256 * 1024
 """Byte budget for a tick of 0.1 s: 20 Mbit/s, as much as twenty sites may send."""
 BUSY_MS_MAX: Final = 25

@@ -19,8 +19,6 @@ from flockmq_broker.api.topics import Placement, Priority, place, topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["LastValueCache"]
-
 BYTES_MAX: Final = 16 * 1024 * 1024
 """Size limit of the cache; a site of 50 devices needs 200 KB. Beyond this size, or beyond the number of topics that a
 mesh retains, the oldest entries are evicted."""

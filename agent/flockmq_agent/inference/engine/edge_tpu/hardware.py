@@ -10,8 +10,6 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-__all__ = ["Accelerator", "find_accelerators"]
-
 USB_DEVICES: Final = Path("/sys/bus/usb/devices")
 DEVICE_FILES: Final = Path("/dev")
 USB_IDS: Final = {("1a6e", "089a"), ("18d1", "9302")}

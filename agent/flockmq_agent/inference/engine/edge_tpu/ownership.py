@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator
 
-__all__ = ["AcceleratorsTakenError", "Owner", "Owners", "Priority"]
-
 
 class Priority(enum.IntEnum):
     """The order in which models get accelerators, from first to last."""

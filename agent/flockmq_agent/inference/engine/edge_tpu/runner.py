@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.tensors.image_input import Pixels
     from flockmq_agent.inference.engine.versions import LoadedVersion
 
-__all__ = ["EdgeTpuRunner", "EdgeTpuWish"]
-
 logger = get_logger(__name__)
 
 RETRY_S: Final = 10.0

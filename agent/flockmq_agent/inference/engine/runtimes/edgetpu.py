@@ -19,15 +19,6 @@ from typing import Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import Runtime, RuntimeUnavailable, first_line
 
-__all__ = [
-    "LIBRARY",
-    "LIBRARY_REMEDY",
-    "EdgeTpu",
-    "explain_crash",
-    "find_runtime",
-    "library_problem",
-]
-
 LIBRARY: Final = "libedgetpu.so.1"
 LIBRARY_REMEDY: Final = "install libedgetpu1-std 16.0tf2.19.1 or later (docs/features/coral.md)"
 CRASH: Final = re.compile(r"killed by (SIGSEGV|SIGBUS|SIGILL)")

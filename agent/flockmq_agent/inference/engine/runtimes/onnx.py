@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
     from flockmq_agent.inference.engine.runtimes.onnx_categories import ColumnCategories
 
-__all__ = ["GPU", "OnnxBackend", "find_runtime"]
-
 GPU: Final = "on a GPU"
 """Suffix of the runtime's name if it uses a GPU."""
 GPU_PROVIDERS: Final = (

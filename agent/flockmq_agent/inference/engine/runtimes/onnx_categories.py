@@ -25,15 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = [
-    "VALUES_MAX",
-    "Category",
-    "ColumnCategories",
-    "format_categories",
-    "known_categories",
-    "unknown_category",
-]
-
 # Protobuf field numbers, from onnx.proto.
 GRAPH: Final = 7
 NODE, INITIALIZER = 1, 5

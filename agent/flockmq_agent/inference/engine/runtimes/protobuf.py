@@ -7,17 +7,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = [
-    "Field",
-    "bytes_field",
-    "fields_of",
-    "integers_of",
-    "parts_of",
-    "read_varint",
-    "text_of",
-    "varint",
-]
-
 VARINT, FIXED_64, BYTES, FIXED_32 = 0, 1, 2, 5
 FIXED_BYTES: Final = {FIXED_64: 8, FIXED_32: 4}
 

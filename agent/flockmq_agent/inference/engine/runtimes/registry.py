@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 
-__all__ = ["find_runtime"]
-
 
 def find_runtime(kind: Kind, edge_tpu: EdgeTpu | None = None) -> Runtime:
     """Return the runtime for a kind of file. Raises RuntimeUnavailable."""

@@ -45,8 +45,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
 
-__all__ = ["FLEX_REMEDY", "PROBE_MODEL", "TfliteBackend", "find_module", "find_runtime", "preload"]
-
 RUNTIMES: Final = ("ai_edge_litert.interpreter", "tflite_runtime.interpreter")
 
 STREAMING_OPERATORS: Final = frozenset({"ASSIGN_VARIABLE", "LSTM", "RNN", "SVDF"})

@@ -11,8 +11,6 @@ from typing import Any
 
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 
-__all__ = ["load_schema", "new_builder"]
-
 DATA_ALIGNMENT = 16
 """Alignment of weights in bytes. The format requires it, but the generated classes do not apply it."""
 

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
 
-__all__ = ["FeedbackMismatchError", "bind"]
-
 
 class FeedbackMismatchError(InvokeFailed):
     """An output does not have the shape or type of the input into which it is fed back."""

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
     from flockmq_agent.inference.engine.results import ModelInfo
 
-__all__ = ["CompiledOrder", "InterfaceMismatchError", "ShapeNotCompiledError", "match_tensors"]
-
 
 class InterfaceMismatchError(ModelRejected):
     """The two files of a version have different inputs or outputs."""

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
 
-__all__ = ["BOX", "COLUMNS", "KIND", "SCORE", "DetectionOutputs", "join", "outputs_of"]
-
 COLUMNS: Final = 6
 """Columns of a row: top, left, bottom and right from 0 to 1, then class and score."""
 BOX: Final = slice(0, 4)

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray, TensorInfo
 
-__all__ = ["ImageBackend", "PictureLayout", "PixelConverter", "Pixels", "picture_layout"]
-
 
 class Pixels(NamedTuple):
     """Normalisation of pixel values from 0 to 255: (pixel - mean) / deviation.

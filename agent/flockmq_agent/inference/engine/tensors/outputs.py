@@ -19,16 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
 
-__all__ = [
-    "TOO_LARGE",
-    "TOO_LARGE_REMEDY",
-    "ResultFields",
-    "published_outputs",
-    "published_tensors",
-    "result_fields",
-    "split_outputs",
-]
-
 OUTPUTS_MAX: Final = 16
 """Maximum number of values in the `forecast` field, as set by the topic contract."""
 OUTPUTS_BYTES_MAX: Final = 60 * 1024

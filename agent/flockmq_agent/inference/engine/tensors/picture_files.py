@@ -3,8 +3,6 @@
 import struct
 from typing import Final
 
-__all__ = ["declared_pixels"]
-
 FRAME_MARKERS: Final = frozenset(range(0xC0, 0xD0)) - {0xC4, 0xC8, 0xCC}
 """The JPEG segments that state the size (ITU-T T.81, table B.1)."""
 

@@ -13,8 +13,6 @@ from flockmq_agent.inference.engine.tensors.image_input import picture_layout
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
 
-__all__ = ["Original", "PictureAtSize", "picture_as_input", "says_how_to_scale"]
-
 PictureAtSize: TypeAlias = Callable[[tuple[int, int]], Array]
 """Returns one picture as RGB, stretched to any height and width. It may take milliseconds, so call it in a thread."""
 

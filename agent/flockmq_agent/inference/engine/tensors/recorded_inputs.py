@@ -8,8 +8,6 @@ import numpy as np
 
 from flockmq_agent.inference.engine.results import InputRefused
 
-__all__ = ["copy_input", "restore_input"]
-
 
 def copy_input(given: Any) -> Any:
     """Return a copy of a model input, which is an array or a dictionary of named arrays."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     _Entry = tuple[np.dtype[Any], tuple[int, ...]]
     """The type and the shape of an array."""
 
-__all__ = ["ArrayExtent", "SharedArrays", "is_text_valid"]
-
 ALIGNMENT_BYTES: Final = 64  # a cache line
 HEADER_BYTES_MAX: Final = 64 * 1024
 """Maximum size of the header. The types and shapes of 64 arrays need 5 KB."""

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray, TensorInfo
 
-__all__ = ["SoftmaxBackend", "row_length"]
-
 
 def row_length(shape: Sequence[int]) -> int:
     """Return the number of scores in a row: the last length above 1, so that (1, 1000, 1, 1) has 1000."""

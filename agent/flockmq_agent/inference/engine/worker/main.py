@@ -61,8 +61,6 @@ if TYPE_CHECKING:
 
     Find = Callable[[Kind, EdgeTpu], Runtime]
 
-__all__ = ["ModelWorker", "run"]
-
 ONE_DESCRIPTOR: Final = socket.CMSG_SPACE(array("i").itemsize)
 
 

@@ -18,8 +18,6 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.limits import InferenceLimits
 
-__all__ = ["KILLED", "LATE", "ChildProcess", "ProcessEnd", "StderrTail", "wait_or_kill"]
-
 logger = get_logger(__name__)
 
 CHUNK_BYTES = 4096

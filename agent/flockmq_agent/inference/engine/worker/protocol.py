@@ -53,15 +53,6 @@ import numpy.typing as npt
 from flockmq_agent.core.interfaces.backend import FloatArray, StateKind, TensorInfo
 from flockmq_broker.api.runtime import open_memory_file
 
-__all__ = [
-    "MESSAGE_BYTES_MAX",
-    "LoadedModel",
-    "Verb",
-    "WorkerMessage",
-    "map_tensors",
-    "nameless_file",
-]
-
 HEAD: Final = struct.Struct("<B3xIQ")
 TAIL_BYTES_MAX: Final = 1024
 TENSOR_BYTES_MAX: Final = 1 << 48

@@ -16,8 +16,6 @@ import platform
 import struct
 from typing import Final
 
-__all__ = ["LONG_SLICE_US", "SLICE_US", "use_long_slices", "use_short_slices"]
-
 SLICE_US: Final = 200
 """Slice length for inferences. Other tasks have 0.7 ms or more; 0.1 ms is the minimum. Under a load of 5,000 messages
 per second on two cores, the 99th percentile of inference time was 1.7 times that without load, against 2.0 times with

@@ -15,8 +15,6 @@ from flockmq_agent.inference.engine.tensors.image_input import Pixels
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-__all__ = ["WorkerSettings"]
-
 ALARM_MARGIN_S: Final = 1
 
 

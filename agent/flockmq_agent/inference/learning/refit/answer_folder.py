@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
 
-__all__ = ["AnswerFolder", "StoredAnswer"]
-
 _UNREADABLE: Final = (OSError, ValueError, KeyError, EOFError, RuntimeError, zipfile.BadZipFile)
 
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.learning.refit.layers.linear import LinearLayer
     from flockmq_agent.inference.models.manifest import Draft, Variant
 
-__all__ = ["cpu_variants", "open_layer", "scores_output", "version_id"]
-
 
 def cpu_variants(draft: Draft) -> list[Variant]:
     """Return the files that a refit rewrites. Devices fit on the first."""

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.learning.examples import StoredLesson
     from flockmq_agent.inference.learning.refit.answer_folder import StoredAnswer
 
-__all__ = ["Example", "ExampleFile", "ExampleFiles", "class_positions", "files_of_device", "listed"]
-
 EARLIER: Final = (
     "examples that were taught before release 0.10.0; refit = true in [learn] uses them"
 )

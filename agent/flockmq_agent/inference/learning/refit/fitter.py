@@ -42,8 +42,6 @@ if TYPE_CHECKING:
         ExampleFiles,
     )
 
-__all__ = ["Fitter"]
-
 REPEATED: Final = "examples that repeat others"
 NOT_FINITE: Final = "examples for which the model or the teacher gives NaN or infinity"
 DAMAGED: Final = "files that are damaged or gone"

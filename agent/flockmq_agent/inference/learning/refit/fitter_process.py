@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.learning.refit.messages import Result
 
-__all__ = ["BUSY_SHARE", "DeviceFitter", "FitterProcess", "FitterSettings"]
-
 BUSY_SHARE: Final = 0.05
 """The share of one core that fitting takes from a device without idle time. That is 30 s of CPU time in the 600 s that
 a step may last, or 200 examples of 150 ms."""

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["TrainingSet", "softmax", "trimmed_mean"]
-
 STIFFNESS: Final = 0.2
 """The pull over all rounds and devices, as a multiple of the mean squared length of the features, so that their scale
 does not matter. Half or twice as much changed the accuracy by about a point at most (measured with three models)."""

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.signer import Signer
     from flockmq_agent.inference.learning.refit.rounds import Exchange
 
-__all__ = ["exchange_with_fleet"]
-
 _T = TypeVar("_T")
 
 

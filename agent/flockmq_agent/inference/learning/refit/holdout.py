@@ -20,8 +20,6 @@ from flockmq_agent.inference.learning.refit.limits import HELD_BACK_MIN
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-__all__ = ["Candidate", "Holdout", "Origin", "hold_back"]
-
 PARTS: Final = 5
 """The examples are divided into this many parts, of which one is held back for the test."""
 IN_ROW_MAX: Final = 10

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
 
-__all__ = ["AnswerKeeper"]
-
 WAITING_MAX: Final = 16
 """Maximum number of answers that wait for the disk: 10 MB of pictures. Further ones are not kept."""
 

@@ -14,24 +14,6 @@ from flockmq_agent.inference.learning.refit.limits import (
     REASONS_MAX,
 )
 
-__all__ = [
-    "SERVICE",
-    "SIGNATURE_KIND",
-    "AddressedRequest",
-    "Count",
-    "Counted",
-    "Fit",
-    "Fitted",
-    "Job",
-    "Matrix",
-    "Quality",
-    "Reply",
-    "Request",
-    "Result",
-    "Verified",
-    "Verify",
-]
-
 SERVICE: Final = "flockmq-refit"
 SIGNATURE_KIND: Final = "refit"
 """Separates the signatures of requests from those of manifests and settings."""

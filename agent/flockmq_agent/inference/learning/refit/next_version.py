@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.package import Package
     from flockmq_agent.inference.models.packing.deltas import DeltaAttempt
 
-__all__ = ["NextVersion", "check_layers", "next_version"]
-
 DIFFERENCE_MAX: Final = 0.1
 """Relative distance up to which two files have the same last layer. Quantising moves it less. An estimate."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.inference.learning.refit.messages import Counted, Verified
 
-__all__ = ["Accuracy", "NoRefitError", "Outcome", "choose_classes"]
-
 RARE_SHARE: Final = 0.01
 """Classes below this share of the examples keep their weights, unless they are a tenth as frequent as the first. They
 are mostly a teacher's mistakes: with a fifth of this share, three times as many classes changed, and the model

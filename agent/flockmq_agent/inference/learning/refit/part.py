@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
 
-__all__ = ["RefitPart"]
-
 
 class RefitPart(Part):
     """The refitting of a device with `keep_answers` or `[learn]`."""

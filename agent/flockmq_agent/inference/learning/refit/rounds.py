@@ -40,8 +40,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["Call", "Exchange", "Refit"]
-
 STEPS: Final = (
     "counting examples",
     *(f"round {n + 1} of {ROUNDS}" for n in range(ROUNDS)),

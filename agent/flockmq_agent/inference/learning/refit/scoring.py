@@ -9,8 +9,6 @@ import numpy as np
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["calibrated_error", "cross_entropy", "likely_range", "right_answers"]
-
 STEP: Final = 1 / 256
 """Added to each probability, since an 8-bit output rounds smaller ones to 0."""
 SMOOTHINGS: Final = np.linspace(0, 1, 11)

@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Request as IncomingCall
     from flockmq_broker.api.security import ModelTrust
 
-__all__ = ["RefitService"]
-
 logger = get_logger(__name__)
 
 POLL_S: Final = 2.0

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
 
-__all__ = ["is_repetition", "sketch_of"]
-
 GRID: Final = 8
 """A picture is compared by the mean colours of this many rows and columns of blocks, which average out noise."""
 LEVELS: Final = 3.0

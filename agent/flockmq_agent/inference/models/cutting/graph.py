@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = ["Graph", "Operator", "TensorKey"]
-
 TensorKey: TypeAlias = int | str
 """Identifies a tensor: its index in a TFLite file, its name in an ONNX file."""
 

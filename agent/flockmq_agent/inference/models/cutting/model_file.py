@@ -16,15 +16,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.models.cutting.graph import Graph, TensorKey
 
-__all__ = [
-    "Activation",
-    "Cut",
-    "CuttableFile",
-    "describe_constraint",
-    "has_fine_grid",
-    "suggest_cut",
-]
-
 VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 """The tensor types that devices can pass between stages, with their sizes."""
 WORK_SHARE_MIN: Final = 0.1

@@ -24,8 +24,6 @@ from flockmq_agent.inference.models.cutting.model_file import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-__all__ = ["OnnxFile", "channels_last"]
-
 FLOAT: Final = "float32"
 """The only type that devices pass to ONNX Runtime."""
 UNKNOWN: Final = "its shape is not known; export the model with a fixed input shape and no operators of ai.onnx.ml"

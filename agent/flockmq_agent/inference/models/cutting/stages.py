@@ -62,8 +62,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.cutting.model_file import CuttableFile
     from flockmq_agent.inference.models.packing.builder import VersionDescription
 
-__all__ = ["StagePlan", "StagedVersion", "cut", "open_file", "open_sources", "split_compiled"]
-
 EXPECTED_MAX: Final = 128
 """Maximum number of output values in a stage's sample: at most 2 KB in the manifest."""
 DATA_BYTES_MAX: Final = 4 * 1024

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.cutting.graph import TensorKey
 
-__all__ = ["cut_at_same_values"]
-
 DIFFERENCE_MAX: Final = 0.1
 """Largest mean difference between two tensors that count as the same, as a share of their range. The tensors of an int8
 file and its float original differ by a few hundredths. The value is an estimate, not measured."""

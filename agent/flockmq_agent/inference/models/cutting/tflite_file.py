@@ -25,8 +25,6 @@ from flockmq_agent.inference.models.cutting.model_file import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["TfliteFile"]
-
 METADATA: Final = {b"min_runtime_version", b"reduced_precision_support"}
 """The metadata entries that also hold for each stage."""
 HEAD_BYTES: Final = 1 << 16

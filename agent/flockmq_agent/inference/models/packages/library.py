@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.inference.models.transfer.transfers import Transfers
 
-__all__ = ["FETCH_RETRY_S", "ModelLibrary"]
-
 logger = get_logger(__name__)
 
 FETCH_RETRY_S: Final = 60.0

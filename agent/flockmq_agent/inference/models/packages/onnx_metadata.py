@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     import numpy.typing as npt
 
-__all__ = ["OnnxFacts", "facts_of", "with_inputs", "with_joined_outputs", "with_only_output"]
-
 # Protobuf field numbers, from onnx.proto.
 GRAPH, METADATA = 7, 14
 NODE, INITIALIZER, INPUT, OUTPUT = 1, 5, 11, 12

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-__all__ = ["PACKAGE_FILE", "Package", "check_publishable", "read_package", "write_package"]
-
 PACKAGE_FILE: Final = "package.json"
 _FileName: TypeAlias = Annotated[str, Meta(pattern=r"^[\w-][\w.-]{0,127}\Z")]
 _FileNames: TypeAlias = dict[Sha256, _FileName]

@@ -13,8 +13,6 @@ from flockmq_agent.core.config import default_application
 from flockmq_agent.inference.models.packages.package import PACKAGE_FILE, Package, read_package
 from flockmq_broker.api.runtime import get_logger
 
-__all__ = ["PackageFolder"]
-
 logger = get_logger(__name__)
 
 

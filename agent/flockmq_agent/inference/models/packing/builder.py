@@ -57,18 +57,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend, FloatArray, TensorInfo
     from flockmq_agent.inference.models.cases import Case
 
-__all__ = [
-    "VersionDescription",
-    "check_sample",
-    "difference",
-    "load",
-    "make_sample",
-    "pack",
-    "read_models",
-    "tensor_of",
-    "tensors_of",
-]
-
 STEPS_TOLERATED: Final = 3
 """Quantisation steps by which runtimes differ in an 8-bit output: measured, tflite-runtime 2.14 against LiteRT 2.3."""
 SPAN_TOLERATED: Final = 0.02

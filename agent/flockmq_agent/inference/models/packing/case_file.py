@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Backend
 
-__all__ = ["check_case_names", "read_cases", "run_cases"]
-
 FILE_BYTES_MAX: Final = 32 * CASES_BYTES_MAX
 """Maximum size of the file, which has comments and spaces beside its cases."""
 LIMIT_MAX: Final = 1e30

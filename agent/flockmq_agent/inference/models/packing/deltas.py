@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Stage
     from flockmq_agent.inference.models.packages.package import Package
 
-__all__ = ["DeltaAttempt", "add_deltas", "make_deltas"]
-
 
 class DeltaAttempt(NamedTuple):
     """The result of comparing a file with an earlier version of it."""

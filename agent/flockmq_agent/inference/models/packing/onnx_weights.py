@@ -19,8 +19,6 @@ from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["embed_weights"]
-
 # Numbers of the fields that lead to a tensor, by message; from onnx.proto.
 PARTS: Final = {
     "model": {7: "graph", 20: "training", 25: "function"},

@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.usage import Usage
 
 
-__all__ = ["has_open_length", "with_length"]
-
-
 def has_open_length(data: bytes, kind: Kind) -> bool:
     """Return whether `with_length` would change a file."""
     return not kind.traits.source and bool(_open_shapes(data, kind))

@@ -16,8 +16,6 @@ from flockmq_agent.inference.engine.tensors.softmax import row_length
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend
 
-__all__ = ["ScoreRange", "probe_scores"]
-
 INPUT_RANGES: Final = ((0, 1), (-1, 0), (-3, 3), (0, 255), (-255, 0))
 """The ranges of scaled and of raw inputs, and their opposites."""
 ROUNDING: Final = 0.01

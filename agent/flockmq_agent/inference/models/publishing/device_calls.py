@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.inference.models.content import Content
 
-__all__ = ["ANSWER_S", "DeviceCalls", "NoServiceError", "devices_with"]
-
 _T = TypeVar("_T")
 
 ANSWER_S: Final = 10.0

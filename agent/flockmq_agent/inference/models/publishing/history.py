@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelState
     from flockmq_agent.inference.models.manifest import Manifest
 
-__all__ = ["PublishedVersion", "find_superseded", "note_states", "read_published", "remember"]
-
 FOLDER: Final = "published"
 FROM: Final = ".from"
 UNUSED: Final = ".unused"

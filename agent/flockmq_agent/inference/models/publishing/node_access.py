@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["NodeAccess"]
-
 PUBLISH_S: Final = 5.0
 """Default timeout of a publish. A stopping device waits for the publish, and systemd kills the device after 15 s."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.api.security import Certificate, Trust
 
-__all__ = ["OperatorIdentity"]
-
 
 class OperatorIdentity(NamedTuple):
     """An operator's identity folder on a device."""

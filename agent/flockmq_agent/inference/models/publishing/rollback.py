@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.package import Package
     from flockmq_agent.inference.models.publishing.history import PublishedVersion
 
-__all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RollbackResult", "prepare_rollback"]
-
 ROLLBACK_DAYS: Final = 365.0
 """Default number of days for which devices may adopt the republished version."""
 AT_ONCE: Final = RolloutPolicy(

@@ -43,17 +43,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.signer import Signer
     from flockmq_agent.inference.models.manifest import Draft, Manifest
 
-__all__ = [
-    "PublishResult",
-    "SignedManifest",
-    "SignedVersion",
-    "current_manifest",
-    "publish_signed",
-    "read_signed_manifest",
-    "sign_version",
-    "topics_of",
-]
-
 
 class PublishResult(msgspec.Struct):
     """The machine-readable result of publishing a version."""

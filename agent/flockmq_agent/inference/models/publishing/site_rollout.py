@@ -50,8 +50,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Draft, Manifest
     from flockmq_agent.inference.models.packages.package import Package
 
-__all__ = ["FILES_PREFIX", "publish_to_sites"]
-
 FILES_PREFIX: Final = "flock/v1/all/file/"
 """Topic prefix of file chunks, followed by the file's digest and the chunk index."""
 _LISTS: Final = "flock/v1/all/files/"

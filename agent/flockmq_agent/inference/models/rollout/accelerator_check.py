@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.models.manifest import Draft, Sample
 
-__all__ = ["check_accelerator"]
-
 NOISE_RUNS: Final = 4
 """Number of inferences that measure the noise; the largest result counts."""
 NOISE_FACTOR: Final = 3.0

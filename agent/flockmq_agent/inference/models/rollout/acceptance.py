@@ -50,15 +50,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_broker.api.security import ModelTrust, Moment
 
-__all__ = [
-    "AcceptedManifest",
-    "CounterConflictError",
-    "CounterNotStoredError",
-    "ManifestRefusedError",
-    "ManifestValidator",
-    "manifest_digest",
-]
-
 UNSIGNED_ADVICE: Final = (
     "this fleet has no identities, so manifests cannot be signed; create identities (docs/guide/security.md), or set "
     "unsigned = true in [model] to accept manifests from anyone"

@@ -10,8 +10,6 @@ from __future__ import annotations
 import math
 from typing import Final
 
-__all__ = ["BLOCKS_MAX", "BLOCKS_MIN", "ErrorComparison"]
-
 BLOCK_S: Final = 60.0
 """Minimum length of a block: about one cycle of traffic lights."""
 BLOCK_HORIZONS: Final = 2

@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelStatus
     from flockmq_agent.inference.engine.results import ModelInfo
 
-__all__ = ["FleetStatus", "FollowerContext"]
-
 
 class FleetStatus(NamedTuple):
     """The state of the other devices."""

@@ -20,15 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.models.manifest import RolloutPolicy
 
-__all__ = [
-    "LATENCIES",
-    "LATENCY_SLACK_NS",
-    "NO_REPLY",
-    "HealthVerdict",
-    "VersionHealth",
-    "too_slow",
-]
-
 NO_REPLY: Final = "no reply"
 """The verdict's reason if the worker timed out, which a slow or busy device may have caused."""
 LATENCY_SLACK_NS: Final = 10_000_000

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.versions import LoadedVersion
     from flockmq_agent.inference.models.manifest import Manifest
 
-__all__ = ["StandbyVersion", "loads_alike"]
-
 STANDBY_S: Final = 3_600.0
 """How long the previous version stays loaded after its successor is proven. An operator who watches a rollout decides
 within this time; a later rollback loads the version from disk. The value is an estimate, not measured."""

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
 
-__all__ = ["ModelStatusReporter"]
-
 logger = get_logger(__name__)
 
 STATUS_INTERVAL_S: Final = 5.0

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_broker.api.node import Calls, Request
 
-__all__ = ["SERVICE", "OfferReply", "UploadReceiver"]
-
 logger = get_logger(__name__)
 
 SERVICE: Final = "offer"

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
 
-__all__ = ["VersionFetcher"]
-
 logger = get_logger(__name__)
 
 

@@ -26,8 +26,6 @@ from flockmq_agent.inference.models.limits import (
     STRIKES_MAX,
 )
 
-__all__ = ["ChunkSource"]
-
 _WEIGHT = 4
 """Weight of past values in the smoothed times."""
 

@@ -23,21 +23,6 @@ from msgspec import Meta
 
 from flockmq_agent.inference.models.limits import ASK_CHUNKS_MAX, CHUNK_BYTES_MAX, CHUNKS_MAX
 
-__all__ = [
-    "SERVICE",
-    "Chunk",
-    "ChunkInvalid",
-    "ChunkQuery",
-    "ChunkReply",
-    "decode_bitmap",
-    "decode_chunk",
-    "decode_query",
-    "decode_reply",
-    "encode_bitmap",
-    "encode_chunk",
-    "transfer_id",
-]
-
 SERVICE: Final = "chunks"
 VERSION: Final = 1
 _HEAD: Final = struct.Struct(">BHH")

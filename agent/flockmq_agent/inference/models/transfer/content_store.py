@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-__all__ = ["ContentStore"]
-
 logger = get_logger(__name__)
 
 KEPT: Final = "kept"

@@ -40,8 +40,6 @@ from flockmq_agent.inference.models.transfer.layer_order import (
     likely_strides,
 )
 
-__all__ = ["apply_delta", "make_delta"]
-
 _HEAD: Final = struct.Struct(">4s32s32s7I")
 _MAGIC: Final = b"FMD2"
 _FAR: Final = 255

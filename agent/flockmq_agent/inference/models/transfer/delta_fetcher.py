@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.inference.models.transfer.transfers import Transfers
 
-__all__ = ["DeltaFetcher"]
-
 logger = get_logger(__name__)
 
 NO_BASE: Final = "no base"

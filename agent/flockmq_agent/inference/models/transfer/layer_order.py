@@ -23,16 +23,6 @@ from numpy.typing import NDArray
 
 from flockmq_agent.inference.models.limits import DELTA_SORTED_BYTES_MAX
 
-__all__ = [
-    "Bytes",
-    "LayerOrder",
-    "Positions",
-    "compute_levels",
-    "is_sortable",
-    "level_count",
-    "likely_strides",
-]
-
 Positions: TypeAlias = NDArray[np.int64]
 Bytes: TypeAlias = NDArray[np.uint8]
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.models.content import Content
 
-__all__ = ["PartialFile"]
-
 
 class PartialFile:
     """A file that is being filled. Opening it reads its chunks; for large files, do it in a thread.

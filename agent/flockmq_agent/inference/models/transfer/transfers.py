@@ -61,8 +61,6 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Calls, Node, Request
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["FetchProgress", "Transfers"]
-
 logger = get_logger(__name__)
 
 _S: Final = 1_000_000_000

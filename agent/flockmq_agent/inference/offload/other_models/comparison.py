@@ -18,15 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Tensor
     from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 
-__all__ = [
-    "describe_assumption",
-    "describe_gate_misfit",
-    "describe_input_misfit",
-    "describe_output_misfit",
-    "is_renamed_teacher",
-    "kind_of_scores",
-]
-
 SCALING_TOLERANCE: Final = 2.0
 """Difference between two scalings, in pixel values, up to which they count as equal. Packages of one model family
 differ by one, since some round 127.5 to 128."""

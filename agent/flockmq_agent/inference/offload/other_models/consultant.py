@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorkerSelector
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["Consultant", "OtherAnswer"]
-
 
 class OtherAnswer(NamedTuple):
     """The answer of a teacher or an expert."""

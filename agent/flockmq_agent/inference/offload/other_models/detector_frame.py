@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.runner import InferenceJob
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
 
-__all__ = ["DetectorFrame", "PrepareFrame"]
-
 PrepareFrame: TypeAlias = Callable[[ModelInterface], PackedTensor]
 """Returns the newest frame as the input of a version. Raises NoModel if the camera cannot use that version."""
 

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
     from flockmq_broker.api.node import Calls
 
-__all__ = ["HelperInterfaces"]
-
 KNOWN_MAX: Final = 256
 """Maximum number of remembered versions: four for each of the 64 experts that `[ask]` may name."""
 FETCH_S: Final = 10.0

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.runner import InferenceJob
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
 
-__all__ = ["Question", "Role"]
-
 Role: TypeAlias = Literal["teacher", "expert", "gate"]
 
 QUALITY: Final = 90

@@ -6,8 +6,6 @@ import math
 
 from flockmq_agent.inference.offload.limits import SLOW_S_MAX
 
-__all__ = ["LatencyEstimate"]
-
 
 class LatencyEstimate:
     """An exponential moving average of latency that recovers from slow periods.

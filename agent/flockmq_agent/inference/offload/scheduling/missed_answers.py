@@ -13,8 +13,6 @@ from flockmq_agent.inference.offload.limits import REMOTE_WORKERS_MAX
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["MISSES_MAX", "Miss", "MissedAnswers"]
-
 MISSES_MAX: Final = 5
 """Number of consecutive requests without a usable answer from which a helper is a problem. One that misses every tenth
 answer by chance reaches this once in 100,000 requests."""

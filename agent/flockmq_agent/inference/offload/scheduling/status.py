@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.scheduling.missed_answers import Miss
     from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
 
-__all__ = ["OffloadTarget", "describe", "offload_targets"]
-
 
 class OffloadTarget(NamedTuple):
     """A model or stage that this device wants to offload."""

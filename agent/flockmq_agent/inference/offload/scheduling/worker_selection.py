@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.messages import Offer, Resources
 
-__all__ = ["RemoteWorker", "RemoteWorkerSelector", "SelectionPenalties"]
-
 WEIGHT: Final = 0.2
 """Weight of the newest sample in the moving average of the overhead."""
 

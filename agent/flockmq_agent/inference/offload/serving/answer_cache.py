@@ -18,8 +18,6 @@ from flockmq_agent.inference.offload.limits import (
 if TYPE_CHECKING:
     from flockmq_agent.inference.offload.wire.tensors import PackedTensor
 
-__all__ = ["AnswerCache"]
-
 OBJECT_BYTES = 200
 
 

@@ -11,8 +11,6 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.results import ModelInfo
 from flockmq_agent.world.values.paths import ValuePath
 
-__all__ = ["JoinedInputs", "describe_misfit"]
-
 
 class JoinedInputs(Protocol):
     """The values that this device adds to a stage."""

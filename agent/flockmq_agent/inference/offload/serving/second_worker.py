@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
 
-__all__ = ["SecondWorker"]
-
 logger = get_logger(__name__)
 
 CHECK_S: Final = 1.0

@@ -51,8 +51,6 @@ if TYPE_CHECKING:
     Infer: TypeAlias = Callable[[], Coroutine[Any, Any, tuple[None, InferenceResult]]]
     """Runs one inference."""
 
-__all__ = ["JobRefusedError", "ServedModel"]
-
 
 class _TimedInference(NamedTuple):
     """An inference result, and its duration including the IPC with the worker process."""

@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 from flockmq_agent.inference.offload.limits import OWN_WAITING_MAX
 
-__all__ = ["QueueDeadlineError", "WorkerQueue", "WorkerQueueFullError"]
-
 
 class WorkerQueueFullError(Exception):
     """Too many requests are waiting."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.runner import JobResult
     from flockmq_agent.inference.offload.wire.messages import DelegatedDecision
 
-__all__ = ["OffloadPlan", "OffloadQuery", "answer_with_fallback", "fallback_start_s"]
-
 logger = get_logger(__name__)
 
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.other_models.consultant import Consultant
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["ExpertsPlan"]
-
 
 class ExpertsPlan(OffloadPlan):
     """Queries the experts with the highest gate weights.

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.runner import JobRunner
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["LowestLatencyPlan"]
-
 
 class LowestLatencyPlan(OffloadPlan):
     """Offloads a query if a remote worker is expected to answer before the local model."""

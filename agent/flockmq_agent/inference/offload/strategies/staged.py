@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.runner import JobRunner
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["StagedPlan", "stage_problems"]
-
 
 def stage_problems(config: Config, running: Manifest | None) -> Iterator[ProblemFinding]:
     """Yield the ways in which pictures leave a device that runs the first stages of the version `running`."""

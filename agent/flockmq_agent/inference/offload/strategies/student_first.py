@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.other_models.consultant import Consultant
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["StudentFirstPlan", "UncertaintySampler", "margin_uncertainty"]
-
 logger = get_logger(__name__)
 
 HISTORY_MAX: Final = 256

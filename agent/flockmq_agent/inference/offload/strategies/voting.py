@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["VotingPlan", "majority"]
-
 logger = get_logger(__name__)
 
 

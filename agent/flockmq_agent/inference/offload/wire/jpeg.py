@@ -19,8 +19,6 @@ from flockmq_agent.inference.offload.wire.tensors import InvalidTensorError
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["decode_jpeg", "encode_jpeg", "load_codec"]
-
 
 @cache
 def _opencv() -> Any:

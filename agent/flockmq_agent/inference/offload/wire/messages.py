@@ -13,17 +13,6 @@ from flockmq_agent.contract.payloads.base import DurationMs, Id, SensorSecond, S
 from flockmq_agent.inference.offload.limits import STAGES_MAX
 from flockmq_agent.inference.offload.wire.tensors import WireTensorInfo
 
-__all__ = [
-    "SERVICE",
-    "AnswerKind",
-    "DelegatedDecision",
-    "Failure",
-    "InferenceAnswer",
-    "InferenceRequest",
-    "StageReport",
-    "StreamStep",
-]
-
 SERVICE: Final = "infer"
 
 AnswerKind: TypeAlias = Literal["full", "student", "cached"]

@@ -17,8 +17,6 @@ from flockmq_agent.inference.engine.usage import Classes, PixelScaling
 from flockmq_agent.inference.models.manifest import Detection, Manifest, Tensor
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
-__all__ = ["INTERFACE_SERVICE", "ModelInterface"]
-
 INTERFACE_SERVICE: Final = "infer-interface"
 
 

@@ -25,16 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Tensor
 
-__all__ = [
-    "InvalidTensorError",
-    "PackedTensor",
-    "WireTensorInfo",
-    "join",
-    "pack",
-    "split",
-    "unpack",
-]
-
 LENGTH: Final = Struct("<I")
 DTYPES: Final[dict[str, np.dtype[Any]]] = {
     "float32": np.dtype("<f4"),

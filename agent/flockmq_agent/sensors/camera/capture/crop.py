@@ -8,8 +8,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["cropped", "region_of"]
-
 
 def region_of(crop: Crop | None, aspect: float) -> tuple[float, float, float, float]:
     """Return left, top, right and bottom as shares of a picture with this ratio of width to height."""

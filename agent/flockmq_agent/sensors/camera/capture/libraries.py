@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     Open = Callable[..., Opened]
 
-__all__ = ["opener_for"]
-
 
 class _Library(NamedTuple):
     """A library that opens some kinds of source. It is imported only if needed, since it takes tens of MB."""

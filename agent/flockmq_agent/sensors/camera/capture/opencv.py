@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.capture.reader import Picture
     from flockmq_agent.sensors.camera.capture.source import Source
 
-__all__ = ["OpenCvSource", "prepared", "shrunk"]
-
 OPEN_MS: Final = 20_000
 """Time-out for opening a stream. A busy recorder takes seconds for each answer, and FFmpeg then waits for a
 key frame, which cameras with a "smart codec" send every ten seconds or so. An estimate."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.capture.reader import Picture
     from flockmq_agent.sensors.camera.capture.source import Source
 
-__all__ = ["PiCameraSource"]
-
 SILENT_S: Final = 5.0
 """Read time-out after which the camera is reopened. A module delivers many frames a second, also in the dark."""
 RGB: Final = "BGR888"

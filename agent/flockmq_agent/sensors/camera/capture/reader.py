@@ -31,8 +31,6 @@ from flockmq_broker.api.runtime import get_logger, start_task
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Capture", "CaptureStatistics", "Frame", "Opened", "Picture", "SourceLost"]
-
 logger = get_logger(__name__)
 
 Picture: TypeAlias = npt.NDArray[np.uint8]

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.capture.reader import Opened, Picture
 
-__all__ = ["RotatedSource", "rotated"]
-
 
 def rotated(picture: Picture, degrees: int) -> Picture:
     """Return a view of an image that is turned clockwise by a multiple of 90 degrees."""

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import Crop
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = ["region_at_size"]
-
 SAMPLES: Final = 3
 """Without OpenCV, each pixel is the mean of this many rows and columns, which keeps fine patterns from aliasing."""
 

@@ -16,8 +16,6 @@ from urllib.parse import urlsplit
 
 from flockmq_agent.contract.errors import SensorError
 
-__all__ = ["Source", "SourceKind", "source_of"]
-
 SCHEMES: Final = ("rtsp", "rtsps", "http", "https")
 PI_CAMERA: Final = "picamera"
 """The first camera module of a Raspberry Pi; `picamera:1` is the second."""

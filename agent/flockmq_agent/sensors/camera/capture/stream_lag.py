@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["StreamLag"]
-
 DRIFT: Final = 0.001
 """How much slower a camera's clock may run: as 29.97 frames a second that are stamped as 30. Crystals differ less."""
 BEHIND_NS: Final = 500_000_000

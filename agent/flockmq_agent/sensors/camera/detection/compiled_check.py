@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.inference_client import InferenceClient
     from flockmq_agent.inference.engine.results import ModelInfo
 
-__all__ = ["check_compiled"]
-
 GRIDS: Final = (2, 4, 8, 16)
 """Each picture has so many rows and columns of coloured blocks. A detector finds more in those than in noise."""
 GRAIN: Final = 16

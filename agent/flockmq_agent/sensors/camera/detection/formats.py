@@ -26,17 +26,6 @@ if TYPE_CHECKING:
     Shapes = Mapping[str, tuple[int, ...]]
     Arrays = Mapping[str, FloatArray]
 
-__all__ = [
-    "FORMATS",
-    "JOINED",
-    "TARGET_SIZE",
-    "Format",
-    "FormatMismatchError",
-    "FormatTraits",
-    "ImageFit",
-    "main_output",
-]
-
 CLASSES_MAX: Final = 1_500
 """Maximum plausible classes; LVIS has 1,203. A larger dimension holds the boxes of another format."""
 STRIDES: Final = (8, 16, 32)

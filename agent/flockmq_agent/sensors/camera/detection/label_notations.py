@@ -26,8 +26,6 @@ from flockmq_agent.sensors.camera.detection.label_structures import (
 )
 from flockmq_agent.sensors.camera.detection.label_tables import in_table, without_title
 
-__all__ = ["Labels", "clean_name", "labels_of", "names_by_number"]
-
 KIND_CHARACTERS_MAX: Final = 32
 """Maximum length of a class name: the topic contract's limit for an obstacle's kind."""
 

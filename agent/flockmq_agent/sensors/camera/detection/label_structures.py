@@ -11,8 +11,6 @@ import json
 import re
 from typing import Any, Final
 
-__all__ = ["in_flow", "in_json", "in_label_map", "yaml_names"]
-
 KEYS: Final = ("id2label", "names", "categories", "labels", "classes")
 
 _ENTRY: Final = re.compile(

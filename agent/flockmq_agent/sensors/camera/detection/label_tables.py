@@ -10,8 +10,6 @@ import csv
 import re
 from typing import Final
 
-__all__ = ["in_table", "without_title"]
-
 SEPARATORS: Final = ",;|\t"
 NAME_HEADINGS: Final = (
     "displayname",

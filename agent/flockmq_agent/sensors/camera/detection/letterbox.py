@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     Picture = npt.NDArray[np.uint8]
     Size = tuple[int, int]
 
-__all__ = ["Masks", "fitted", "place", "resized", "unpad_boxes"]
-
 GREY: Final = 114
 """The padding value, with which the YOLOs were trained."""
 ALMOST_WHOLE: Final = 1e-6

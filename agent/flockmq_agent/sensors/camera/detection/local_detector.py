@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["Detector", "LocalDetector"]
-
 M = TypeVar("M")
 
 

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
     Shapes = Mapping[str, tuple[int, ...]]
 
-__all__ = ["ClassSelection", "DetectionModel", "describe_unknown_class"]
-
 logger = get_logger(__name__)
 
 NORMALISED_MAX: Final = 3

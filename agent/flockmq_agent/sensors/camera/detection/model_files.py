@@ -40,17 +40,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.onnx_metadata import OnnxFacts
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = [
-    "ImageSizeError",
-    "as_detector",
-    "has_image_input",
-    "labels_in",
-    "read_files",
-    "read_own_labels",
-    "suits",
-    "with_image_size",
-]
-
 YOLO_CELL: Final = 32
 """The sides of a YOLO's input must be multiples of this, or for some models of twice this."""
 PIXEL_MASK: Final = "pixel_mask"

@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["SharedDetector"]
-
 M = TypeVar("M")
 
 POLL_S: Final = 1.0

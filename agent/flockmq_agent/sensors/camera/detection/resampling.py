@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     Taps = tuple[npt.NDArray[np.intp], npt.NDArray[np.int32]]
 
-__all__ = ["with_rows"]
-
 WEIGHT_BITS: Final = 22
 """Weights are integers that sum to 2 to this power, so 32 bits hold any sum of weighted pixels."""
 ROUNDING: Final = 1 << (WEIGHT_BITS - 1)

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.versions import ModelFile
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["LocalModel"]
-
 logger = get_logger(__name__)
 
 M = TypeVar("M")

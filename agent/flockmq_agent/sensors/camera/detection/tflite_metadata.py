@@ -9,8 +9,6 @@ import zipfile
 import zlib
 from typing import Final
 
-__all__ = ["class_names_in"]
-
 DOCUMENT_BYTES_MAX: Final = 256 * 1024
 """Maximum size of the document. The 1,203 names of LVIS take 50 KB."""
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     Vector = tuple[float, float, float]
     Shape = Sequence[tuple[float, float]]
 
-__all__ = ["BORDER", "UPRIGHT", "BoxLocator"]
-
 UPRIGHT: Final = ((0.0, 0.12), (0.82, 0.22), (1.0, 0.08))
 """A person as discs at the feet, the shoulders and the crown: the share of the height, and the radius in metres."""
 UPPER_BODY: Final = ((0.5, 0.18), *UPRIGHT[1:])

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.interfaces.images import Intrinsics
 
-__all__ = ["Array", "Camera", "axes_of", "rays_of", "turned"]
-
 Array: TypeAlias = npt.NDArray[np.float64]
 
 NEWTON_STEPS: Final = 5

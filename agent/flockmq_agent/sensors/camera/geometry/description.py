@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import Intrinsics
     from flockmq_agent.sensors.camera.geometry.fitting import Pairs
 
-__all__ = ["described"]
-
 HEIGHT_ERROR_MAX: Final = 0.15
 """A height that is less certain than this share is not worth a comparison with a tape."""
 

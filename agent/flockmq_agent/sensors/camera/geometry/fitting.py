@@ -19,16 +19,6 @@ from flockmq_agent.sensors.camera.geometry.camera import Array, Camera, rays_of,
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "Fit",
-    "Pairs",
-    "fit_camera",
-    "homography",
-    "is_mirrored",
-    "may_be_squeezed",
-    "real_camera",
-]
-
 Pairs: TypeAlias = tuple[tuple[float, float, float, float], ...]
 
 CLICK_ERROR: Final = 0.003

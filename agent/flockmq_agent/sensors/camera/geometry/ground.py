@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point, Polygon
     from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
 
-__all__ = ["Flags", "covered_ground", "floor_grid", "ground_in_tiles", "masked_ground"]
-
 Flags: TypeAlias = npt.NDArray[np.bool_]
 
 OUTLINE_POINTS_MAX: Final = 24

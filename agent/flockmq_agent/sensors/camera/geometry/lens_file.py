@@ -21,8 +21,6 @@ from flockmq_broker.api.runtime import read_text
 if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.camera import Array
 
-__all__ = ["read_lens"]
-
 BYTES_MAX: Final = 1_000_000
 """Maximum size of a file. OpenCV's may list the corners of every photo, in about 100 KB."""
 _FISHEYES: Final = ("equidistant", "fisheye")

@@ -10,8 +10,6 @@ import numpy.typing as npt
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
 
-__all__ = ["KEPT_MAX", "SUPPRESSED_MIN", "overlaps", "suppress"]
-
 SUPPRESSED_MIN: Final = 0.45
 """Boxes of one class with at least this IoU are one object, as in YOLOv5 and YOLOX. Later YOLOs use 0.7, which leaves
 duplicate boxes on some people."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
     from flockmq_agent.sensors.camera.geometry.fitting import Pairs
 
-__all__ = ["calibration_flaw", "calibration_warning", "contradiction", "fatal_flaw", "misfits_m"]
-
 PAIRS_MAX: Final = 32
 """Maximum point pairs. More than a dozen add little."""
 THIN: Final = 0.02

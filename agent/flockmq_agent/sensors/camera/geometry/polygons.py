@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     Point = tuple[float, float]
 
-__all__ = ["POINTS_MAX", "image_flaw_of", "pixels_inside"]
-
 POINTS_MAX: Final = 32
 """Maximum points of a polygon or line. Frigate's editor produces up to about twenty. An estimate."""
 

@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.ground import Flags
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["SightCheck"]
-
 RECOVERY_NS: Final = 500_000_000
 """How long a fault outlasts its last frame, so that a flickering light does not start and stop a robot."""
 SETTLING_NS: Final = 500_000_000

@@ -4,20 +4,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-__all__ = [
-    "BLURRED",
-    "COVERED",
-    "DARK",
-    "DAZZLED",
-    "FROZEN",
-    "LATE",
-    "PARTLY_HIDDEN",
-    "STALLED",
-    "TURNED",
-    "UNRECOGNISED",
-    "Fault",
-]
-
 
 class Fault(NamedTuple):
     """One reason, in the words of `flockmq status`."""

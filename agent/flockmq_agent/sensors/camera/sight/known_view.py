@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.ground import Flags
     from flockmq_agent.sensors.camera.sight.thumbnail import Grid, Thumbnail
 
-__all__ = ["KnownView", "View", "background_of", "is_crowded", "view_of"]
-
 FOLLOW_S: Final = 60.0
 """The time constant of the usual view: longer than people stay in one place, and shorter than shadows do."""
 BACKGROUND_MIN: Final = 0.2

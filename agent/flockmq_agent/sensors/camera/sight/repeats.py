@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.capture.reader import Frame
 
-__all__ = ["PAUSE_MS", "VIDEO_PAUSE_MS", "Repeats"]
-
 BUFFERS: Final = 4
 """Recent pictures that do not count as new. A hung driver may cycle through its buffers, of which four are usual."""
 PAUSE_MS: Final = 1_400

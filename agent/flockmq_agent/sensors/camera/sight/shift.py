@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.sight.thumbnail import Grid
 
-__all__ = ["shift_of"]
-
 TWISTS: Final = (-0.12, -0.05, 0.05, 0.12)
 """The rolls in radians, and the zooms as shares, that are tried. Neither shifts the middle of a view."""
 VIBRATION: Final = 3.0

@@ -21,17 +21,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.images import Points
     from flockmq_agent.sensors.camera.capture.reader import Picture
 
-__all__ = [
-    "CELLS",
-    "TILES",
-    "Grid",
-    "Thumbnail",
-    "shrunk_to",
-    "tiles_of",
-    "unmasked",
-    "without_captions",
-]
-
 Grid: TypeAlias = npt.NDArray[np.float32]
 
 PIXELS: Final = (96, 128)

@@ -19,8 +19,6 @@ from flockmq_broker.api.runtime import StoredValue
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["ViewFile"]
-
 CHECK_S: Final = 1.0
 """How soon a new calibration's view is written, or a failed write is repeated."""
 REFRESH_S: Final = 900.0

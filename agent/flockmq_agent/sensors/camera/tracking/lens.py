@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.detection.detections import Box
 
-__all__ = ["HEIGHT_M", "Lens"]
-
 DISTANCE_M_MAX: Final = 10_000.0
 """Maximum distance: the limit of the topic contract."""
 HEIGHT_M: Final = 1.5

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.detection.detections import Box
     from flockmq_agent.sensors.tracking.kalman import Covariance
 
-__all__ = ["BoxMotion"]
-
 X_ERROR: Final = 0.14
 """Standard deviation of a detection's centre, as a fraction of its width. This and the next two errors are those of
 small detection models against boxes that were drawn by hand."""

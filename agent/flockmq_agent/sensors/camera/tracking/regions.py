@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.geometry.polygons import Point
 
-__all__ = ["FRAMES", "Crossing", "Regions", "foot_of"]
-
 FRAMES: Final = 3
 """Consecutive frames needed to confirm a zone change or a crossing, as for new objects. Source: SORT."""
 AWAY_MIN: Final = 0.1

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.detection.detections import Box, Detection
 
-__all__ = ["TRACKS_MAX", "WEAK_SHARE", "Track", "Tracker"]
-
 TRACKS_MAX: Final = 2 * KEPT_MAX
 """Enough for all detections of two frames that have nothing in common."""
 REACH: Final = 0.4

@@ -18,8 +18,6 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["BoxPlacer"]
-
 logger = get_logger(__name__)
 
 KEYS: Final = ("pixels", "floor", "lens", "masks", "heights_m")

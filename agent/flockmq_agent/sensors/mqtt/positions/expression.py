@@ -18,8 +18,6 @@ from flockmq_agent.sensors.mqtt.positions.jq_process import JQ, JqEndedError, jq
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["DeclaredError", "Expression", "decoded"]
-
 MESSAGE_BYTES_MAX: Final = 2 * 1024 * 1024
 """The largest payload: an event of Frigate with a path of 25,000 points. jq needs 25 times that in memory."""
 RUN_S: Final = 0.1

@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.mqtt.positions.expression import Expression
     from flockmq_agent.sensors.mqtt.positions.results import ResultReader
 
-__all__ = ["SILENT", "VALUES_MAX", "HeldById", "HeldByTopic", "HoldingMapper"]
-
 SILENT: Final = "the source has sent nothing new within hold_s"
 STAMPS_MAX: Final = 4 * TRACKS_MAX
 """The ids whose last time stamp is remembered, so that repeating an ended one does not bring it back. An estimate."""

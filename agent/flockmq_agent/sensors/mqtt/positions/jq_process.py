@@ -19,8 +19,6 @@ from typing import Any, Final, NamedTuple
 
 from flockmq_agent.sensors.mqtt.positions import jq_worker
 
-__all__ = ["JQ", "JqAnswer", "JqEndedError", "jq_folder"]
-
 COMPILE_S: Final = 2.0
 """The CPU time for compiling an expression: a hundred times what a recipe takes on a server."""
 STALL_S: Final = 2.0

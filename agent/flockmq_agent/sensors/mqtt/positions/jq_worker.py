@@ -16,8 +16,6 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-__all__ = ["MEMORY_MIB_MAX", "receive", "send"]
-
 MEMORY_MIB_MAX: Final = 128
 """The address space of this process. Python and jq take about 20 MiB, and the largest message about 50."""
 RESULT_BYTES_MAX: Final = 512 * 1024

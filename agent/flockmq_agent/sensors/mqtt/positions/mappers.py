@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.mqtt.positions.expression import Expression
     from flockmq_agent.sensors.mqtt.positions.results import ResultReader
 
-__all__ = ["Mapper", "PoseMapper", "ScanMapper", "unplaced_by", "with_message"]
-
 POSE_READING: Final = "pose"
 """The name of a pose's reading, after the sensor's name."""
 QUOTED_BYTES: Final = 200

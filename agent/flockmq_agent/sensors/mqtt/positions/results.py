@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.repetitions import Repetitions
     from flockmq_agent.sensors.mqtt.positions.options import PositionOptions
 
-__all__ = ["ResultReader"]
-
 EXACT_MAX: Final = 2**53
 """jq rounds numbers from this on, so two such ids could become one."""
 

@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.sensors.mqtt.positions.options import PositionOptions
 
-__all__ = ["PositionSensor"]
-
 logger = get_logger(__name__)
 
 GATHER_S: Final = 0.05

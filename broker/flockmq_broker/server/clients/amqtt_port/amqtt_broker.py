@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.plugin_requests import PluginRequests, Restored
     from flockmq_broker.server.clients.sessions.router import Router
 
-__all__ = ["AmqttBroker"]
-
 T = TypeVar("T")
 
 _REQUIRED: Final = {

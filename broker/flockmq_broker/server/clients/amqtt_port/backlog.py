@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Backlog", "read_forever"]
-
 _AT_ONCE: Final = 256
 """Messages that are taken from the log in one turn: a millisecond or two."""
 _TOPICS_MAX: Final = 65_536

@@ -66,8 +66,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.links.port_notice import PortNotice
 
-__all__ = ["AmqttClient", "PortContext"]
-
 _TLS_START: Final = (6, 3)
 """The flags and the length that the first two bytes of a TLS handshake give if they are parsed as a CONNECT."""
 _NO_TLS: Final = b"no TLS\n"

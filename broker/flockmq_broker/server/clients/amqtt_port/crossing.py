@@ -68,8 +68,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Crossing"]
-
 Subscribers: TypeAlias = "Targets[Session | SharedSubscription | LogReader | MessageTap]"
 
 _NO_TOPIC: Final = "$amqtt/values"

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.amqtt_broker import AmqttBroker
     from flockmq_broker.server.clients.amqtt_port.rules import CrossingRules
 
-__all__ = ["DeviceUser"]
-
 
 class DeviceUser:
     """The login with `username` of `[amqtt]`, and with one of the possible `passwords` in its file."""

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.transport.proxies import Peer
 
-__all__ = ["Listeners"]
-
 _NODE_FILES: Final = 768
 """File descriptors that are reserved for the node's own connections and files."""
 _CONNECTIONS_MIN: Final = 256

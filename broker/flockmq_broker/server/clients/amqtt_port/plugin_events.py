@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.plugin_session import PluginSession
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["CLIENT_ID", "PLUGINS_LOGGER", "PluginEvents"]
-
 logger = get_logger(__name__)
 
 CLIENT_ID: Final = "flockmq"

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.session_names import SessionNames
     from flockmq_broker.server.clients.sessions.router import Router
 
-__all__ = ["PluginRequests", "Restored"]
-
 Restored: TypeAlias = list[tuple[str, bytes, int]]
 """Topic, payload and QoS of the messages that a plugin has put into a session's queue."""
 

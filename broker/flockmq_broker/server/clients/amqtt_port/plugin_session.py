@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["PluginSession", "made_up_login", "server_id"]
-
 
 def server_id(client_id: str) -> str:
     """Map a client id to one that the server accepts. amqtt also allows long ids, and those that links reserve."""

@@ -45,8 +45,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.connection import Connection
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["AmqttPort"]
-
 
 class AmqttPort:
     """Creates, connects, starts and closes the components of amqtt's port.

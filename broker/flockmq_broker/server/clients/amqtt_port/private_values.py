@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.entries import LogEntries
 
-__all__ = ["PrivateValues", "Value"]
-
 logger = get_logger(__name__)
 
 BYTES_MAX: Final = 32 * MIB

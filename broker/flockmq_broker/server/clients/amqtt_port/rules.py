@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Awaitable, Callable, Sequence
 
-__all__ = ["DECISION_S", "CrossingFilter", "CrossingRules", "Rule"]
-
 logger = get_logger(__name__)
 
 DECISION_S: Final = 1.0

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.admission.admitted_client import AdmittedClient, AmqttLogin
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["SessionNames"]
-
 
 class SessionNames:
     """The choice for one port.

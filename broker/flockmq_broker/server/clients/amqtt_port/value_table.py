@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.amqtt_port.rules import Rule
     from flockmq_broker.server.ingress import Ingress
 
-__all__ = ["ValueTable"]
-
 _DEVICES_OWN: Final = ("flock/", "local/flockmq/")
 _AT_ONCE: Final = 256
 """Stored values that are listed in one turn: about a millisecond."""

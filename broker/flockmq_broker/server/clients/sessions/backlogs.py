@@ -52,8 +52,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Backlogs"]
-
 MESSAGES_AT_ONCE: Final = 500
 """Messages moved to a queue per turn, which takes an estimated 2 ms: as many as one read from a client brings."""
 BYTES_AT_ONCE: Final = 256 * 1024

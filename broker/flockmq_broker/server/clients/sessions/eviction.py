@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.limits import Limits
 
-__all__ = ["abandoned_with_many_filters", "least_used"]
-
 AWAY_DAYS_MAX: Final = 7
 """How long an established client may stay away before its session counts as abandoned: longer than a long weekend. The
 value is an estimate."""

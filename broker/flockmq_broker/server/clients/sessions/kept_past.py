@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.losses import LossCause
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["KeptPast"]
-
 logger = get_logger(__name__)
 
 

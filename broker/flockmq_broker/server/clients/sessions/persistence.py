@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.storage.store.session_journal import Change, StoredSession
 
-__all__ = ["adopt", "describe_all", "on_clock_set", "postpone_expiries", "restore"]
-
 
 def restore(router: Router, stored: Iterable[StoredSession]) -> None:
     """Restore the persistent sessions and wills that were stored."""

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["limit_queues"]
-
 logger = get_logger(__name__)
 
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.storage.delivery_log.entries import LogEntries
 
-__all__ = ["SessionRecords", "today"]
-
 logger = get_logger(__name__)
 
 _PREFIX: Final = "session "

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sys_topics import SysTopics
     from flockmq_broker.server.ingress import Ingress
 
-__all__ = ["replay_retained"]
-
 
 def replay_retained(
     ingress: Ingress,

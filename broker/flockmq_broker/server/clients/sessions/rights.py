@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["SessionRights", "narrow_session"]
-
 logger = get_logger(__name__)
 
 MISSING_USER_S = 3 * 86_400.0

@@ -4,8 +4,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["NO_RECORD", "SessionRecord"]
-
 
 class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
     """The facts about a session's client. They are stored as JSON, since a serial has more than 64 bits."""

@@ -33,15 +33,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = [
-    "add_filter",
-    "describe_full_trie",
-    "keep_membership",
-    "make_room_for_filters",
-    "subscribe",
-    "unsubscribe",
-]
-
 logger = get_logger(__name__)
 
 MEMBERSHIP_S = 7 * 86_400

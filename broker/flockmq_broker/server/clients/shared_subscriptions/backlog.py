@@ -10,8 +10,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
 
-__all__ = ["ReplicationQueue"]
-
 
 class ReplicationQueue:
     """The messages that are due for replication. Bounded by those that the subscription holds or has just held."""

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["PREFIX", "matched_filter", "split_shared"]
-
 PREFIX: Final = "$share/"
 
 

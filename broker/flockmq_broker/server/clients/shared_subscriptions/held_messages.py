@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
     from flockmq_broker.storage.store.session_journal import Change, SessionJournal
 
-__all__ = ["HeldMessages", "HeldTotal"]
-
 
 class HeldTotal:
     """Counts the unfinished messages of all shared subscriptions of one broker."""

@@ -19,8 +19,6 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["LEAD", "STEPS_MAX", "MemberHistory", "MemberRing", "MessageId", "next_steps"]
-
 MessageId = tuple[str, int]
 """The id of a message: its origin and its hybrid clock."""
 

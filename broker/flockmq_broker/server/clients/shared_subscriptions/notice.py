@@ -6,16 +6,6 @@ import msgspec
 
 from flockmq_broker.server.clients.shared_subscriptions.members import MemberHistory
 
-__all__ = [
-    "REFUSERS_MAX",
-    "DeviceMembers",
-    "MessageIds",
-    "MessageSource",
-    "MovedMessage",
-    "Refusal",
-    "ShareNotice",
-]
-
 REFUSERS_MAX: Final = 512
 """Maximum members in a `Refusal`, which then takes 11 KB and fits into a notice beside the largest message."""
 

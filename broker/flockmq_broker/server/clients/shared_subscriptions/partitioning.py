@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
 
-__all__ = ["Divisions"]
-
 ORIGINS_MAX: Final = 1_024
 """Maximum tracked origins (about 1 MB); LRU eviction."""
 HISTORY_MAX: Final = 16

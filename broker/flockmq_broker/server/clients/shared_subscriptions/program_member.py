@@ -9,8 +9,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 
-__all__ = ["CompletionCallback", "ProgramMember"]
-
 CompletionCallback: TypeAlias = "Callable[[bool], None]"
 """Completion callback: called with True once the program is done with a message, or with False to hand it back."""
 

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 
-__all__ = ["RefusedMessages"]
-
 REPORT_AFTER_S: Final = 3.0
 """How long other devices may take to claim a message before this device adds a report of its own."""
 DROP_AFTER_S: Final = 10.0

@@ -83,8 +83,6 @@ if TYPE_CHECKING:
         StoredSession,
     )
 
-__all__ = ["SharedSubscriptions"]
-
 TICK_S: Final = 0.5
 ANNOUNCE_S: Final = 1.0
 LOST_S: Final = 7.0

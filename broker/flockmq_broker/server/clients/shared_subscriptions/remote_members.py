@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.notice import DeviceMembers
     from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
 
-__all__ = ["ANSWER_S", "RemoteMembers", "has_connected_members"]
-
 LOST_MAX: Final = 1_024
 """Maximum devices that are remembered as having lost members (100 KB)."""
 ANSWER_S: Final = 2.0

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
     from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 
-__all__ = ["MOVABLE_BYTES_MAX", "MOVED_BYTES_MAX", "Reporter"]
-
 REPORTED_BYTES_MAX: Final = 100_000
 """Maximum size of the completions, and of the claims, in one notice, so that both fit into a message."""
 _ID_BYTES: Final = 26

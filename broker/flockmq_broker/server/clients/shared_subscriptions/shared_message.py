@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.storage.store.session_journal import StoredMessage
 
-__all__ = ["ANYBODY", "UNASSIGNED", "SharedMessage"]
-
 UNASSIGNED: Final = "?"
 """Placeholder for the responsible device while none has been chosen."""
 ANYBODY: Final = "*"

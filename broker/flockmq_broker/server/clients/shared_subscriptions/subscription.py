@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.notice import Refusal
     from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
 
-__all__ = ["LATE_S", "MOVED_MAX", "SharedSubscription"]
-
 UNCLAIMED_S: Final = 6.0
 """How long another device may take to claim a message. It claims after CLAIM_S, or LATE_S later if the message reached
 it by repair."""

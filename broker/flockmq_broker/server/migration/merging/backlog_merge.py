@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["BacklogMerge"]
-
 
 class _Cursor:
     """Reads a backlog page by page, without consuming it."""

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.owner import SessionOwner
     from flockmq_broker.server.migration.wire import DirectoryNotice, MergeTerms
 
-__all__ = ["ConflictResolver"]
-
 logger = get_logger(__name__)
 
 

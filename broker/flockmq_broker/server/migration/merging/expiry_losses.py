@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.wire import DirectoryNotice, DirectoryRow
 
-__all__ = ["ExpiryLosses"]
-
 
 class _Expiry(Struct, array_like=True):
     """The stored record of one expired session."""

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.wire import FilterOffer, Filters
 
-__all__ = ["accept_offer", "add_filters", "make_offer"]
-
 _NO_RETAINED = 2 << RETAIN_HANDLING_SHIFT
 """Suppresses retained messages for the added filters, since the other session has sent them."""
 

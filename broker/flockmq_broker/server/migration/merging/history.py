@@ -25,17 +25,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
-__all__ = [
-    "SessionHistory",
-    "Span",
-    "StreamGap",
-    "exclude",
-    "is_in_gaps",
-    "matches_any",
-    "overlaps",
-    "subtract",
-]
-
 SPANS_MAX: Final = 12
 """Spans in each list of a history. A session gets one for each burst of subscriptions, and a few with each merge."""
 GAPS_MAX: Final = 32

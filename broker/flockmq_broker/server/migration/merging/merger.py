@@ -50,8 +50,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
     from flockmq_broker.server.migration.transfer.search import SourceSearch
 
-__all__ = ["SessionMerger"]
-
 logger = get_logger(__name__)
 
 

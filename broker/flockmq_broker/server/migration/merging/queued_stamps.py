@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
 
-__all__ = ["QueuedStamps", "take_stored_stamps"]
-
 SAVE_S: Final = 0.1
 """Longer than a client on a local network takes to acknowledge a message."""
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.merging.history import SessionHistory
     from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
 
-__all__ = ["MergeSelection"]
-
 UNSTAMPED_MAX: Final = 20_000
 """How many messages without a stamp a merge recognises by their content, in 2 MB. A kill leaves at most a session's
 window and queue without stamps."""

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.merging.history import SessionHistory, StreamGap
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
-__all__ = ["SessionTracker"]
-
 _BURST_S: Final = 1.0
 """Subscriptions that follow each other within this time use at most two spans of the history. The span that they share
 begins with the last of them, so a merge may repeat the messages in between."""

@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.owned_session import OwnedSession
 
-__all__ = ["ProgressReporter"]
-
 
 class ProgressReporter:
     """Sends one device's progress reports to its replica holder.

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.channel import MigrationChannel
     from flockmq_broker.server.migration.wire import ReleaseRequest
 
-__all__ = ["release_replica"]
-
 logger = get_logger(__name__)
 
 

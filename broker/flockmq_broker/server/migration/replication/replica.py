@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["ReplicaRecord", "SessionReplica"]
-
 
 class ReplicaRecord(Struct, array_like=True):
     """The stored metadata of a replica. Its filters and messages are stored separately."""

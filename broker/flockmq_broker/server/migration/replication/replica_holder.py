@@ -46,8 +46,6 @@ if TYPE_CHECKING:
         SessionProgress,
     )
 
-__all__ = ["ReplicaHolder"]
-
 logger = get_logger(__name__)
 
 

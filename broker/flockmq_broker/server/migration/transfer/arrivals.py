@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.transfer.search import Source, SourceSearch
     from flockmq_broker.server.migration.transfer.source import TransferSource
 
-__all__ = ["Arrivals"]
-
 logger = get_logger(__name__)
 
 

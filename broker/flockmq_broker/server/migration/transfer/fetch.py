@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["FetchedSession", "SessionFetch", "check_room", "is_in_flight"]
-
 
 class FetchedSession(NamedTuple):
     """A fetched session. Subscribe to its filters before the next `await`, or messages are missed."""

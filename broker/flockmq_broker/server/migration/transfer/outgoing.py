@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["SessionTransfer"]
-
 
 class SessionTransfer:
     """Source side of one session transfer. Create it only while the device is settled (no pending deliveries).

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
     from flockmq_broker.server.migration.transfer.search import Source
 
-__all__ = ["open_session", "record_losses"]
-
 
 def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Session:
     """Create the local session from a fetched one."""

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.wire import DirectoryRow
 
-__all__ = ["Source", "SourceSearch", "sources_of"]
-
 
 class Source(NamedTuple):
     """A device, and the session or replica that it lists."""

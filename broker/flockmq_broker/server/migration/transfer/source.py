@@ -39,8 +39,6 @@ if TYPE_CHECKING:
         ReleaseRequest,
     )
 
-__all__ = ["TransferSource"]
-
 
 class TransferSource:
     """The outgoing session transfers of one device."""

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Sequence
 
-__all__ = ["insert_rows"]
-
 ROWS_AT_ONCE: Final = 64
 """Rows per statement. With up to 15 columns this stays within the 999 parameters that every SQLite accepts. The number
 is fixed because statements are cached."""

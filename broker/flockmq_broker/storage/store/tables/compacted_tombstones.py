@@ -24,14 +24,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstone
 
-__all__ = [
-    "COMPACTED_SCHEMA",
-    "load_compacted",
-    "load_returned",
-    "write_compacted",
-    "write_returned",
-]
-
 COMPACTED_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS graves (number INTEGER PRIMARY KEY, bucket BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS returned (

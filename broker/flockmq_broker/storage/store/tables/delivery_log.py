@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     import sqlite3
 
-__all__ = ["LOG_SCHEMA", "load_values", "write_values"]
-
 LOG_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS delivery_log (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 """

@@ -50,8 +50,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Stream
     from flockmq_broker.mesh.wire.skip import SkippedBundles
 
-__all__ = ["MeshTable", "unstored_incarnation"]
-
 T = TypeVar("T")
 
 RANDOM_INCARNATION_MAX: Final = 1 << 24

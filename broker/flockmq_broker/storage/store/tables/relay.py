@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.wire.skip import SkippedBundles
 
-__all__ = ["RelayTable"]
-
 _BATCH: Final = 64
 """Rows that are read at a time for eviction; a turn rarely adds more."""
 

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.store.session_journal import SessionChanges
 
-__all__ = ["SessionTable"]
-
 logger = get_logger(__name__)
 
 _TABLES: Final = (

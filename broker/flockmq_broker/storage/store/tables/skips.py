@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     import sqlite3
 
 
-__all__ = ["SKIPS_SCHEMA", "load_skips", "write_skips"]
-
 SKIPS_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS skips (head BLOB NOT NULL, bundles INTEGER NOT NULL, messages INTEGER NOT NULL);
 """

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.status.watch.tables import SortableTable
     from flockmq_agent.cli.commands.status.watch.view_model import FleetOverview
 
-__all__ = ["as_text", "header", "on_screen"]
-
 WIDE_COLUMNS: Final = 150
 HEADER_LINES: Final = 3
 """Height of the header, not counting the lines for problems."""

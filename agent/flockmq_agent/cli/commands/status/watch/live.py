@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.status.watch.view_model import FleetOverview
     from flockmq_agent.cli.connection.connect import Target
 
-__all__ = ["top"]
-
 WARM_UP_OVERVIEWS: Final = 3
 """Overviews to collect before printing once, so that rates are measured over two seconds."""
 RETRY_S: Final = 1.0

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.core.reports.fields import DeviceReport
 
-__all__ = ["follow"]
-
 SILENCE_S: Final = 10.0
 """Timeout for the next report. A device publishes its report every second, unless it is very busy."""
 

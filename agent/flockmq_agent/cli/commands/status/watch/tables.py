@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.commands.status.watch.view_model import FleetOverview
 
-__all__ = ["SortableTable", "fill", "sheets"]
-
 STATES: Final = ("lost", "down", "unknown", "unheard", "stopped", "up")
 """States in sort order, the most urgent first."""
 STYLES: Final = {"lost": "bold red", "down": "bold red", "up": "green"}

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from rich.console import RenderableType
 
-__all__ = ["Terminal"]
-
 KEYS: Final = {
     b"\x1b[A": "up", b"\x1b[B": "down", b"\x1b[C": "right", b"\x1b[D": "left", b"\x1b[Z": "back tab",
     b"\x1b[5~": "page up", b"\x1b[6~": "page down", b"\t": "tab",

@@ -7,8 +7,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["TopicRates", "TopicRow"]
-
 INTERVALS: Final = 10
 """Length of the averaging window in seconds. In a shorter window, topics with one message a second would keep changing
 order."""

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.status.world_fields import DeviceView, LinkView, WorldView
     from flockmq_agent.core.reports.fields import DeviceReport
 
-__all__ = ["DeviceRow", "FleetOverview", "LinkRow", "build_overview"]
-
 BROKEN_MS: Final = 30_000
 """How long a link is shown as down while both its devices are up. The limit exists because they may no longer need it.
 """

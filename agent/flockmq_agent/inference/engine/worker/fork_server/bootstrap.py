@@ -16,8 +16,6 @@ import traceback
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
-__all__ = ["EarlyForkServer", "start_early_fork_server", "take_early_fork_server"]
-
 MODEL: Final = re.compile(rb"^[^#\n]*\bmodel\b", re.MULTILINE)
 """Matches the word `model` outside comments, which a device.toml contains if the device runs a model."""
 BYTES_MAX: Final = 1024 * 1024

@@ -41,8 +41,6 @@ from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 from flockmq_broker.api.runtime import open_process
 
-__all__ = ["ForkServer", "main", "serve"]
-
 OOM_SCORE: Final = 500
 DESCRIPTORS: Final = 3
 """Descriptors in a request: the worker's socket, the shared memory, and its standard error."""

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.worker.process_exit import ChildProcess
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["ForkServerProcess", "ForkedProcess", "worker_environment"]
-
 logger = get_logger(__name__)
 
 T = TypeVar("T")

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.worker.fork_server.process import ForkedProcess
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["SharedForkServer"]
-
 _BY_LOOP: dict[asyncio.AbstractEventLoop, SharedForkServer] = {}
 
 

@@ -13,8 +13,6 @@ import numpy as np
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["LinearLayer", "NoLinearLayerError", "StoredTensor"]
-
 
 class NoLinearLayerError(ValueError):
     """A file has no last layer that can be refitted. The text is a clause that begins with "it" or "its"."""

@@ -26,8 +26,6 @@ from flockmq_agent.inference.learning.refit.layers.linear import (
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["onnx_layer"]
-
 # Protobuf field numbers, from onnx.proto.
 GRAPH: Final = 7
 NODE, INITIALIZER, OUTPUT = 1, 5, 12

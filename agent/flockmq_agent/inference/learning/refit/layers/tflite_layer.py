@@ -21,8 +21,6 @@ from flockmq_agent.inference.learning.refit.layers.linear import (
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["tflite_layer"]
-
 LINEAR: Final = frozenset({"FULLY_CONNECTED", "CONV_2D"})
 CONVERTING: Final = frozenset({"RESHAPE", "SQUEEZE", "QUANTIZE", "DEQUANTIZE"})
 """Operators that keep the values of their first input."""

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
     from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
 
-__all__ = ["CanaryGate"]
-
 CHECK_INTERVAL_S: Final = 0.5
 """Interval for checking whether other devices have tried a version. Health windows last from seconds to hours."""
 STATUS_INTERVAL_S: Final = 5.0

@@ -36,16 +36,6 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-__all__ = [
-    "FALLEN_MAX",
-    "ROUND_NS",
-    "RUNNING",
-    "SETTLE_NS",
-    "CanarySelection",
-    "Clearance",
-    "PeerStatus",
-]
-
 SETTLE_NS: Final = 4_000_000_000
 """Time from accepting a manifest to the first selection. A manifest and the replies cross a mesh in well under a
 second; the next heartbeat of a device may take three more. The value is an estimate, not measured."""
