@@ -132,7 +132,8 @@ class StandIn:
         """Start the node, and offer datagrams."""
         self.node.sample(self._topics.report, SAMPLE_MS)
         if is_robot(self._name):
-            self.node.leased_topics.own(self._topics.command, is_exclusive=True)
+            # The benchmark also runs on earlier releases, whose nodes have no `leased_topics`.
+            self.node.own_topic(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
         if HAS_LEAVES:
@@ -264,7 +265,7 @@ class StandIn:
 
     def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)
-        self.node.leased_topics.publish(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
+        self.node.publish_leased(self._topics.command, str(speed).encode(), LEASE_MS, b"0")
         result = Inference(
             name="speed",
             version="1",
