@@ -171,9 +171,7 @@ async def test_step_that_is_taken_back_renews_no_stored_expiry_time(tmp_path, st
             await asyncio.sleep(10)
         await node.stop()
         await asyncio.sleep(passed_s - 20)
-        lifetimes_s, left_s = await machine.lifetimes_s(), max(0, LIFETIME_S - passed_s)
-        assert lifetimes_s["own bundle"] >= left_s  # it keeps its later stamp
-        assert lifetimes_s | {"own bundle": left_s} == about(left_s)
+        assert await machine.lifetimes_s() == about(max(0, LIFETIME_S - passed_s))
 
 
 @pytest.mark.virtual_time
