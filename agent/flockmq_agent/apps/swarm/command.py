@@ -73,7 +73,7 @@ async def _run(options: SwarmOptions) -> int:
 
 
 class _Swarm:
-    """One run of the command, with all its files in `directory`."""
+    """The devices, agents and story of one `flockmq demo swarm`. Their temporary files are in `directory`."""
 
     def __init__(self, options: SwarmOptions, directory: Path) -> None:
         self._options = options

@@ -4,6 +4,7 @@ A kind does no I/O, since programs and mirrors of other sites merge it without a
 device's own replica is in `fleet/operations/`, under the same file name. CONTRIBUTING.md says how to add a kind.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -13,18 +14,18 @@ from flockmq_agent.world.snapshot import Snapshot
 from flockmq_agent.world.view import View
 
 
-class Merge:
+class Merge(ABC):
     """Merges the replicas of all devices in one world. A `key` has the ids in a topic after its class."""
 
     def __init__(self, view: View[str, Any]) -> None:
         self._view = view
         self._names: dict[str, str] = {}
 
+    @abstractmethod
     def put(self, key: tuple[str, ...], message: Any, clock: int, /) -> None:
         """Apply the newest message on a topic; None for a deletion, or with `clock` 0 for an eviction."""
-        raise NotImplementedError
 
-    def put_older(self, key: tuple[str, ...], message: Any, clock: int, newest: Any, /) -> None:
+    def put_older(self, key: tuple[str, ...], message: Any, clock: int, newest: Any, /) -> None:  # noqa: B027 - a kind need not override it
         """Take note of a message that has arrived after a newer one, as those of a replaced disk may."""
 
     def name_of(self, topic_id: str) -> str:

@@ -38,7 +38,10 @@ _decode: Final = msgspec.json.Decoder(DirectoryNotice).decode
 
 
 class SessionDirectory:
-    """One device's view of the session lists of all devices. `on_notice` gets each notice once it is applied."""
+    """Records which device holds which MQTT session or replica, as far as this device knows.
+
+    `on_notice` is called with the sender and each change that it has announced, after that change is recorded.
+    """
 
     def __init__(
         self, host: MigrationHost, on_notice: Callable[[str, DirectoryNotice], None]
