@@ -426,6 +426,8 @@ class RestoredState:
     """By signer: the certificate that a neighbour needs to check the stored proofs and bundles."""
     write_times: dict[str, tuple[int, int]] = field(default_factory=dict)
     own_expiries: dict[OwnBundleKey, int] = field(default_factory=dict)
+    own_held: dict[int, Position] = field(default_factory=dict)
+    """By lane: the position up to which the store has dropped own bundles, since a neighbour has them."""
 
 
 class MeshFullError(Exception):

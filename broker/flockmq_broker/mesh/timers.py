@@ -231,7 +231,7 @@ class MeshTimers:
             for peer in state.peers.values():
                 peer.relieve_publishers(now_ns)
         state.log.expire(now_ns)
-        if state.log.has_skips_to_store:
+        if state.log.has_skips_to_store or state.has_fetched_skips:
             state.store_skips()
         state.wishes.expire(now_ns)
         self._muting.on_timer(now_ns)

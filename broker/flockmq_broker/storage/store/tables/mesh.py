@@ -34,6 +34,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 from flockmq_broker.mesh.wire.bundle import (
+    START,
     URGENT_PRIORITY,
     InvalidBundleError,
     Span,
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
     from flockmq_broker.mesh.events import MeshChanges
-    from flockmq_broker.mesh.wire.bundle import Stream
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 T = TypeVar("T")
@@ -212,6 +213,10 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         # An earlier release changes the incarnation without this mark, and may have had links.
         is_provisional = numbers.get("provisional") == previous
         retained = self._load_retained(database)
+        own_held = {
+            lane: (incarnation_of, sequence)
+            for lane, incarnation_of, sequence in database.execute("SELECT * FROM own_held")
+        }
         return RestoredState(
             incarnation=_next_incarnation(previous),
             previous=previous,
@@ -228,7 +233,8 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 device: (incarnation_of, clock)
                 for device, incarnation_of, clock in _rows(database, "heard", str, int, int)
             },
-            own=self._load_own(database),
+            own=self._load_own(database, own_held),
+            own_held=own_held,
             own_expiries={
                 (lane, incarnation_of, sequence): expires
                 for lane, incarnation_of, sequence, expires in _rows(
@@ -294,14 +300,13 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         return retained
 
     @staticmethod
-    def _load_own(database: sqlite3.Connection) -> list[OwnBundle]:
+    def _load_own(database: sqlite3.Connection, held: Mapping[int, Position]) -> list[OwnBundle]:
         """Load the own bundles that no neighbour is known to have: the newest ones, in order."""
-        held = {lane: upto for lane, *upto in database.execute("SELECT * FROM own_held")}
         rows = database.execute("SELECT bundles FROM own ORDER BY folded, lane")
         newest: deque[OwnBundle] = deque(maxlen=STORED_BUNDLES_MAX)
         for (bundles,) in rows:
             newest += [
-                own for own in _decode_own(bundles) if list(own.position) > held.get(own.lane, [])
+                own for own in _decode_own(bundles) if own.position > held.get(own.lane, START)
             ]
         return list(newest)
 
