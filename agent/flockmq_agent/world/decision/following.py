@@ -32,7 +32,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from flockmq_agent.contract.payloads.floor import Point
+    from flockmq_agent.contract.payloads.floor import Coverage, Point
     from flockmq_agent.world.floor.fusion import Member
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
@@ -58,7 +58,7 @@ class Others(NamedTuple):
 
     seen_by: frozenset[str]
     missed_by: frozenset[str]
-    """The observers that covered its place, and did not have it."""
+    """The observers that covered its place and did not have it, at that time or just before a failure."""
     ids: frozenset[str] = frozenset()
     """The ids under which the others had it."""
     beside: frozenset[str] = frozenset()
@@ -90,6 +90,8 @@ class Followed:
     """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
     other_interpretation: Member | None = None
     """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
+    missed_by: frozenset[str] = frozenset()
+    """The observers that were missing it before a failure. `patches` may no longer show that."""
 
     @property
     def is_sustained(self) -> bool:
@@ -156,7 +158,7 @@ class Followed:
     def _others_of(self, last: Member) -> Others:
         own, place = self.observer, detected_place(last.track)
         beside = self.patches[last.observer].members.keys() - {last.track.object}
-        seen_by, missed_by, ids = set(), set(), set()
+        seen_by, missed_by, ids = set(), set(self.missed_by), set()
         for name, patch in self.patches.items():
             other, (centre, radius_m) = patch.observer, patch.extent
             if math.dist(centre, place) > radius_m + SAME_ID_M or other is None or other is own:
@@ -171,7 +173,7 @@ class Followed:
                 ids |= twins
             elif other.report.covers and is_within(other.report.covers, place, EDGE_M):
                 missed_by.add(name)
-        return Others(*map(frozenset, (seen_by, missed_by, ids, beside)))
+        return Others(*map(frozenset, (seen_by, missed_by - seen_by, ids, beside)))
 
 
 class Step(NamedTuple):
@@ -204,6 +206,8 @@ class Following:
 
     def on_silence(self, name: str) -> Iterable[Followed]:
         """Note that an observer's report has expired, and return its tracks."""
+        if before := self.patches.get(name):
+            self._keep_misses(before, None)
         self.patches = {other: each for other, each in self.patches.items() if other != name}
         return self._tracks.pop(name, {}).values()
 
@@ -212,8 +216,11 @@ class Following:
         name, report = observer.name, observer.report
         before = self.patches.get(name)
         left: list[Followed] = []
-        if before and before.observer and before.observer.report.frame != report.frame:
-            left += self.on_silence(name)
+        if before and before.observer:
+            if before.observer.report.frame != report.frame:
+                left += self.on_silence(name)
+            elif before.observer.report.covers != report.covers:
+                self._keep_misses(before, report.covers)
         self.patches = patches = {**self.patches, name: patch}
         ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
         may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
@@ -245,6 +252,26 @@ class Following:
             self._bequeath(each, tracks.values())
         wider = [each.last for each in tracks.values() if each.last.jumped_from]
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
+
+    def _keep_misses(self, before: Patch, covers: Coverage | None) -> None:
+        """Remember which objects an observer was missing on the ground that it has stopped covering.
+
+        Otherwise a failure would make the observer look reliable. A robot's view that moves on is no failure.
+        """
+        observer = before.observer
+        if not (observer and observer.report.covers) or (covers and self.is_on_robot(observer)):
+            return
+        name = observer.name
+        for each in self:
+            if each.last.observer == name or name in each.missed_by:
+                continue
+            place = detected_place(each.last.track)
+            if (
+                before.extent.touches(place, EDGE_M)
+                and is_within(observer.report.covers, place, EDGE_M)
+                and not (covers and is_within(covers, place, EDGE_M))
+            ):
+                each.missed_by |= each.others().missed_by & {name}
 
     def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
         """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""

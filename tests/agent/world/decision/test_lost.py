@@ -74,6 +74,52 @@ def test_who_is_believed_while_the_observer_has_failed(name, has_missed, detecti
     assert memory.wait(3_600) == state
 
 
+LAPSES = {
+    "silent": lambda memory, name: memory.on_silence(name),
+    "blind": lambda memory, name: memory.hear(name, covers=None, is_partial=True),
+    "other frame": lambda memory, name: memory.hear(name, frame="yard"),
+    "partly covered": lambda memory, name: memory.hear(name, covers=east_of(1)),
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "lapse"), [*(("b", each) for each in LAPSES), ("robot", "silent"), ("robot", "blind")]
+)
+def test_observer_that_has_overlooked_somebody_is_not_believed_after_its_own_failure(name, lapse):
+    memory = Memory()
+    memory.hear(name)
+    memory.hear("camera", PERSON, times=4)
+    LAPSES[lapse](memory, name)
+    assert memory.lose().hear(name, times=100) == HELD
+    assert memory.hear("camera", times=12) == GONE
+
+
+@pytest.mark.parametrize("order", [("b", "camera"), ("camera", "b")])
+def test_radio_outage_does_not_hide_who_has_overlooked_somebody(order):
+    memory = Memory()
+    memory.hear("b")
+    memory.hear("camera", PERSON, times=4)
+    for name in order:
+        memory.on_silence(name)
+    assert memory.lose(times=6).hear("b", times=100) == HELD
+
+
+def test_observer_that_detects_somebody_after_its_failure_is_believed_again():
+    memory = Memory()
+    memory.hear("b")
+    memory.hear("camera", PERSON, times=4)
+    memory.on_silence("b")
+    memory.hear("b", PERSON)
+    assert memory.lose().hear("b", times=12) == GONE
+
+
+def test_observer_that_failed_before_somebody_came_has_overlooked_nobody():
+    memory = Memory()
+    memory.hear("b")
+    memory.on_silence("b")
+    assert memory.lose().hear("b", times=12) == GONE
+
+
 def test_walker_of_a_failed_observer_is_held_until_anybody_sees_the_place_empty():
     memory = Memory().lose(track=WALKER)
     assert memory.wait(3_600) == HELD

@@ -65,10 +65,10 @@ class Hall:
         line = f"mosquitto_sub -t robots/{robot}/speed -C 1"
         poll_until(lambda: float(self.office.shell(line)), lambda found: found == speed)
 
-    def wait_for_coverage(self, camera):
+    def wait_for_coverage(self, camera, at="office"):
         line = f"mosquitto_sub -t flock/v1/home/tracks/{camera}/aisle -C 1"
         poll_until(
-            lambda: json.loads(self.office.shell(line)),
+            lambda: json.loads(self.boards[at].shell(line)),
             lambda report: report.get("covers") and not report.get("is_partial"),
         )
 
@@ -190,6 +190,8 @@ def release_a_robot(hall):
     (hall.boards["cam1"].folder / "person").write_text("5.8 1.4")
     hall.wait_for_speed("r1", 0)
     wait_for(hall.office, commands(OPERATE_HALL, "Why did a robot stop?")[0], "seen by cam1/aisle")
+    # cam2 covers the place, too. The robot must learn that it overlooks the person, or would believe it later.
+    hall.wait_for_coverage("cam2", at="r1")
     # A detection that ends within a few scans counts as a glitch, and leaves no lost object.
     hall.boards["r1"].shell("mosquitto_sub -t flock/v1/home/tracks/cam1/aisle -C 10")
     hall.programs["cam1"].close()
