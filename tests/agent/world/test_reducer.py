@@ -618,3 +618,11 @@ def test_context_of_a_set_is_pruned_no_further_than_needed(monkeypatch):
     ):
         pruned = sets.prune_context(OrSet({}, dict.fromkeys(names.split(), 1)), ())
         assert list(pruned.context) == expected.split()
+
+
+def test_topics_outside_the_contract_share_one_route_for_each_class():
+    subject = World(SITE, "a")
+    for key in range(10):
+        for topic in f"flock/v1/{SITE}/table/cells/{key}", f"local/flockmq/table/cells/{key}/put":
+            assert subject.apply(delivered("a", clock(key), topic, b"{}"), 0) is Outcome.IGNORED
+    assert len(set(map(id, subject._routes.values()))) == 2
