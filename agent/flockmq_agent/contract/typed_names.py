@@ -7,16 +7,13 @@ under a *derived id*, and stands in the payload. Readers accept it only if it gi
 from __future__ import annotations
 
 import re
-from base64 import b32encode
 from functools import lru_cache
-from hashlib import blake2b
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
-from flockmq_broker.api.topics import as_id, is_id, is_publishable
+from flockmq_broker.api.topics import NAME_CHARACTERS_MAX, derived_id, is_id, is_publishable
 
-NAME_CHARACTERS_MAX: Final = 64
 NAME_WORDS: Final = f"1 to {NAME_CHARACTERS_MAX} characters, without /, +, # and spaces at its ends"
 READING_NAME_KEY: Final = "_name"
 """The field in which a reading under a derived id has its name."""
@@ -24,10 +21,6 @@ TypedName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 """The field of a payload with the name behind a derived id; empty if the id is the name."""
 
 _NAME: Final = re.compile(rf"[^/+#\x00-\x1f\x7f-\x9f]{{1,{NAME_CHARACTERS_MAX}}}")
-_HASH_CHARACTERS: Final = 12
-"""60 bits. A million names have two equal hashes with a probability below one in two million."""
-_SLUG_CHARACTERS: Final = 19
-"""With the hyphen and the hash, a derived id has the 32 characters of the longest id."""
 _CACHED_MAX: Final = 4_096
 """Names whose ids are cached, since deriving one takes 10 us: the obstacles of eight full devices."""
 
@@ -50,11 +43,7 @@ def read_name(text: str) -> str:
 @lru_cache(maxsize=_CACHED_MAX)
 def id_for(name: str) -> str:
     """Return the id under which a name travels, such as `rover-1-f2d5xsfhtegz`. An id is its own."""
-    if is_id(name):
-        return name
-    digest = b32encode(blake2b(name.encode(), digest_size=8).digest()).decode().lower()
-    slug = as_id(name, NAME_CHARACTERS_MAX)[:_SLUG_CHARACTERS].rstrip("-")
-    return f"{slug}-{digest[:_HASH_CHARACTERS]}".lstrip("-")
+    return name if is_id(name) else derived_id(name)
 
 
 def unless_id(name: str) -> str:

@@ -35,7 +35,9 @@ if TYPE_CHECKING:
     from flockmq_broker.topics.obsolete import find_obsolete
     from flockmq_broker.topics.slugs import (
         ID_CHARACTERS_MAX,
+        NAME_CHARACTERS_MAX,
         as_id,
+        derived_id,
         short_hash,
         shortened,
         shortened_distinct,

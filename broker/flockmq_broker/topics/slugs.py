@@ -25,6 +25,12 @@ _MICRO: Final = "\u00b5"
 """The micro sign of units. It becomes `u`, because transliterating it as Greek would give the `m` of milli."""
 _TAIL_FRACTION: Final = 0.5
 """The fraction of a shortened name that is taken from the original's end, where similar names often differ."""
+_DERIVED_HASH_CHARACTERS: Final = 12
+"""60 bits. A million names have two equal hashes with a probability below one in two million."""
+_DERIVED_SLUG_CHARACTERS: Final = 19
+"""With the hyphen and the hash, a derived id has the 32 characters of the longest id."""
+NAME_CHARACTERS_MAX: Final = 64
+"""Maximum length of a name as people type it."""
 
 
 def _table(letters: str, others: str) -> dict[int, str]:
@@ -51,6 +57,13 @@ def as_id(text: str, characters_max: int = ID_CHARACTERS_MAX) -> str:
     if is_symbols_only or any(letter.isalnum() and not letter.isascii() for letter in letters):
         plain = f"{plain}-{short_hash(text)}".lstrip("-")
     return shortened(plain, characters_max)
+
+
+def derived_id(name: str) -> str:
+    """Return the id for a name in NFC that is no id, such as `rover-1-f2d5xsfhtegz`. Every character counts."""
+    digest = b32encode(blake2b(name.encode(), digest_size=8).digest()).decode().lower()
+    slug = as_id(name, NAME_CHARACTERS_MAX)[:_DERIVED_SLUG_CHARACTERS].rstrip("-")
+    return f"{slug}-{digest[:_DERIVED_HASH_CHARACTERS]}".lstrip("-")
 
 
 def shortened(text: str, characters_max: int) -> str:

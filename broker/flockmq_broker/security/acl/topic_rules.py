@@ -9,7 +9,8 @@
 A client's `topic` lines decide first, and the patterns only if none of those lines allows or denies the access. Within
 each of the two groups `deny` wins. What no line allows is forbidden. Rules only narrow what a role may do
 (`rights.py`). A line that denies the topic of an observer's scans also denies writing its other spellings, and one
-that denies the release of this device also denies that of named robots.
+that denies the release of this device also denies that of named robots. A line that denies a reading such as `Temp_1`
+also denies its copy under the derived id.
 
 Source: the manual page mosquitto.conf(5), `acl_file`.
 """
@@ -29,6 +30,8 @@ from flockmq_broker.topics.device_topics import (
     observer_of,
     robot_to_release,
 )
+from flockmq_broker.topics.slugs import derived_id
+from flockmq_broker.topics.topic_names import is_id
 
 
 class Access(Flag):
@@ -42,11 +45,22 @@ class Access(Flag):
 
 _ACCESS_BY_WORD: Final = {name.lower(): access for name, access in Access.__members__.items()}
 _PLACEHOLDER: Final = re.compile("%[cu]")
+_READINGS: Final = ("flock", "v1", "+", "sensor", "+", "+")
 
 
 class _Rule(NamedTuple):
     access: Access
     levels: tuple[str, ...]
+
+    def with_copy(self) -> list[_Rule]:
+        """Return this rule, and if it denies a reading whose name is no id, one that denies the reading's copy."""
+        at = len(_READINGS) - 1
+        if self.access is not Access.DENY or len(self.levels) <= at:
+            return [self]
+        name = self.levels[at]
+        if name in {"+", "#"} or is_id(name) or not levels_overlap(self.levels, _READINGS):
+            return [self]
+        return [self, _Rule(Access.DENY, (*self.levels[:at], derived_id(*_composed_levels(name))))]
 
     def denies_observer(self, observer: str) -> bool:
         """Return whether this rule denies the topic of an observer, in its plain spelling or in the rule's own."""
@@ -181,7 +195,7 @@ class Acl:
                 if user is not None or "%u" not in pattern:
                     topic_filter = _PLACEHOLDER.sub(lambda found: values[found[0]], pattern)
                     rules.append(_Rule(access, tuple(topic_filter.split("/"))))
-        return TopicRules(tuple(rules))
+        return TopicRules(tuple(each for rule in rules for each in rule.with_copy()))
 
 
 def _first_word(text: str) -> tuple[str, str]:

@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq_agent.contract import local_topics
+from flockmq_agent.contract.typed_readings import typed_reading
 from flockmq_broker.security.acl.permissions import right_for
 from flockmq_broker.security.acl.topic_rules import Access, Acl
 
@@ -45,3 +46,21 @@ def test_denied_operation_is_denied_in_both_forms_of_unicode(denied):
 def test_reading_with_a_typed_name_needs_the_right_of_any_other():
     typed, plain = (right_for(f"flock/v1/home/sensor/a/{name}", "a") for name in ("Temp_1", "temp"))
     assert typed is plain
+
+
+@pytest.mark.parametrize("access", [Access.READ, Access.WRITE])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "topic deny flock/v1/home/sensor/a/Tür_1",
+        "topic deny flock/v1/+/sensor/+/Tu\u0308r_1",
+        "topic deny +/+/+/+/+/Tür_1/#",
+        "pattern deny flock/v1/home/sensor/a/%c",
+    ],
+)
+def test_denied_reading_is_denied_under_its_derived_id(line, access):
+    rules = Acl(f"pattern readwrite #\n{line}", "acl").rules_for(None, "Tür_1")
+    denied, other = (typed_reading(f"flock/v1/home/sensor/a/{name}") for name in ("Tür_1", "tür_1"))
+    assert not rules.allow(access, denied.topic)
+    assert not rules.may_read_some(denied.topic)
+    assert rules.allow(access, other.topic)
