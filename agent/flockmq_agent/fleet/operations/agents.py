@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -20,7 +21,7 @@ from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.fleet.operations.part import HarmlessRefusal, Writer
 from flockmq_agent.world.kinds.agents import KIND
 
 if TYPE_CHECKING:
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 
 _STORED: Final = "agent "
 """The prefix of the names of stored values."""
+DEPARTED_MAX: Final = 256
+"""The latest goodbyes that a device recognises if they are repeated, as by a will. An estimate."""
 
 
 class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -55,6 +58,7 @@ class LocalAgents(Writer):
         """By id, which is all that releases up to 0.9.0 can read."""
         self._heard_s: dict[str, float] = {}
         """When each agent was last heard, or else first checked since the start."""
+        self._departed: deque[str] = deque(maxlen=DEPARTED_MAX)
         for name, value in self._stored.restored(_STORED).items():
             with suppress(msgspec.DecodeError):
                 self._agents[name] = msgspec.json.decode(value, type=_Agent)
@@ -83,11 +87,19 @@ class LocalAgents(Writer):
         self._set(key, _Agent(timeout_s, "up", unless_id(name)))
 
     def goodbye(self, name: str) -> None:
-        """Forget an agent."""
+        """Forget an agent. Raises HarmlessRefusal if only other devices have known it."""
         self._heard_s.pop(key := id_for(name), None)
         if self._agents.pop(key, None):
             self._stored.set(_STORED + key, None)
+            self._departed.append(key)
             self._announce_soon()
+        elif key not in self._departed:
+            for device, agent in self._world.snapshot().agents(time.monotonic_ns()):
+                if agent == name and device != self._here.device:
+                    raise HarmlessRefusal(
+                        f"the agent {name} is known at {device}, not at this device",
+                        "say goodbye at the device that has received its heartbeats",
+                    )
 
     def check(self) -> None:
         """Mark the agents as lost that have been silent for too long."""

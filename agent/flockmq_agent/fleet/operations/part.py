@@ -53,6 +53,10 @@ Unfinished: TypeAlias = asyncio.Future[None] | None
 """A future if an operation goes on in later turns."""
 
 
+class HarmlessRefusal(OperationRefused):
+    """A refusal that Python's methods report without raising, since programs of 0.9.0 expect no exception there."""
+
+
 class Writer(Part):
     """A part that publishes this device's replica of one kind of shared state. It has a method for each verb.
 
@@ -117,6 +121,9 @@ class OperationsPart(Part):
             try:
                 unfinished = self._apply(operation)
                 break
+            except HarmlessRefusal as refusal:
+                self._note_refusal(_Refusal(message.topic, refusal.reason, refusal.remedy))
+                return
             except Refused:
                 if time.monotonic() > deadline_s:
                     raise

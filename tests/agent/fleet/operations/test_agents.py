@@ -53,6 +53,39 @@ async def test_agent_is_lost_with_its_device_and_if_only_the_device_returns():
         assert await merged(fleet, "a", "agents") == {"a/driver": "lost"}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("after_s", "state"), [(1, "up"), (8, "lost")])
+async def test_goodbye_at_the_wrong_device_is_refused(after_s, state):
+    async with swarm("a", "b") as fleet:
+        await fleet.device("a").heartbeat("Rover_1")
+        await asyncio.sleep(after_s)
+        with pytest.raises(ValueError, match="Rover_1 is known at a, not at this device"):
+            await send(fleet, "b", "agent/Rover_1/goodbye")
+        assert await merged(fleet, "b", "agents") == {"a/Rover_1": state}
+
+
+@pytest.mark.slow
+async def test_method_reports_a_goodbye_at_the_wrong_device_without_raising():
+    async with swarm("a", "b") as fleet:
+        await fleet.device("a").heartbeat("driver", timeout_s=60)
+        await asyncio.sleep(1)
+        await fleet.device("b").goodbye("driver")
+        (problem,) = problems(fleet, "b")
+        assert "driver is known at a, not at this device" in problem
+
+
+@pytest.mark.slow
+async def test_goodbye_may_be_repeated_beside_a_namesake_or_name_nobody():
+    async with swarm("a", "b") as fleet:
+        for name in "ab":
+            await fleet.device(name).heartbeat("Rover_1", timeout_s=60)
+        for agent in "Rover_1", "Rover_1", "nobody":
+            await asyncio.sleep(1)
+            await send(fleet, "b", f"agent/{agent}/goodbye")
+        assert await merged(fleet, "b", "agents") == {"a/Rover_1": "up"}
+        assert not problems(fleet, "b")
+
+
 async def test_agents_are_limited():
     async with swarm("a") as fleet:
         for number in range(AGENTS_MAX):
@@ -110,10 +143,13 @@ async def test_agents_are_announced_again_for_a_new_link(has_agent, is_up, has_s
     assert len(device.announced) == expected
 
 
-async def test_agent_that_has_said_goodbye_takes_no_memory():
+async def test_agents_that_have_said_goodbye_take_bounded_memory():
     here = SimpleNamespace(site="s", device="a", node=SimpleNamespace(has_stopped=True), world=None)
     agents = lone_writer(LocalAgents, here)
-    before = sorted(containers(agents))
-    agents.heartbeat("job-1", 3)
-    agents.goodbye("job-1")
-    assert sorted(containers(agents)) == before
+    sizes = []
+    for shift in "early", "late":
+        for number in range(300):
+            agents.heartbeat(f"{shift}-{number}", 3)
+            agents.goodbye(f"{shift}-{number}")
+        sizes.append(sorted(containers(agents)))
+    assert sizes[0] == sizes[1]
