@@ -11,6 +11,7 @@ import asyncio
 import math
 import shutil
 import time
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 import orjson
@@ -19,7 +20,7 @@ from flockmq_agent.apps.demo.captions import INDENT
 from flockmq_agent.apps.demo.process import run_until_one_ends, write_line
 from flockmq_agent.apps.demo.scenario import OUTAGE_S, FaultInjection
 from flockmq_agent.apps.demo.steps import CHECK_S, Step, until
-from flockmq_agent.apps.swarm.layout import EAST, MODEL, ROVERS, WEST
+from flockmq_agent.apps.swarm.layout import EAST, MODEL, ROVERS, SITE, WEST
 from flockmq_agent.apps.swarm.watcher import (
     AGENTS,
     BOULDER,
@@ -65,13 +66,14 @@ KILLED: Final = "r2"
 FAR: Final = ("r3", "r4", "r5")
 """The rovers that may get the boulder. If the same rover lost its agent too, the next one would catch up with it."""
 BOULDER_OPERATIONS: Final = f"local/flockmq/obstacle/{BOULDER}"
+EDITED: Final = "If you have changed the swarm's files, --calm runs them without the story."
 INVITATION: Final = (
     'The demo runs on. Try "Kill a device" or "Cut the network" at the top of the page.'
 )
 
 
 class StepFailedError(FlockmqError):
-    """A step has not happened in time."""
+    """A step has not happened in time, or a message lacks what the story needs."""
 
 
 class Story:
@@ -99,6 +101,8 @@ class Story:
         self._captions = captions
         self._ports = ports
         self._began_s = time.monotonic()
+        self._driver_of: dict[str, str] = {}
+        """By rover: the agent of `agent.py`, as DEVICE/NAME."""
         self.steps: list[Step] = []
         """The steps so far. Only the last one can have failed."""
 
@@ -110,7 +114,13 @@ class Story:
         """
         await self._expect(
             "rovers-drive",
-            lambda: self._know_drivers(ROVERS) and all(self._speed(rover, "1") for rover in ROVERS),
+            lambda: (
+                all(self._speed(rover, "1") for rover in ROVERS)
+                and self._find_drivers()
+                and self._know_drivers(ROVERS)
+            ),
+            f'It needs the site "{SITE}", agents that send heartbeats and poses, '
+            f'and a speed above 0 from the model "{MODEL}".',
         )
         self._began_s = time.monotonic()
         await self._tell(
@@ -190,14 +200,17 @@ class Story:
     async def _place_boulder_before(self, rover: str) -> None:
         while True:
             if pose := self._watcher.value(rover, pose_topic(rover)):
-                x_m = round(pose["x_m"] + AHEAD_M * math.cos(pose["heading_rad"]), 2)
-                y_m = round(pose["y_m"] + AHEAD_M * math.sin(pose["heading_rad"]), 2)
+                x_m, y_m, heading_rad = (
+                    _number(pose, name, "the pose", rover) for name in ("x_m", "y_m", "heading_rad")
+                )
+                x_m = round(x_m + AHEAD_M * math.cos(heading_rad), 2)
+                y_m = round(y_m + AHEAD_M * math.sin(heading_rad), 2)
                 report = orjson.dumps({"kind": "rock", "x_m": x_m, "y_m": y_m})
                 self._watcher.send(FIRST, f"{BOULDER_OPERATIONS}/report", report.decode())
             await asyncio.sleep(REPORT_S)
 
     async def _kill_agent(self) -> None:
-        others = {f"{rover}/driver" for rover in ROVERS if rover != KILLED}
+        others = {self._driver_of[rover] for rover in ROVERS if rover != KILLED}
         async with self._agents.killed(KILLED):
             self._say(f"The agent of {KILLED} is killed with SIGKILL.", FIRST, AGENTS)
             await self._expect(
@@ -321,25 +334,37 @@ class Story:
         result = self._result(rover)
         if not result or version not in {"", result["version"]}:
             return 0.0
-        return float(round(result["outputs"]["speed"][0][0], 3))
+        return round(self._output(rover, "speed"), 3)
+
+    def _output(self, rover: str, name: str) -> float:
+        return _number(self._result(rover).get("outputs"), name, "the model's outputs", rover)
 
     def _is_done(self, rover: str) -> bool:
-        return not self._speed(rover) and round(self._result(rover)["outputs"]["done"][0][0]) == 1
+        return not self._speed(rover) and round(self._output(rover, "done")) == 1
 
     def _running(self, rover: str) -> str:
         """Return the version that a rover runs, as far as the first rover knows."""
         return str((self._watcher.value(FIRST, model_status_topic(rover)) or {}).get("running"))
 
+    def _living_agents(self, rover: str) -> list[str]:
+        agents = self._watcher.value(rover, AGENTS) or {}
+        return [name for name, state in agents.items() if state == "up"]
+
+    def _find_drivers(self) -> bool:
+        """Note each rover's agent, and return whether all have one. Of several, it has the most common name."""
+        agents = [each.split("/") for each in self._living_agents(FIRST)]
+        uses = Counter(name for _, name in agents)
+        agents.sort(key=lambda agent: uses[agent[1]])
+        self._driver_of = {rover: f"{rover}/{name}" for rover, name in agents if rover in ROVERS}
+        return len(self._driver_of) == len(ROVERS)
+
     def _drivers(self, rover: str) -> set[str]:
         """Return the swarm's agents that a rover knows to be alive. The reader may have started further ones."""
-        agents = self._watcher.value(rover, AGENTS) or {}
-        return {
-            name for name, state in agents.items() if state == "up" and name.endswith("/driver")
-        }
+        return set(self._living_agents(rover)).intersection(self._driver_of.values())
 
     def _know_drivers(self, rovers: tuple[str, ...]) -> bool:
         """Return whether these rovers know each other's agents to be alive, and no others."""
-        wanted = {f"{rover}/driver" for rover in rovers}
+        wanted = {self._driver_of[rover] for rover in rovers}
         return all(self._drivers(rover) == wanted for rover in rovers)
 
     def _have(self, rovers: Iterable[str], samples: int, *tasks: str) -> bool:
@@ -353,13 +378,13 @@ class Story:
 
     # Steps and captions.
 
-    async def _expect(self, name: str, condition: Callable[[], object]) -> None:
-        """Wait for the effect of a step, and record the step."""
+    async def _expect(self, name: str, condition: Callable[[], object], hint: str = EDITED) -> None:
+        """Wait for the effect of a step, and record the step. The hint is shown if it fails."""
         began_s = time.monotonic()
         happened = await until(condition, EFFECT_S)
         self.steps.append(Step(name, happened, round(time.monotonic() - began_s, 1)))
         if not happened:
-            raise StepFailedError(f'The step "{name}" did not happen within {EFFECT_S:g} s.')
+            raise StepFailedError(f'The step "{name}" did not happen within {EFFECT_S:g} s. {hint}')
 
     async def _tell(
         self, text: str, rover: str, *topics: str, example: str = "", fields: tuple[str, ...] = ()
@@ -383,6 +408,18 @@ class Story:
     def _say(self, text: str, rover: str, *topics: str) -> None:
         time_s = time.monotonic() - self._began_s
         self._captions.show(time_s, text, self._ports[rover].amqtt, *topics)
+
+
+def _number(fields: Any, name: str, what: str, rover: str) -> float:
+    """Return a field's number, or the first of its tensor. Raises StepFailedError, since users edit the swarm."""
+    value = fields.get(name) if isinstance(fields, dict) else None
+    while isinstance(value, list) and value:
+        value = value[0]
+    if not isinstance(value, int | float):
+        raise StepFailedError(
+            f'The demo needs a number "{name}" in {what}, but {rover} has {_excerpt(fields, ()):.200}.'
+        )
+    return float(value)
 
 
 def _excerpt(payload: Any, fields: tuple[str, ...]) -> str:

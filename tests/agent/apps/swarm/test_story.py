@@ -121,3 +121,37 @@ async def test_sound_swarm_passes():
 async def test_story_ends_at_the_step_whose_outcome_is_missing(monkeypatch, defect, step):
     monkeypatch.setattr("flockmq_agent.apps.swarm.story.EFFECT_S", 1)
     assert [each.name for each in await play(defect) if not each.happened] == [step]
+
+
+def edit_payloads(monkeypatch, old, new):
+    """Replace a text in all that the story receives, as if the user had edited the swarm's files."""
+    value = Swarm.value
+    monkeypatch.setattr(
+        Swarm, "value", lambda *given: json.loads(json.dumps(value(*given)).replace(old, new))
+    )
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("driver", "Pilot_1"), ("r2/driver", "r2/pilot"), ('{"r1/', '{"r2/arm": "up", "r1/')],
+)
+async def test_agents_may_have_any_name_and_others_beside_them(monkeypatch, old, new):
+    edit_payloads(monkeypatch, old, new)
+    assert all(step.happened for step in await play(None))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        ("speed", "velocity", 'a number "speed" in the model.s outputs, but r1 has .*velocity'),
+        ("[[0.6]]", "[[null]]", 'a number "speed"'),
+        ("done", "ready", 'a number "done"'),
+        ("heading_rad", "yaw", 'a number "heading_rad" in the pose'),
+        ('"up"', '"lost"', "agents that send heartbeats"),
+    ],
+)
+async def test_story_says_what_an_edited_swarm_lacks(monkeypatch, old, new, said):
+    monkeypatch.setattr("flockmq_agent.apps.swarm.story.EFFECT_S", 1)
+    edit_payloads(monkeypatch, old, new)
+    with pytest.raises(StepFailedError, match=said):
+        await play(None)
