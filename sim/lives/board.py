@@ -126,6 +126,11 @@ class Board:
                 self.machine.wall_offset_ns -= round((now_s - self._ended_s) * 1e9)
             elif self.clock_error_s > 0:
                 self.clock.boots_ahead.append(self.wrong_time())
+                if (
+                    self._fleet.wrong_clocks == 1 == len(self.clock.boots_ahead)
+                    and not self.clock.power_cuts
+                ):
+                    self.clock.dated_boot = self.clock.boots_ahead[0]
             self.machine.restore_power()
             self.clock.boots_s.append(now_s)
         self.process, self.started_s = Process(self.machine), now_s
@@ -139,6 +144,7 @@ class Board:
         if not self.is_running:
             return
         self.observe()
+        self.clock.dated_boot = None
         has_time = not self.clock_error_s or (
             self.clock_error_s < 0 and self.can_notice_lag and self.hears()
         )

@@ -7,6 +7,7 @@ and when the board that shows it has fetched it: None for the origin, which has 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final, NamedTuple
 
 __all__ = ["ClockRecord", "WrongTime"]
@@ -34,6 +35,10 @@ class ClockRecord:
     boots_s: list[float] = field(default_factory=list)
     """When the machine was switched on again."""
     boots_ahead: list[WrongTime] = field(default_factory=list)
+    dated_boot: WrongTime | None = None
+    """The boot ahead of the present process, if no clock was wrong before it."""
+    corrected_boots: list[WrongTime] = field(default_factory=list)
+    """Such boots whose process has then got the right time."""
     setbacks: list[WrongTime] = field(default_factory=list)
     """The mistaken steps back while the device ran."""
     starts_behind: list[WrongTime] = field(default_factory=list)
@@ -48,10 +53,16 @@ class ClockRecord:
         last = self.correction
         return last.size_s if last and now_s - last.at_s <= STEP_UNSTORED_S else 0
 
-    def lifetime_error_s(self, made_s: float) -> float:
-        """Return by how much the power cuts since a write can have moved the end of its lifetime on this board."""
+    def lifetime_error_s(self, made_s: float, spread_s: float = inf) -> float:
+        """Return by how much the power cuts since a write can have moved the end of its lifetime on this board.
+
+        `spread_s` is since when all boards have had a record. A later boot that was corrected leaves no error.
+        """
         return sum(
-            each.size_s for each in self.boots_ahead + self.power_cuts if made_s <= each.at_s
+            each.size_s
+            for each in self.boots_ahead + self.power_cuts
+            if made_s <= each.at_s
+            if each not in self.corrected_boots or each.at_s < spread_s
         )
 
     def excess_s(self, made_s: float, fetched_s: float | None) -> float:

@@ -83,7 +83,8 @@ class Fleet:
         """All readers that there ever were, each with its board."""
         self.has_rule = False
         """Whether boards start with DOOR_RULE."""
-        self.has_had_wrong_clock = False
+        self.wrong_clocks = 0
+        """How often a clock was set wrong."""
         self._seed = seed
         self._disks: dict[str, Disk] = {}
         self._parts: dict[str, int] = {}
@@ -152,9 +153,11 @@ class Fleet:
         board.can_notice_lag = not board.is_running
         if error_s < 0 and board.is_running:
             board.clock.setbacks.append(board.wrong_time())
-        self.has_had_wrong_clock |= bool(error_s)
+        self.wrong_clocks += bool(error_s)
         if board.is_running:
             await self.wait(CLOCK_READ_S)
+            if board.clock.dated_boot and not error_s:
+                board.clock.corrected_boots.append(board.clock.dated_boot)
         if board.machine.has_power and not board.is_running:
             return  # its device corrects the stamps when it starts
         board.undated = []

@@ -157,7 +157,7 @@ class Judge:
     def _wrong_warnings(self) -> Iterator[Finding]:
         """Yield the topics with a stamp from the future that a status omits, and warnings without any cause."""
         fleet = self._fleet
-        has_cause = fleet.has_had_wrong_clock or any(
+        has_cause = fleet.wrong_clocks or any(
             each.ran_old_release_s > 0 for each in fleet.all_boards
         )
         for board in self._views:

@@ -12,6 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.releases import PRESENT
+from sim.lives.board import UNSTORED_S
 from sim.lives.clocks import ClockRecord
 from sim.lives.fleet import TEN_DAYS_S
 from sim.lives.judge import AGE_ERROR_S
@@ -274,8 +275,15 @@ class _Case(NamedTuple):
             if write.value is not None and shown <= {write.value, None}
             if self.finding.write in {write, None}
             for board in storing
-            if (error_s := board.clock.lifetime_error_s(write.at_s))
+            if (error_s := board.clock.lifetime_error_s(write.at_s, self._spread_s(write)))
         )
+
+    def _spread_s(self, write: Write) -> float:
+        """Return since when all running boards have stored a record. One that fetches it later can get a wrong end."""
+        if write.key.kind != "record":
+            return inf
+        shown_s = max(each.holdings.get(write, inf) for each in self.fleet.running)
+        return max(shown_s, write.at_s) + UNSTORED_S["power"]
 
     def _lasting(self, key: Key) -> list[Write]:
         """Return the values of a key whose lifetime need not have ended."""

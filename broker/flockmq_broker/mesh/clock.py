@@ -99,8 +99,10 @@ class HybridClock:
         "_offset_ms",
         "_present",
         "_stored_offset",
+        "_stored_synchronised",
         "_wall_offset_ms",
         "bound",
+        "is_synchronised",
         "lagged_before",
         "may_lag",
         "since",
@@ -120,7 +122,10 @@ class HybridClock:
         self._present = 0
         """The current time, as a stamp, when the clock was last set."""
         self._stored_offset = stored_offset
+        self._stored_synchronised: ClockOffset | None = None
         self.bound = bound
+        self.is_synchronised = False
+        """Whether the wall clock is synchronised, and shows no time that is known to have passed."""
         self.may_lag = False
         self.lagged_before = False
         """Whether stamps from before the last reboot may be too early, too."""
@@ -150,6 +155,7 @@ class HybridClock:
         elif not lagged:
             self.may_lag, self.since = True, self.read(now_ns)
             self._offset_min_ms = self._offset_ms
+        self.is_synchronised = synchronised and not self.may_lag
         if self._offset_min_ms is not None:
             offset_ms = max(offset_ms, self._offset_min_ms)
         behind_ms = self._set_offset(offset_ms, now_ns)
@@ -283,6 +289,14 @@ class HybridClock:
             return None
         self._stored_offset = ClockOffset(self._offset_ms, since)
         return self._stored_offset
+
+    def synchronised_offset_to_store(self) -> int | None:
+        """Return the stored offset in ms if it has newly turned out to be that of a synchronised clock, or None."""
+        stored = self._stored_offset
+        if not self.is_synchronised or stored is None or stored is self._stored_synchronised:
+            return None
+        self._stored_synchronised = stored
+        return stored.offset_ms
 
     def _set_offset(self, offset_ms: int, now_ns: int) -> int:
         behind_ms = offset_ms - self._offset_ms

@@ -272,6 +272,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     own_expiries: dict[OwnBundleKey, int] = {}
     """When the own bundles expire whose stamps no longer show that; see `clock_steps.py`. Releases up to 0.9.0 ignore
     this field."""
+    synchronised_offset_ms: int | None = None
+    """The clock's offset when it was last synchronised; see `retained/power_cut.py`. Releases up to 0.9.0 ignore it."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -317,6 +319,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.graves += newer.graves
             del self.graves[:-COMPACTED_TOMBSTONES_MAX]
         self.clock_run = newer.clock_run or self.clock_run
+        if newer.synchronised_offset_ms is not None:
+            self.synchronised_offset_ms = newer.synchronised_offset_ms
         if newer.postponed:
             self.postpone_expiries(newer.postponed)
         if newer.forgotten is not None:
@@ -428,6 +432,7 @@ class RestoredState:
     own_expiries: dict[OwnBundleKey, int] = field(default_factory=dict)
     own_held: dict[int, Position] = field(default_factory=dict)
     """By lane: the position up to which the store has dropped own bundles, since a neighbour has them."""
+    synchronised_offset_ms: int | None = None
 
 
 class MeshFullError(Exception):

@@ -38,7 +38,7 @@ class Scene:
         self.warnings, self.starts, self.alerts = [], {}, {}
         for each in fleet.boards:
             each.is_running, each.joined_s, each.read = True, 0, self._reader(each)
-        fleet.has_had_wrong_clock = True
+        fleet.wrong_clocks = 1
         fleet.skip_days((NOW_S - fleet.ledger.now()) / DAY_S)
 
     def _reader(self, board):
@@ -397,6 +397,19 @@ def test_power_cut_shortens_a_lifetime_by_at_most_the_error_of_the_clock(s):
     s.a.clock.boots_ahead += [WrongTime(NOW_S - 150, DAY_S), WrongTime(NOW_S - 50, 600)]
     assert s.violations() == {"obstacle-lost"}
     s.a.clock.boots_ahead.append(WrongTime(NOW_S - 40, DAY_S))
+    assert not s.violations()
+
+
+@scene
+def test_corrected_boot_shortens_no_record_that_all_have_had(s):
+    s.show(record := s.write(s.a, CELL, 1, ago_s=100, ttl_s=3_600))
+    s.views[s.b].clear()
+    s.b.clock.boots_ahead.append(boot := WrongTime(NOW_S - 50, DAY_S))
+    assert not s.violations()
+    s.b.clock.corrected_boots.append(boot)
+    assert s.violations() == {"record-lost"}
+    s.views[s.c].clear()
+    del s.c.holdings[record]
     assert not s.violations()
 
 

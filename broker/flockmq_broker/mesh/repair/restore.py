@@ -21,6 +21,7 @@ from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.repair.rename import origin_of
+from flockmq_broker.mesh.retained.power_cut import dated_values
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.retained.write_times import BEFORE_BOOT
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
@@ -59,6 +60,7 @@ def restore(
     state.changes = changes
     if not restored.is_stored:
         changes.incarnation = restored.incarnation
+    state.dated_values = dated_values(restored)
     state.purge_tombstones(now_ns)
     for topic, entry in restored.retained.items():
         if state.authenticator is not None and not state.authenticator.may_publish(

@@ -49,7 +49,7 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mesh.wire.pieces import digest_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Container, Iterable, Iterator
 
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.wire.bundle import Message
@@ -412,8 +412,15 @@ class RetainedMap:
                 heapq.heappush(self._oldest, _eviction_row(topic, entry))
         return expired
 
-    def purge(self, horizon: int) -> list[str]:
-        """Move the horizon, and compact the tombstones below it. Returns their topics."""
+    def revive(self, topic: str, entry: RetainedEntry) -> None:
+        """Put a value that has expired too early back in the place of its tombstone."""
+        self._count(topic, self._entries[topic], -1)
+        self._entries[topic] = entry
+        self._count(topic, entry, 1)
+        self._oldest = None
+
+    def purge(self, horizon: int, spared: Container[str] = ()) -> list[str]:
+        """Move the horizon, and compact the tombstones below it that are not `spared`. Returns their topics."""
         has_risen, self.horizon = horizon > self.horizon, horizon
         if not has_risen:
             return []
@@ -422,6 +429,7 @@ class RetainedMap:
             for topic, entry in self._entries.items()
             if not entry.payload
             and entry.clock < horizon
+            and topic not in spared
             and (_is_deletion(entry) or self.is_covered(topic, entry))
         ]
         for topic in old:

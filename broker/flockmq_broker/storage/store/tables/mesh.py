@@ -229,6 +229,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 if {"clock_since", "clock_offset_ms"} <= numbers.keys()
                 else None
             ),
+            synchronised_offset_ms=numbers.get("synchronised_offset_ms"),
             heard={
                 device: (incarnation_of, clock)
                 for device, incarnation_of, clock in _rows(database, "heard", str, int, int)
@@ -323,6 +324,8 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         if changes.clock_run is not None:
             self.set_number(database, "clock_offset_ms", changes.clock_run.offset_ms)
             self.set_number(database, "clock_since", changes.clock_run.since)
+        if changes.synchronised_offset_ms is not None:
+            self.set_number(database, "synchronised_offset_ms", changes.synchronised_offset_ms)
         self._write_departures(database, changes)
         self._write_certificates(database, changes)
         database.executemany(

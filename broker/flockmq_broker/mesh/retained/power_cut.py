@@ -1,0 +1,56 @@
+"""Corrects the lifetimes of retained values when the clock is first synchronised after a reboot.
+
+Only the wall clock tells how long a machine was off, and it may be wrong at boot: without a battery it has stood still.
+But an expiry time that a synchronised clock has stored is a true date. So it applies again once the clock is
+synchronised, as if that had happened before the start. A value that has expired too early returns.
+
+No other time is trusted. A neighbour's clock may be ahead, and a clock that was not synchronised before the reboot may
+have lagged. Either would end values that are still alive.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.limits import CLOCK_STEP_MS, MS
+from flockmq_broker.mesh.retained.retained_map import retained_message
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import RestoredState
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.state import MeshState
+
+
+def dated_values(restored: RestoredState) -> dict[str, tuple[RetainedEntry, int]]:
+    """Return the values from before a reboot with their expiry stamps, if a synchronised clock has stored these."""
+    run = restored.clock_run  # each step and each boot changes its offset, in earlier releases too
+    if not restored.rebooted or run is None or run.offset_ms != restored.synchronised_offset_ms:
+        return {}
+    return {
+        topic: (entry, restored.retained_expiries[topic])
+        for topic, entry in restored.retained.items()
+        if topic in restored.retained_expiries
+    }
+
+
+def apply_dates(state: MeshState, now_ns: int) -> None:
+    """Let the dated values that nothing has replaced end at their dates. The clock must be synchronised."""
+    retained, dated = state.retained, state.dated_values
+    state.dated_values = {}
+    for topic, (entry, expires) in dated.items():
+        held, proof = retained.get(topic), retained.proof(topic)
+        if held is None or held.version != entry.version:
+            continue
+        left_ms, message = state.clock.ahead_ms(expires, now_ns), retained_message(topic, entry)
+        made_ns = state.made_ns(message, now_ns, left_ms)
+        if (expires_ns := retained.expires_ns(topic)) is None:
+            if left_ms <= 0 or retained.is_covered(topic, entry):
+                continue
+            retained.revive(topic, entry)
+            state.deliver(entry.origin, 0, [message], made_ns=made_ns)
+        elif abs((expires_ns - now_ns) // MS - left_ms) <= CLOCK_STEP_MS:
+            continue
+        retained.schedule_expiry(topic, made_ns)
+        state.store_retained(topic, entry)
+        if proof is not None:
+            state.changes.proofs[topic] = proof  # the store drops the proof with the old value
