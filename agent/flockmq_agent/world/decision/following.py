@@ -32,7 +32,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from flockmq_agent.contract.payloads.floor import Coverage, Point
+    from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.fusion import Member
     from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.floor.observing import Observing
@@ -91,7 +91,7 @@ class Followed:
     other_interpretation: Member | None = None
     """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
     missed_by: frozenset[str] = frozenset()
-    """The observers that were missing it before a failure. `patches` may no longer show that."""
+    """The observers that were missing it when they failed, and have not detected it since."""
 
     @property
     def is_sustained(self) -> bool:
@@ -207,8 +207,8 @@ class Following:
     def on_silence(self, name: str) -> Iterable[Followed]:
         """Note that an observer's report has expired, and return its tracks."""
         if before := self.patches.get(name):
-            self._keep_misses(before, None)
-        self.patches = {other: each for other, each in self.patches.items() if other != name}
+            self.patches = {other: each for other, each in self.patches.items() if other != name}
+            self._on_view_changed(name, before)
         return self._tracks.pop(name, {}).values()
 
     def on_report(self, observer: Observing, patch: Patch) -> Step:
@@ -216,12 +216,15 @@ class Following:
         name, report = observer.name, observer.report
         before = self.patches.get(name)
         left: list[Followed] = []
-        if before and before.observer:
-            if before.observer.report.frame != report.frame:
-                left += self.on_silence(name)
-            elif before.observer.report.covers != report.covers:
-                self._keep_misses(before, report.covers)
+        if before and before.observer and before.observer.report.frame != report.frame:
+            left += self.on_silence(name)
         self.patches = patches = {**self.patches, name: patch}
+        is_other_view = (
+            before and before.observer and before.observer.report.covers != report.covers
+        )
+        # A robot's view moves with each report, which is no failure.
+        if before and is_other_view and not (report.covers and self.is_on_robot(observer)):
+            self._on_view_changed(name, before)
         ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
         may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
         ambiguity = report.ambiguity
@@ -245,6 +248,8 @@ class Following:
                 known.detected_ns, known.patches = at_ns + ambiguous_ns, patches
                 known.note_rest(member)
             known.last = self._with_places(member, earlier) if earlier else member
+            if known.missed_by:
+                known.missed_by -= {n for n in known.missed_by if self._has_object(n, member)}
             tracks[object_id] = known
         if tracks:
             self._tracks[name] = tracks
@@ -253,25 +258,40 @@ class Following:
         wider = [each.last for each in tracks.values() if each.last.jumped_from]
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
-    def _keep_misses(self, before: Patch, covers: Coverage | None) -> None:
-        """Remember which objects an observer was missing on the ground that it has stopped covering.
+    def keep_misses(self, followed: Followed, missed_by: Iterable[str]) -> None:
+        """Remember those observers that have missed a track's object, and have since failed at its place.
 
-        Otherwise a failure would make the observer look reliable. A robot's view that moves on is no failure.
+        Otherwise a failure would make an observer look reliable. A working one shows its miss in each report.
         """
-        observer = before.observer
-        if not (observer and observer.report.covers) or (covers and self.is_on_robot(observer)):
+        followed.missed_by |= {name for name in missed_by if self._has_failed_at(name, followed)}
+
+    def _has_failed_at(self, name: str, followed: Followed) -> bool:
+        """Return whether an observer is silent, covers nothing, or is fixed and does not cover a track's place."""
+        patch = self.patches.get(name)
+        if not (patch and patch.observer and (covers := patch.observer.report.covers)):
+            return True
+        return patch.observer.report.frame != followed.observer.report.frame or not (
+            self.is_on_robot(patch.observer)
+            or is_within(covers, detected_place(followed.last.track), EDGE_M)
+        )
+
+    def _on_view_changed(self, name: str, before: Patch) -> None:
+        """Keep an observer's misses on the ground that it has stopped covering."""
+        if not (before.observer and (covers := before.observer.report.covers)):
             return
-        name = observer.name
         for each in self:
-            if each.last.observer == name or name in each.missed_by:
-                continue
             place = detected_place(each.last.track)
             if (
-                before.extent.touches(place, EDGE_M)
-                and is_within(observer.report.covers, place, EDGE_M)
-                and not (covers and is_within(covers, place, EDGE_M))
+                each.last.observer != name
+                and before.extent.touches(place, EDGE_M)
+                and self._has_failed_at(name, each)
+                and is_within(covers, place, EDGE_M)
             ):
-                each.missed_by |= each.others().missed_by & {name}
+                self.keep_misses(each, each.others().missed_by)
+
+    def _has_object(self, name: str, member: Member) -> bool:
+        twin = self.patches[name].members.get(member.track.object) if name in self.patches else None
+        return twin is not None and _is_twin(member, twin)
 
     def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
         """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""
@@ -283,6 +303,7 @@ class Following:
         if heir and gap_m(ended.last, heir.last) <= SAME_ID_M:
             earlier = sorted([*heir.last.jumped_from, *_detections(ended.last)])
             heir.last, ended.has_heir = self._with_places(heir.last, earlier), True
+            heir.missed_by |= ended.missed_by
 
     def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
         """Return a track with the earlier detections that are still evidence. Only a newer scan ends one."""

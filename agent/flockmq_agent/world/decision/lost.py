@@ -338,8 +338,7 @@ class LostObjects:
                 is_bystander = each.former_id in lost.others.beside
                 is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
                 if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
-                    if lost.has_failed:  # the same failure may still hide the other observers
-                        each.missed_by |= lost.others.missed_by - {name}
+                    self._following.keep_misses(each, lost.others.missed_by - {name})
                     return True
                 self._end_hold(lost, now_ns)
         return False

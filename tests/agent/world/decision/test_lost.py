@@ -113,6 +113,37 @@ def test_observer_that_detects_somebody_after_its_failure_is_believed_again():
     assert memory.lose().hear("b", times=12) == GONE
 
 
+def overlooked_by_failed(name):
+    memory = Memory(MISS_NS, age_ns=500_000_000)
+    memory.hear(name)
+    memory.hear("camera", PERSON, times=5)
+    memory.on_silence(name)
+    return memory
+
+
+def test_miss_of_a_failed_observer_outlasts_a_gap_in_the_track():
+    memory = overlooked_by_failed("b")
+    for age_ms in range(100, 1_100, 100):
+        memory.hear("camera", replace(PERSON, age_ms=age_ms))
+    memory.hear("camera")
+    assert memory.lose(8).hear("b", times=120) == HELD
+
+
+def test_miss_of_a_failed_observer_passes_to_a_second_box_on_the_person():
+    memory, second = overlooked_by_failed("b"), thing(2, X + 0.1, Y)
+    memory.hear("camera", PERSON, second, times=2)
+    assert memory.lose(20, second).hear("b", times=120) == HELD
+
+
+def test_miss_is_forgotten_once_the_observer_has_detected_the_person():
+    memory = overlooked_by_failed("robot")
+    for _ in range(10):
+        memory.hear("robot", PERSON)
+        memory.hear("camera", PERSON)
+    memory.hear("robot", covers=east_of(3))
+    assert memory.lose().hear("robot", times=120) == POSSIBLY_OCCUPIED
+
+
 def test_observer_that_failed_before_somebody_came_has_overlooked_nobody():
     memory = Memory()
     memory.hear("b")
