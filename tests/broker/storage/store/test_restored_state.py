@@ -10,6 +10,8 @@ from flockmq_broker.mesh.clock import ClockOffset
 from flockmq_broker.mesh.events import Forgotten, MeshChanges, OwnBundle, RelayedBundle
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, STREAMS_MAX
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
+from flockmq_broker.mesh.wire.bundle import URGENT_PRIORITY, Header, encode_header, lane_of
+from flockmq_broker.mesh.wire.narrow import NARROW
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
@@ -55,6 +57,17 @@ def test_clocks_of_devices_that_are_gone_are_dropped(tmp_path):
     assert len(heard) == STREAMS_MAX
     assert "new" in heard
     assert "d0" not in heard
+
+
+def test_fetched_event_of_a_disk_whose_clock_was_ahead_ends_no_live_one(tmp_path):
+    def event(position, at_ms):
+        lane = lane_of(URGENT_PRIORITY, kept=True)
+        header = Header("a", lane, *position, 1, at_ms << 16 | NARROW, 10_000, 4)
+        return OwnBundle(lane, position, encode_header(header), b"body")
+
+    expired, live, fetched = event((9, 2), 1), event((9, 3), 20_000), event((1, 2), 90_000)
+    commit(tmp_path, MeshChanges(own=[expired, live, fetched]))
+    assert boot(tmp_path).own == [expired._replace(body=b""), live, fetched]
 
 
 def test_committed_state_is_restored(tmp_path):

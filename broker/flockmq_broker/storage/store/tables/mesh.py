@@ -115,10 +115,12 @@ def _without_expired(bundles: list[OwnBundle]) -> list[OwnBundle]:
         headers = [decode_header(own.head) for own in bundles]
     except InvalidBundleError:  # the next boot counts it
         return bundles
-    last_ms = wall_ms_of(headers[-1].clock)
+    # Bundles that were fetched back for a lost disk have the stamps of another clock.
+    last_ms = {header.incarnation: wall_ms_of(header.clock) for header in headers}
     return [
         own._replace(body=b"")
-        if is_narrow(header) and wall_ms_of(header.clock) + header.lifetime_ms < last_ms
+        if is_narrow(header)
+        and wall_ms_of(header.clock) + header.lifetime_ms < last_ms[header.incarnation]
         else own
         for own, header in zip(bundles, headers, strict=True)
     ]
