@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clock_steps import follow_step
-from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.repair.rename import origin_of
-from flockmq_broker.mesh.retained.power_cut import dated_values
+from flockmq_broker.mesh.retained.power_cut import dated_values, has_true_dates
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.retained.write_times import BEFORE_BOOT
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
@@ -55,6 +55,9 @@ def restore(
         has_new_boot=restored.has_new_boot,
         slept_ms=restored.slept_ms,
     )
+    behind_ms = state.clock.ahead_ms(restored.clock_bound, now_ns)
+    if behind_ms > CLOCK_BACK_MS and has_true_dates(restored):
+        step_ms = -behind_ms  # the clock has booted before a time that has passed
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
     state.changes = changes

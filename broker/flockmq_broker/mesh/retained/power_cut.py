@@ -21,10 +21,17 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
 
 
+def has_true_dates(restored: RestoredState) -> bool:
+    """Return whether the machine has rebooted, and its clock was synchronised before that."""
+    run = restored.clock_run  # each step and each boot changes its offset, in earlier releases too
+    return (
+        restored.rebooted and run is not None and run.offset_ms == restored.synchronised_offset_ms
+    )
+
+
 def dated_values(restored: RestoredState) -> dict[str, tuple[RetainedEntry, int]]:
     """Return the values from before a reboot with their expiry stamps, if a synchronised clock has stored these."""
-    run = restored.clock_run  # each step and each boot changes its offset, in earlier releases too
-    if not restored.rebooted or run is None or run.offset_ms != restored.synchronised_offset_ms:
+    if not has_true_dates(restored):
         return {}
     return {
         topic: (entry, restored.retained_expiries[topic])

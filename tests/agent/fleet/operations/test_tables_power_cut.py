@@ -109,3 +109,28 @@ def test_lag_from_before_the_power_cut_ends_no_record():
         assert keys(cut) == ["lasting"]
 
     run_fleet(story, 1, [release(PRESENT)], tags="")
+
+
+def test_clock_that_boots_days_behind_renews_no_lifetime():
+    def obstacles(board):
+        return [name for _, name in board.read(lambda device: device.world.snapshot().obstacles)]
+
+    async def story(fleet):
+        board = fleet.add("a", release(PRESENT), is_leaf=False)
+        await board.start()
+        for name, ttl_s in ("expired", 30), ("lasting", 80):
+            await put(board, name, ttl_s)
+            rock = b'{"kind": "rock", "x": 1, "y": 1, "ttl_s": %d}' % ttl_s
+            await board.connect_agent((f"obstacle/{name}/report", rock))
+            await fleet.wait(1)
+        await fleet.wait(50)
+        await board.end("power")
+        await boot(fleet, board, -3 * DAY_S)
+        assert obstacles(board) == keys(board) == ["lasting"]
+        await board.end("kill")
+        await board.start()
+        for wait_s, expected in (5, ["lasting"]), (40, []):
+            await fleet.wait(wait_s)
+            assert obstacles(board) == keys(board) == expected
+
+    run_fleet(story, 1, [release(PRESENT)], tags="")
