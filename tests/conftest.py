@@ -4,6 +4,7 @@ import asyncio
 import gc
 import logging
 import os
+import signal
 import tempfile
 from pathlib import Path
 
@@ -50,6 +51,9 @@ def pytest_configure():
     os.environ["ORT_DISABLE_TELEMETRY"] = "1"  # for tests that import ONNX Runtime themselves
     # Debian installs mosquitto, haproxy and others there, which is only in root's path.
     os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), *ADMIN_FOLDERS])
+    # A script's background job ignores Ctrl-C, and so would the programs that tests interrupt.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     if "TMPDIR" in os.environ or not MEMORY.is_dir():
         return
     found = os.statvfs(MEMORY)
