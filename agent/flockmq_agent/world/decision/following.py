@@ -63,6 +63,8 @@ class Others(NamedTuple):
     """The ids under which the others had it."""
     beside: frozenset[str] = frozenset()
     """The ids of the other objects that its own observer had."""
+    failed: frozenset[str] = frozenset()
+    """Those in `missed_by` that had failed since their miss."""
 
 
 @dataclass(slots=True)
@@ -152,7 +154,7 @@ class Followed:
             and not others.seen_by
             and self._others_of(self.other_interpretation).seen_by
         ):
-            return others._replace(missed_by=frozenset())
+            return others._replace(missed_by=frozenset(), failed=frozenset())
         return others
 
     def _others_of(self, last: Member) -> Others:
@@ -173,7 +175,10 @@ class Followed:
                 ids |= twins
             elif other.report.covers and is_within(other.report.covers, place, EDGE_M):
                 missed_by.add(name)
-        return Others(*map(frozenset, (seen_by, missed_by - seen_by, ids, beside)))
+        missed_by -= seen_by
+        return Others(
+            *map(frozenset, (seen_by, missed_by, ids, beside, missed_by & self.missed_by))
+        )
 
 
 class Step(NamedTuple):
@@ -258,12 +263,13 @@ class Following:
         wider = [each.last for each in tracks.values() if each.last.jumped_from]
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
-    def keep_misses(self, followed: Followed, missed_by: Iterable[str]) -> None:
+    def keep_misses(self, followed: Followed, others: Others) -> None:
         """Remember those observers that have missed a track's object, and have since failed at its place.
 
         Otherwise a failure would make an observer look reliable. A working one shows its miss in each report.
         """
-        followed.missed_by |= {name for name in missed_by if self._has_failed_at(name, followed)}
+        failed = {name for name in others.missed_by if self._has_failed_at(name, followed)}
+        followed.missed_by |= (others.failed | failed) - {followed.last.observer}
 
     def _has_failed_at(self, name: str, followed: Followed) -> bool:
         """Return whether an observer is silent, covers nothing, or is fixed and does not cover a track's place."""
@@ -287,7 +293,7 @@ class Following:
                 and self._has_failed_at(name, each)
                 and is_within(covers, place, EDGE_M)
             ):
-                self.keep_misses(each, each.others().missed_by)
+                self.keep_misses(each, each.others())
 
     def _has_object(self, name: str, member: Member) -> bool:
         twin = self.patches[name].members.get(member.track.object) if name in self.patches else None

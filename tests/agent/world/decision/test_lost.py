@@ -135,6 +135,19 @@ def test_miss_of_a_failed_observer_passes_to_a_second_box_on_the_person():
     assert memory.lose(20, second).hear("b", times=120) == HELD
 
 
+@pytest.mark.parametrize("interruption", ["failure", "gap"])
+def test_miss_outlasts_an_interrupted_track_while_the_recovered_robot_looks_away(interruption):
+    memory = overlooked_by_failed("robot")
+    memory.hear("robot", covers=east_of(3))
+    if interruption == "failure":
+        memory.on_silence("camera")
+    else:
+        for age_ms in range(100, 1_100, 100):
+            memory.hear("camera", replace(PERSON, age_ms=age_ms))
+        memory.hear("camera")
+    assert memory.lose(8).hear("robot", times=120) == HELD
+
+
 def test_miss_is_forgotten_once_the_observer_has_detected_the_person():
     memory = overlooked_by_failed("robot")
     for _ in range(10):
