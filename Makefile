@@ -29,7 +29,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
 
 help:
-	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C ends them"
+	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C stops them"
 	@echo "make bench     runs every benchmark and updates docs/benchmarks.md; four need root, and four need recordings in DATA"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; about four minutes on two cores"
