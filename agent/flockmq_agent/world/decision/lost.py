@@ -225,7 +225,7 @@ class LostObjects:
         """Add the tracks that were lost before the device's start. No observer has been heard since."""
         for each in tracks:
             last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
-            others = Others(each.seen_by, each.missed_by, failed=each.missed_by)
+            others = Others(each.seen_by, each.missed_by)
             self._add(_Lost(each, last, detected_place(each.track), others, hold_ended_ns=now_ns))
 
     def lasting(self) -> list[LostTrack]:
@@ -338,7 +338,10 @@ class LostObjects:
                 is_bystander = each.former_id in lost.others.beside
                 is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
                 if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
-                    self._following.keep_misses(each, lost.others)
+                    others = lost.others
+                    if lost.has_failed:  # any of them may have failed and recovered meanwhile
+                        others = others._replace(failed=others.missed_by)
+                    self._following.keep_misses(each, others)
                     return True
                 self._end_hold(lost, now_ns)
         return False

@@ -148,6 +148,14 @@ def test_miss_outlasts_an_interrupted_track_while_the_recovered_robot_looks_away
     assert memory.lose(8).hear("robot", times=120) == HELD
 
 
+def test_miss_outlasts_a_failure_of_the_robots_sensor_during_that_of_the_camera():
+    memory = Memory(MISS_NS, age_ns=500_000_000)
+    memory.hear("robot")
+    memory.lose().on_silence("robot")
+    memory.hear("robot", covers=east_of(3))
+    assert memory.lose(8).hear("robot", times=120) == HELD
+
+
 def test_miss_is_forgotten_once_the_observer_has_detected_the_person():
     memory = overlooked_by_failed("robot")
     for _ in range(10):
