@@ -64,7 +64,7 @@ class Others(NamedTuple):
     beside: frozenset[str] = frozenset()
     """The ids of the other objects that its own observer had."""
     failed: frozenset[str] = frozenset()
-    """Those in `missed_by` that had failed since their miss."""
+    """The observers that missed the object and then failed. They count as unreliable until they detect it."""
 
 
 @dataclass(slots=True)
