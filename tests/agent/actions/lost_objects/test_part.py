@@ -56,6 +56,26 @@ async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return(dead
         assert await is_paused_after(15, fleet.device("vehicle"))
 
 
+@pytest.mark.slow
+async def test_miss_of_a_person_who_is_already_stored_outlasts_a_crash():
+    async def scan(seconds, **scans):
+        for _ in range(seconds * 5):
+            for sensor, payload in scans.items():
+                await fleet.device("vehicle").publish(f"local/flockmq/scan/{sensor}", payload)
+            await asyncio.sleep(0.2)
+
+    person = [{"kind": "person", "x": 2, "y": 0}]
+    observers = {name: {"range_m": 5} for name in ("camera", "scanner")}
+    async with LocalFleet() as fleet:
+        await fleet.add_device(VEHICLE | {"floor": {"pose": [0, 0, 0], "observers": observers}})
+        await scan(12, camera=person)
+        await scan(8, camera=person, scanner=[])
+        await fleet.kill("vehicle")
+        await fleet.restart("vehicle")
+        await scan(15, scanner=[])
+        assert fleet.device("vehicle").report()["rules"]["pause"]["on"] == 1
+
+
 async def test_observer_is_named_until_it_has_reported_a_used_kind():
     async with LocalFleet() as fleet:
         vehicle = await fleet.add_device(VEHICLE)
