@@ -64,7 +64,11 @@ class Others(NamedTuple):
     beside: frozenset[str] = frozenset()
     """The ids of the other objects that its own observer had."""
     failed: frozenset[str] = frozenset()
-    """The observers that missed the object and then failed. They count as unreliable until they detect it."""
+    """The observers that missed the object and may have failed since. They are unreliable until they detect it."""
+
+    def after_failure(self) -> Others:
+        """Return a copy in which every miss lasts. While no track follows an object, other failures go unnoticed."""
+        return self._replace(failed=self.missed_by)
 
 
 @dataclass(slots=True)
@@ -93,7 +97,7 @@ class Followed:
     other_interpretation: Member | None = None
     """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
     missed_by: frozenset[str] = frozenset()
-    """The observers that were missing it when they failed, and have not detected it since."""
+    """The observers that were missing it when they or its observer failed, and have not reported its id since."""
 
     @property
     def is_sustained(self) -> bool:
@@ -264,7 +268,7 @@ class Following:
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
     def keep_misses(self, followed: Followed, others: Others) -> None:
-        """Remember those observers that have missed a track's object, and have since failed at its place.
+        """Remember those observers that have missed a track's object, and may since have failed at its place.
 
         Otherwise a failure would make an observer look reliable. A working one shows its miss in each report.
         """

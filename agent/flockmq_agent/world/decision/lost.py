@@ -225,7 +225,7 @@ class LostObjects:
         """Add the tracks that were lost before the device's start. No observer has been heard since."""
         for each in tracks:
             last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
-            others = Others(each.seen_by, each.missed_by)
+            others = Others(each.seen_by, each.missed_by).after_failure()
             self._add(_Lost(each, last, detected_place(each.track), others, hold_ended_ns=now_ns))
 
     def lasting(self) -> list[LostTrack]:
@@ -281,7 +281,8 @@ class LostObjects:
             return
         if not (has_failed or alone.stored.has_stood or self._is_near(alone)):
             return
-        lost = _Lost.of(followed, followed.others())
+        others = followed.others()
+        lost = _Lost.of(followed, others.after_failure() if has_failed else others)
         lost.has_failed = has_failed
         if self._is_found(lost, lost.others.seen_by, lost.last.at_ns):
             return
@@ -335,13 +336,10 @@ class LostObjects:
         distrusts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
             for each in self._following.successors(name, last, lost.others):
+                self._following.keep_misses(each, lost.others)
                 is_bystander = each.former_id in lost.others.beside
                 is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
                 if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
-                    others = lost.others
-                    if lost.has_failed:  # any of them may have failed and recovered meanwhile
-                        others = others._replace(failed=others.missed_by)
-                    self._following.keep_misses(each, others)
                     return True
                 self._end_hold(lost, now_ns)
         return False

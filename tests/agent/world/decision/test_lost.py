@@ -1,5 +1,7 @@
 """When an object is held, its place possibly occupied, and both forgotten: report by report, away from the origin."""
 
+from itertools import product
+
 import pytest
 from msgspec.structs import replace
 
@@ -154,6 +156,47 @@ def test_miss_outlasts_a_failure_of_the_robots_sensor_during_that_of_the_camera(
     memory.lose().on_silence("robot")
     memory.hear("robot", covers=east_of(3))
     assert memory.lose(8).hear("robot", times=120) == HELD
+
+
+def state_after(events, witness, other):
+    """Let `other` overlook a person throughout. In the end, the witness fails, and `other` reports the place empty."""
+    memory, person = Memory(MISS_NS, age_ns=500_000_000), PERSON
+    memory.hear(other)
+    memory.hear(witness, person, times=5)
+    for event in events:
+        match event:
+            case "other fails":
+                memory.on_silence(other)
+            case "other fails and looks away":
+                memory.on_silence(other)
+                memory.hear(other, covers=east_of(6))
+            case "witness fails":
+                memory.on_silence(witness)
+            case "witness fails and looks away":
+                memory.on_silence(witness)
+                memory.hear(witness, covers=east_of(6))
+            case "witness detects":
+                memory.hear(witness, person, times=8)
+            case "person steps aside":
+                person = thing(1, person.position[0] + 0.7, Y)
+            case "restart":
+                stored = memory.failed() + memory.nearby()
+                memory = Memory(MISS_NS, age_ns=500_000_000)
+                memory.restore(stored, memory.now_ns)
+    memory.hear(witness, person, times=8)
+    memory.on_silence(witness)
+    return memory.hear(other, times=12, step_ms=1_000)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("witness", "other"), list(product(("camera", "r2"), ("b", "robot"))))
+def test_no_order_of_failures_makes_an_overlooking_observer_reliable(witness, other):
+    events = (
+        "other fails", "other fails and looks away", "witness fails", "witness fails and looks away",
+        "witness detects", "person steps aside", "restart",
+    )  # fmt: skip
+    orders = product(events, repeat=3)
+    assert [each for each in orders if state_after(each, witness, other) != HELD] == []
 
 
 def test_miss_is_forgotten_once_the_observer_has_detected_the_person():
