@@ -127,6 +127,10 @@ async def test_window_that_bursts_never_fill_is_a_problem_that_names_the_key(
     workbench, monkeypatch, more
 ):
     monkeypatch.setattr("flockmq_agent.core.problems.own_problems.NO_RESULT_S", 0)
+    # The window's clock stands still during a burst, which a busy machine would otherwise split.
+    now_ns = time.monotonic_ns()
+    clock = SimpleNamespace(monotonic_ns=lambda: now_ns)
+    monkeypatch.setattr("flockmq_agent.inference.local.field_inputs.time", clock)
     table = f'{MODEL}state_age_max_ms = 20\ninputs.x = {{ last = 8, of = "{PATH}"{more} }}'
     async with workbench.device(table) as pi:
         await pi.publish(workbench.version(kinds.linear(np.ones((8, 1)))))
@@ -138,6 +142,7 @@ async def test_window_that_bursts_never_fill_is_a_problem_that_names_the_key(
 
         async with asyncio.timeout(60):
             while not found():
+                now_ns = time.monotonic_ns()
                 deliver(pi, [1, 2, 3, 4])
                 await asyncio.sleep(0.05)
         assert "raise state_age_max_ms" in found()[0]["why"]
