@@ -38,6 +38,8 @@ LOGGERS = ("flockmq", "flockmq.agent.inference.engine.inference_client", "amqtt"
 
 GC_THRESHOLD = 50_000
 """New objects between two garbage collections. With Python's default, the collector takes 3 % of the tests' time."""
+GC_FULL_THRESHOLD = 1_000_000
+"""Partial collections before a full one, which would scan what all earlier tests have kept. No run has this many."""
 
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 4 << 30
@@ -70,7 +72,7 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
-        gc.set_threshold(GC_THRESHOLD)
+        gc.set_threshold(GC_THRESHOLD, gc.get_threshold()[1], GC_FULL_THRESHOLD)
         gc.enable()
 
 
@@ -90,6 +92,16 @@ def pytest_collection_modifyitems(items):
                 item.add_marker("slow")
             if place >= USUAL_SEEDS:
                 item.add_marker("long")
+
+
+@pytest.hookimpl(tryfirst=True)  # before fixtures start devices
+def pytest_runtest_setup():
+    """Collect the garbage of the previous test.
+
+    Otherwise the garbage of many tests is collected in the middle of a later one. On a busy machine that takes up to
+    3 s (measured), and devices in other processes close their links after 2 s of silence.
+    """
+    gc.collect(1)
 
 
 @pytest.hookimpl(wrapper=True)
