@@ -38,8 +38,10 @@ LOGGERS = ("flockmq", "flockmq.agent.inference.engine.inference_client", "amqtt"
 
 GC_THRESHOLD = 50_000
 """New objects between two garbage collections. With Python's default, the collector takes 3 % of the tests' time."""
-GC_FULL_THRESHOLD = 1_000_000
-"""Partial collections before a full one, which would scan what all earlier tests have kept. No run has this many."""
+GC_NEVER = 1_000_000
+"""The threshold of the older generations, which no test reaches. They are collected between tests."""
+GC_FULL_TESTS = 250
+"""Tests between two full collections. These free what several tests have shared, and take up to 0.6 s (measured)."""
 
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 4 << 30
@@ -72,7 +74,6 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
-        gc.set_threshold(GC_THRESHOLD, gc.get_threshold()[1], GC_FULL_THRESHOLD)
         gc.enable()
 
 
@@ -101,7 +102,8 @@ def pytest_runtest_setup():
     Otherwise the garbage of many tests is collected in the middle of a later one. On a busy machine that takes up to
     3 s (measured), and devices in other processes close their links after 2 s of silence.
     """
-    gc.collect(1)
+    gc.collect(2 if gc.get_count()[2] >= GC_FULL_TESTS else 1)
+    gc.set_threshold(GC_THRESHOLD, GC_NEVER, GC_NEVER)  # the previous test may have set others
 
 
 @pytest.hookimpl(wrapper=True)

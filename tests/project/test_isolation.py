@@ -24,10 +24,13 @@ def test_finds_no_garbage_and_leaves_some(number):
     garbage.add(cycle)
     gc.collect(0)  # as in a longer test
 
-def test_many_objects_start_no_full_collection():
-    before = gc.get_stats()[2]["collections"]
-    kept = [[] for _ in range(200_000)]
-    assert gc.get_stats()[2]["collections"] == before
+def test_tunes_the_collector():
+    gc.set_threshold(250, 10, 10)
+
+def test_many_objects_start_only_young_collections():
+    before = gc.get_stats()[1:]
+    kept = [[] for _ in range(1_000_000)]
+    assert gc.get_stats()[1:] == before
 """
 
 
@@ -37,4 +40,4 @@ def test_garbage_is_collected_between_tests(tmp_path):
     (tmp_path / "test_garbage.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", str(tmp_path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert "21 passed" in done.stdout, done.stdout + done.stderr
+    assert "22 passed" in done.stdout, done.stdout + done.stderr
