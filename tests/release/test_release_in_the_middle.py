@@ -52,9 +52,9 @@ class Client:
         if not message.topic.startswith("local/"):
             self.received.append((message.topic, message.payload))
 
-    def close(self):
+    async def close(self):
         self._client.disconnect()
-        self._client.loop_stop()
+        await asyncio.to_thread(self._client.loop_stop)  # the nodes must answer pings meanwhile
 
 
 @pytest.mark.slow
@@ -94,7 +94,7 @@ async def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path
         assert others == [("end", b""), HOURLY, SETTING, ("r", b"old"), ("r", last)]
         large = [payload for topic, payload in client.received if topic == "large"]
         assert large == (received.payloads("large") if takes_large else [])
-        client.close()
+        await client.close()
 
         nodes.append(await start("c", tmp_path, [old]))
         await until(lambda: nodes[-1].retained_value("r") == LARGE, "the value at a newcomer")
@@ -157,7 +157,7 @@ async def test_release_skips_the_padding_of_steady_links(release, tmp_path):
             await a.publish("t", b"%d" % number, qos=1)
             await until(lambda wanted=b"%d" % number: wanted in received.payloads("t"), "a message")
         await until(lambda: ("t", b"8") in client.received, "the last message at the old device")
-        client.close()
+        await client.close()
         assert lost == []
         assert [payload for topic, payload in client.received if topic == "t"] == received.payloads(
             "t"
