@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import logging
 import os
 import signal
@@ -42,6 +43,7 @@ GC_NEVER = 1_000_000
 """The threshold of the older generations, which no test reaches. They are collected between tests."""
 GC_FULL_TESTS = 250
 """Tests between two full collections. These free what several tests have shared, and take up to 0.6 s (measured)."""
+TEST_NUMBERS = itertools.count(1)
 
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 4 << 30
@@ -102,7 +104,7 @@ def pytest_runtest_setup():
     Otherwise the garbage of many tests is collected in the middle of a later one. On a busy machine that takes up to
     3 s (measured), and devices in other processes close their links after 2 s of silence.
     """
-    gc.collect(2 if gc.get_count()[2] >= GC_FULL_TESTS else 1)
+    gc.collect(2 if next(TEST_NUMBERS) % GC_FULL_TESTS == 0 else 1)
     gc.set_threshold(GC_THRESHOLD, GC_NEVER, GC_NEVER)  # the previous test may have set others
 
 
