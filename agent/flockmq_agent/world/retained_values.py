@@ -8,6 +8,7 @@ import orjson
 
 from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX, READING_LEVELS_MAX
 from flockmq_agent.contract.payloads.base import is_deeper
+from flockmq_agent.contract.text.non_finite import read_with_nulls
 from flockmq_agent.world.view import View
 
 if TYPE_CHECKING:
@@ -46,7 +47,9 @@ def decode_value(payload: bytes) -> Any:
     except UnicodeDecodeError:
         return None
     try:
-        value = orjson.loads(text)
+        # A lone NaN stays a text, as any other word does.
+        is_nested = text.lstrip().startswith(("{", "["))
+        value = read_with_nulls(text.encode()) if is_nested else orjson.loads(text)
     except orjson.JSONDecodeError:
         return text.strip()
     return None if is_deeper(value, READING_LEVELS_MAX) else value

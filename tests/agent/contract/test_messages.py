@@ -227,7 +227,7 @@ def test_values_out_of_range_are_invalid(name, changes):
         b'{"colour": ' + 20_000 * b"[",
         20_000 * b'{"a":',
         b'{"at_ms": ' + 5_000 * b"9" + b"}",
-        b'{"at_ms": NaN}',
+        b'{"at_ms": NaN',
         b"{} {}",
         b'{"colour": "' + PAYLOAD_BYTES_MAX * b"c" + b'"}',
     ],
@@ -236,6 +236,13 @@ def test_bytes_that_are_not_a_message_are_invalid(name, payload):
     with pytest.raises(PayloadInvalid) as caught:
         decode(name, payload)
     assert len(str(caught.value)) <= REASON_CHARACTERS_MAX + 20
+
+
+def test_non_finite_number_is_a_missing_value_in_a_reading_and_is_named_elsewhere():
+    payload = b'{"a": NaN, "b": [Infinity, 2], "c": "NaN"}'
+    assert decode("sensor", payload).values == {"a": None, "b": [None, 2], "c": "NaN"}
+    with pytest.raises(PayloadInvalid, match="x_m is -Infinity"):
+        decode("obstacle", b'{"x_m": -Infinity}')
 
 
 def test_writer_of_an_invalid_message_gets_an_error():

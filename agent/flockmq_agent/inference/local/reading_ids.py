@@ -10,6 +10,7 @@ import orjson
 
 from flockmq_agent.contract.limits import READING_ID_BYTES_MAX, READING_LEVELS_MAX
 from flockmq_agent.contract.payloads.base import is_deeper
+from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_broker.api.runtime import write_json
 
 
@@ -25,7 +26,7 @@ def id_in(payload: bytes) -> Any:
     if b'"id"' not in payload:
         return None
     try:
-        return _decoded(bytes(_read(payload).id))
+        return _decoded(bytes(_read(with_nulls(payload)).id))
     except (ValueError, RecursionError):
         return None
 

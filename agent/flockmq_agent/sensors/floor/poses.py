@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import sys
 from contextlib import suppress
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.geodetic import GeoPoint, Origin
 from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
 from flockmq_agent.contract.position_keys import (
+    AGE_KEYS,
     Meaning,
     PlacementError,
     check_localised,
@@ -18,6 +20,7 @@ from flockmq_agent.contract.position_keys import (
     read_frame,
     read_stamp,
 )
+from flockmq_agent.contract.text.non_finite import is_non_finite, non_finite_fields
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
 from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, says_invalid
 from flockmq_agent.sensors.floor.headings import HeadingCheck
@@ -36,6 +39,8 @@ if TYPE_CHECKING:
 __all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 
 _WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"
+_HEADING_KEYS: Final = ("heading_rad", "heading_deg", "compass_deg")
+_PLACE_KEYS: Final = frozenset({"x_m", "y_m", "lat", "lon", *_HEADING_KEYS})
 
 
 class PoseReader:
@@ -58,7 +63,9 @@ class PoseReader:
             raise PlacementError(
                 f'the pose is in the frame {named!r:.40}; give it in "{frame}", or set frame in [floor]'
             )
-        is_geodetic = "lat" in fields and fields.keys().isdisjoint(("x_m", "y_m"))
+        is_geodetic = "lat" in fields and all(
+            fields.get(key) is None or is_non_finite(fields[key]) for key in ("x_m", "y_m")
+        )
         if is_geodetic:
             x, y = self._origin.place(_number(fields, "lat"), _number(fields, "lon"))
         else:
@@ -115,7 +122,7 @@ class PoseHistory:
     def add_payload(self, payload: bytes, at_ns: int) -> None:
         """Take the reading that `pose` names, as it was published."""
         try:
-            self.add(decode_reading(payload).values, at_ns)
+            self.add(_fields_of(payload), at_ns)
         except PayloadInvalid as error:
             self.refuse(error, at_ns)
 
@@ -219,15 +226,32 @@ class PoseHistory:
         )
 
 
+def _fields_of(payload: bytes) -> Mapping[str, Any]:
+    """Return the fields of a pose's reading. Raises PayloadInvalid.
+
+    A reading has None for a non-finite number. The pose keeps those that its refusal must name, and an infinite age.
+    """
+    fields = decode_reading(payload).values
+    if None not in fields.values():
+        return fields
+    kept = {
+        key: value
+        for key, value in non_finite_fields(payload).items()
+        if key in _PLACE_KEYS or (key in AGE_KEYS and value == math.inf)
+    }
+    return {**fields, **kept}
+
+
 def _is_in(frame: str, named: str) -> bool:
     return named in {"", frame, f"/{frame}"}  # ROS 1 writes a slash before the name
 
 
 def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
     """Return a pose's heading in radians, counter-clockwise from the x axis."""
-    has_degrees, has_compass = (
-        fields.get(key) is not None for key in ("heading_deg", "compass_deg")
-    )
+    given = [key for key in _HEADING_KEYS if fields.get(key) is not None]
+    if len(given) > 1:  # one of them is enough
+        given = [key for key in given if not is_non_finite(fields[key])] or given
+    has_degrees, has_compass = "heading_deg" in given, "compass_deg" in given
     if is_geodetic and has_compass:
         return math.radians(90 - _number(fields, "compass_deg") % 360)
     if is_geodetic and (has_degrees or "heading_rad" not in fields):
@@ -244,7 +268,11 @@ def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
 def _number(fields: Mapping[str, Any], name: str) -> float:
     if name not in fields:
         given = ", ".join(map(str, list(fields)[:6]))[:80] or "nothing"
-        raise PlacementError(f"the pose has {given}; give {_WANTED}")
+        is_geodetic = "x_m" not in fields and not fields.keys().isdisjoint(("lat", "latitude"))
+        wanted = "lat, lon and compass_deg" if is_geodetic else _WANTED
+        raise PlacementError(f"the pose has {given}; give {wanted}")
+    if is_non_finite(fields[name]):
+        raise PlacementError(f"{name} of the pose is {json.dumps(fields[name])}; give a number")
     if not isinstance(fields[name], Real) or isinstance(fields[name], bool):
         raise PlacementError(f"{name} of the pose is {fields[name]!r:.40}; give a number")
     return float(fields[name]) if abs(fields[name]) < sys.float_info.max else math.nan

@@ -13,9 +13,11 @@ from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, AGENT_TIMEOUT_S_MAX
 from flockmq_agent.contract.operations import (
     TIME_UNIT,
     Form,
+    InputWarning,
+    WithWarning,
     read_free_form,
     read_number,
-    read_typed,
+    read_struct,
 )
 from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.world.kinds import sets
@@ -24,6 +26,9 @@ from flockmq_agent.world.snapshot import Snapshot
 from flockmq_broker.api.topics import is_id
 
 _DURATION: Final = re.compile(rf"\d+([.,]\d+)? ?{TIME_UNIT}", re.IGNORECASE)
+_BIRTH: Final = re.compile(
+    r'(^|")(online|alive|connected|up)($|"(?!\s*:\s*(false|0)))', re.IGNORECASE
+)
 _MEMBER_LEVELS: Final = {"devices": 1, "agents": 2}
 
 
@@ -31,17 +36,26 @@ class _Heartbeat(Struct):
     timeout_s: Annotated[float, Meta(ge=1, le=AGENT_TIMEOUT_S_MAX)] = AGENT_TIMEOUT_S
 
 
-def _read_heartbeat(text: str) -> float:
+def _read_heartbeat(text: str) -> float | WithWarning:
     """Read the time-out, which is a number or the field `timeout_s`. Any other payload is the agent's own."""
     if text.startswith("{"):
-        read_free_form(text, "timeout_s")
-        return read_typed(text, _Heartbeat).timeout_s
+        return read_struct(read_free_form(text, "timeout_s"), text, _Heartbeat).timeout_s
+    if "timeout_s" in text:
+        reason = f"{text!r:.60} is not a JSON object, so the time-out is {AGENT_TIMEOUT_S:g} s"
+        remedy = 'send {"timeout_s": 30} without quotes or a comment around it'
+        return WithWarning(AGENT_TIMEOUT_S, InputWarning(reason, remedy))
     timeout_s = read_number(text)
     if timeout_s is None and not _DURATION.fullmatch(text.strip('"')):
         return AGENT_TIMEOUT_S
     if timeout_s is None or not 1 <= timeout_s <= AGENT_TIMEOUT_S_MAX:
         raise ValueError(f"it is not a time-out from 1 to {AGENT_TIMEOUT_S_MAX} seconds")
     return timeout_s
+
+
+def _read_goodbye(text: str) -> None:
+    """Accept the payload of any will, but not the birth message that many clients send on the will's topic."""
+    if _BIRTH.search(text):
+        raise ValueError("it says that the agent is there; for that, use the verb heartbeat")
 
 
 def _split_path(rest: str) -> tuple[str, str] | None:
@@ -69,6 +83,6 @@ _EXAMPLE: Final = (
 _FORMS: Final = "alive/devices/ or alive/agents/, and then size, has.DEVICE or has.DEVICE/AGENT"
 KIND: Final = Kind(
     "agent",
-    {"heartbeat": Form(_read_heartbeat, _EXAMPLE), "goodbye": Form()},
+    {"heartbeat": Form(_read_heartbeat, _EXAMPLE), "goodbye": Form(_read_goodbye)},
     paths=Paths("alive", _FORMS, _split_path, _find),
 )

@@ -4,22 +4,39 @@ This kind has no `Merge`. Its events are the most urgent messages, so the reduce
 and the floor makes objects of them, which `floor/` paths read. The merged value is one list for all names.
 """
 
+import math
+import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 import orjson
 from msgspec import Meta
 
-from flockmq_agent.contract.geodetic import Latitude, Longitude
 from flockmq_agent.contract.limits import OBSTACLE_TTL_S
-from flockmq_agent.contract.operations import Form, read_free_form, read_typed
+from flockmq_agent.contract.operations import (
+    Form,
+    InputWarning,
+    WithWarning,
+    read_free_form,
+    read_struct,
+)
 from flockmq_agent.contract.payloads import floor
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, Coordinate, Point
-from flockmq_agent.contract.position_keys import read_frame
+from flockmq_agent.contract.position_keys import OTHER_UNIT, PlacementError, read_frame, read_number
+from flockmq_agent.contract.text.non_finite import describe_non_finite, non_finite_fields
 from flockmq_agent.world.kinds.base import Kind
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_broker.api.topics import TTL_MS_MAX
+
+_LAT_KEYS: Final = ("lat", "latitude")
+_LON_KEYS: Final = ("lon", "lng", "longitude")
+_POSITION_KEYS: Final = ("x", "y", "x_m", "y_m", *_LAT_KEYS, *_LON_KEYS)
+_RECEIVER_FRAME: Final = re.compile(r"gps|gnss|navsat|wgs.?84|epsg.?4326|earth", re.IGNORECASE)
+"""Beside degrees, such a frame names the antenna or the datum, as in ROS's `NavSatFix`, and not a map."""
+_SAME_DEG: Final = 1e-4
+"""By how much two spellings of a latitude or longitude may differ: 11 m, as if one were rounded."""
 
 
 class ReportObstacle(NamedTuple):
@@ -36,6 +53,8 @@ class ReportObstacle(NamedTuple):
     """Whether the name means the same obstacle on all devices."""
     fields: Mapping[str, Any] = {}
     """The report's further fields."""
+    also_at: Point | None = None
+    """The latitude and longitude that the report gives besides x and y."""
 
 
 class _Report(msgspec.Struct):
@@ -49,13 +68,9 @@ class _Report(msgspec.Struct):
     shared: bool = False
 
 
-class _Geodetic(msgspec.Struct):
-    lat: Latitude
-    lon: Longitude
-
-
-def _read_report(text: str) -> ReportObstacle:
-    report, given = read_typed(text, _Report), read_free_form(text, "ttl_s", "shared")
+def _read_report(text: str) -> ReportObstacle | WithWarning:
+    given = read_free_form(text, "ttl_s", "shared")
+    report = read_struct(given, text, _Report)
     if given.get("state") == "gone":  # as in a raw event
         raise ValueError("a report says that the obstacle is there; to end it, use the verb remove")
     frame = read_frame(given, "sighting")
@@ -63,17 +78,71 @@ def _read_report(text: str) -> ReportObstacle:
         raise ValueError("its position must be on the map; only a scan may be relative")
     if len(frame) > 32:
         raise ValueError("its frame has more than 32 characters")
-    xs = {each for each in (report.x, report.x_m) if each is not None}
-    ys = {each for each in (report.y, report.y_m) if each is not None}
-    is_geodetic = not (xs or ys) and "lat" in given
-    if is_geodetic:
-        place = read_typed(text, _Geodetic)
-        xs, ys = {place.lat}, {place.lon}
-    if len(xs) != 1 or len(ys) != 1:
-        raise ValueError("it needs one x and one y in metres, or lat and lon")
+    first, second = _metres("x", report.x, report.x_m), _metres("y", report.y, report.y_m)
+    if is_geodetic := first is None and second is None:
+        first, second = _degrees(given, _LAT_KEYS, 90), _degrees(given, _LON_KEYS, 180)
+        frame = "" if _RECEIVER_FRAME.search(frame) else frame
+    if first is None or second is None:
+        needs = "it needs one x and one y in metres, or lat and lon"
+        field = describe_non_finite(text.encode(), *_POSITION_KEYS)
+        raise ValueError(f"{field}, but {needs}" if field else needs)
     fields = {key: each for key, each in given.items() if key not in _Report.__struct_fields__}
-    position, ttl_ms = (xs.pop(), ys.pop()), round(report.ttl_s * 1000)
-    return ReportObstacle(report.kind, position, frame, ttl_ms, is_geodetic, report.shared, fields)
+    read = ReportObstacle(
+        report.kind, (first, second), frame, round(report.ttl_s * 1000), is_geodetic, report.shared, fields,
+        _second_position(fields) if fields and not is_geodetic else None,
+    )  # fmt: skip
+    return WithWarning(read, warning) if (warning := _warning_about(read, text)) else read
+
+
+def _metres(axis: str, plain: float | None, metres: float | None) -> float | None:
+    """Return a coordinate that has two spellings. Raises ValueError if they contradict each other."""
+    if plain is not None and metres is not None and plain != metres:
+        raise ValueError(f"{axis} is {plain}, but {axis}_m is {metres}; give one {axis}")
+    return metres if plain is None else plain
+
+
+def _degrees(given: Mapping[str, Any], keys: tuple[str, ...], most: int) -> float | None:
+    """Return a latitude or a longitude under the first of its keys. Raises PlacementError."""
+    key, *others = [each for each in keys if given.get(each) is not None] or keys[:1]
+    if (degrees := read_number(given, key)) is None:
+        return None
+    if abs(degrees) > most:
+        raise PlacementError(f"{key} is {degrees:g}; give decimal degrees from -{most} to {most}")
+    for other in others:
+        value = given[other]
+        if isinstance(value, float) and abs(value) <= most and abs(value - degrees) > _SAME_DEG:
+            raise PlacementError(f"{key} is {degrees}, but {other} is {value}; give one")
+    return degrees
+
+
+def _second_position(fields: Mapping[str, Any]) -> Point | None:
+    """Return the degrees beside x and y. Unreadable ones are the agent's own data, and 0, 0 means no GPS fix."""
+    with suppress(PlacementError):
+        lat, lon = _degrees(fields, _LAT_KEYS, 90), _degrees(fields, _LON_KEYS, 180)
+        if lat is not None and lon is not None and (lat or lon):
+            return lat, lon
+    return None
+
+
+def _warning_about(report: ReportObstacle, text: str) -> InputWarning | None:
+    """Return a warning if a field that has no effect says something else about the place or the lifetime."""
+    fields = report.fields
+    is_endless = "Infinity" in text and non_finite_fields(text.encode()).get("ttl_s") == math.inf
+    if is_endless or fields.get("ttl_ms") not in (None, report.ttl_ms):
+        ignored = "an infinite ttl_s" if is_endless else "ttl_ms"
+        return InputWarning(
+            f"{ignored} is ignored, so the obstacle lasts {report.ttl_ms / 1000:g} s",
+            "give one lifetime of up to an hour, as ttl_s",
+        )
+    if not fields or report.is_geodetic:
+        return None
+    is_relative = fields.get("relative") is True
+    if is_relative or OTHER_UNIT.fullmatch(str(fields.get("units")).lower()):
+        return InputWarning(
+            f"{'relative' if is_relative else 'units'} is ignored, so x and y count as metres on the map",
+            "convert the position, or rename that field if it describes something else",
+        )
+    return None
 
 
 def report_payload(
@@ -112,7 +181,10 @@ def obstacle_list(world: Snapshot) -> bytes:
     )  # fmt: skip
 
 
-_EXAMPLE: Final = '{"kind": "rock", "x": 3, "y": 1}, optionally with "ttl_s", "frame" and "shared",'
+_EXAMPLE: Final = (
+    '{"kind": "rock", "x": 3, "y": 1} or {"kind": "rock", "lat": 53.54, "lon": 9.98}, '
+    'optionally with "ttl_s", "frame" and "shared",'
+)
 KIND: Final = Kind(
     "obstacle", {"report": Form(_read_report, _EXAMPLE), "remove": Form()}, classes=("obstacle",)
 )

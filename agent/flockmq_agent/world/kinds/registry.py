@@ -4,11 +4,12 @@ The methods of `Device` and `Fleet` write the same messages as MQTT clients, so 
 """
 
 from codecs import BOM_UTF8
-from typing import Final
+from contextlib import suppress
+from typing import Final, SupportsFloat
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_BYTES_MAX
-from flockmq_agent.contract.operations import Operation, OperationMessage
+from flockmq_agent.contract.operations import Form, Operation, OperationMessage, WithWarning
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.contract.typed_names import NAME_WORDS, read_name
 from flockmq_agent.world.kinds import agents, counters, obstacles, sets, tables
@@ -49,7 +50,7 @@ def read_operation(
     try:
         if len(payload) > OPERATION_BYTES_MAX:
             raise ValueError(f"it has more than {OPERATION_BYTES_MAX} bytes")  # noqa: TRY301 - one message for all reasons
-        value = form.read(payload.removeprefix(BOM_UTF8).decode().strip())
+        value = _read_payload(form, payload.removeprefix(BOM_UTF8).decode().strip())
     except OperationRefused:
         raise
     except ValueError as error:
@@ -58,8 +59,22 @@ def read_operation(
         raise OperationRefused(
             f"{shown!r} is refused: {reason!s:.160}", f"publish {form.example} on {topic}"
         ) from None
+    value, warning = value if isinstance(value, WithWarning) else (value, None)
     arguments = (*names,) if value is None else (*names, value)
-    return Operation(kind, verb, arguments, by, is_awaited)
+    return Operation(kind, verb, arguments, by, is_awaited, topic, warning)
+
+
+def _read_payload(form: Form, text: str) -> object:
+    """Parse a payload without the zero that ends a string in C. Raises ValueError."""
+    try:
+        return form.read(text.rstrip("\0").rstrip())
+    except ValueError:
+        if text.endswith(
+            "\0"
+        ):  # heartbeats and records have always taken it as a text of their own
+            with suppress(ValueError):
+                return form.read(text)
+        raise
 
 
 def _pattern(kind: str, verb: str) -> str:
@@ -73,8 +88,9 @@ def message_for(kind: str, name: str, verb: str, value: object = None) -> Operat
         OperationRefused: The value cannot be written as JSON, or the operation is invalid.
     """
     topic = f"{PREFIX}{kind}/{name}/{verb}"
+    has_fields = not isinstance(value, SupportsFloat)  # a lone NaN would be read as a word
     try:
-        payload = b"" if value is None else write_json(value).encode()
+        payload = b"" if value is None else write_json(value, allow_nan=has_fields).encode()
     except (TypeError, ValueError) as error:
         raise OperationRefused(
             f"{value!r:.100} is refused: {one_line(error)}", "pass texts and finite numbers"

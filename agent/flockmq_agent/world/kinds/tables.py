@@ -6,6 +6,7 @@ This kind has no `Merge` and no merged value. The mesh merges retained values it
 and `world/tables.py` only indexes them.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
@@ -14,30 +15,66 @@ from msgspec import Meta
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import RECORD_TTL_S_MAX
-from flockmq_agent.contract.operations import Form, read_free_form, read_typed
+from flockmq_agent.contract.operations import (
+    Form,
+    InputWarning,
+    WithWarning,
+    near_miss,
+    read_free_form,
+    read_struct,
+)
+from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.world.kinds.base import Kind, Paths
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_agent.world.tables import TableQuery
 from flockmq_agent.world.values.fields import split_field
 
+_LIKE_JSON: Final = re.compile(
+    r"""b?['`\u2018]\s*([{\[].*|-?[\d.]+.)  # within the quotes that a Windows shell passes on
+    | (\#|//|/\*).*(\n|\*/)\s*[-{\[\d].*    # below a comment
+    | \+\d{1,6} | [+-]?\d*[.,]\d+ | -?(nan|inf|infinity)""",
+    re.DOTALL | re.IGNORECASE | re.VERBOSE,
+)
+"""Texts that are not JSON, but were probably meant as an object or a number."""
+_OWN_FIELD: Final = re.compile(r"ttl|lifetime.*|expires_?in", re.IGNORECASE)
+"""The near misses of `ttl_s` that records also have as data, such as those of packets, parts and tokens."""
+
 
 class _Record(msgspec.Struct):
     ttl_s: Annotated[float, Meta(ge=1, le=RECORD_TTL_S_MAX)] | None = None
 
 
-def _read_record(text: str) -> tuple[bytes, float | None]:
+def _read_record(text: str) -> tuple[bytes, float | None] | WithWarning:
     """Return a record and its lifetime. JSON stays as it was typed, other text becomes a string, and none an object."""
     try:
-        value = read_free_form(text or "{}", "ttl_s")
+        value = read_free_form(text := text or "{}")
     except ValueError:
         if text.startswith(('"', "{", "[")):
             raise
-        return msgspec.json.encode(text), None
-    if value is None:
+        return _as_text(text)
+    if text == "null":
         raise ValueError("null is no record; to remove one, use the verb remove")
-    ttl_s = read_typed(text, _Record).ttl_s if text.startswith("{") else None
-    return text.encode() or b"{}", ttl_s
+    if value is None:
+        return _as_text(text)
+    fields = value if isinstance(value, dict) else {}
+    record = with_nulls(text.encode()), read_struct(fields, text, _Record).ttl_s
+    if not (other := near_miss(fields, "ttl_s")):
+        return record
+    remedy = 'give the lifetime as ttl_s, or add "ttl_s": null if the record has none'
+    if not _OWN_FIELD.fullmatch(other):
+        raise ValueError(f"{other!r:.40} looks like ttl_s; {remedy}")
+    reason = f"{other!r:.40} is stored as a field, so the record does not expire"
+    return WithWarning(record, InputWarning(reason, remedy))
+
+
+def _as_text(text: str) -> tuple[bytes, None] | WithWarning:
+    record = msgspec.json.encode(text), None
+    if not _LIKE_JSON.fullmatch(text):
+        return record
+    reason = f"{text!r:.60} is not valid JSON, so it is stored as text"
+    remedy = "send JSON without single quotes or comments, a number such as 4.5, or a text in double quotes"
+    return WithWarning(record, InputWarning(reason, remedy))
 
 
 def record_payload(record: object, ttl_s: float | None) -> object:

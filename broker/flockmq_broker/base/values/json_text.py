@@ -16,8 +16,8 @@ import msgspec
 _BYTES: Final = (bytes, bytearray, memoryview)
 
 
-def write_json(value: object) -> str:
-    """Return a value as JSON text.
+def write_json(value: object, *, allow_nan: bool = False) -> str:
+    """Return a value as JSON text. With `allow_nan`, NaN and infinity are written as `json.dumps` writes them.
 
     Raises:
         TypeError: Part of the value cannot be written as JSON.
@@ -26,7 +26,7 @@ def write_json(value: object) -> str:
     """
     plain = to_builtins(value, (Decimal, *_BYTES))
     try:
-        return _encode(plain)
+        return _encode_with_nan(plain) if allow_nan else _encode(plain)
     except ValueError as error:
         if found := _not_finite(plain):
             path, number = found
@@ -54,6 +54,7 @@ class _Encoder(json.JSONEncoder):
 
 
 _encode: Final = _Encoder(allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode
+_encode_with_nan: Final = _Encoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 def _other_to_builtins(value: object) -> Any:

@@ -48,13 +48,30 @@ def test_pose_lasts_for_a_second_and_a_half():
         (pose(3_000, 4_000, 0), "5 km from the origin; give metres"),
         ({"x_mm": 1, "y_mm": 2, "yaw": 0}, "has x_mm, y_mm, yaw; give x_m, y_m"),
         (pose("1", 2, 0), "x_m of the pose is '1'"),
-        (pose(1, 2, math.inf), "the heading nan"),
+        (pose(1, 2, math.inf), "heading_deg of the pose is Infinity"),
     ],
 )
 def test_bad_pose_is_named_until_a_good_one_comes(reading, cause):
     with pytest.raises(PlacementError, match=cause):
         history(reading).at(0)
     assert history(reading, pose(1, 2, 0)).problem == ""
+
+
+@pytest.mark.parametrize(
+    ("more", "problem"),
+    [
+        ({"z_m": math.nan, "covariance": [math.inf], "age_ms": math.nan}, ""),
+        ({"heading_deg": math.nan, "heading_rad": 0}, ""),
+        ({"heading_deg": math.nan}, "heading_deg of the pose is NaN"),
+        ({"y_m": -math.inf}, "y_m of the pose is -Infinity"),
+        ({"age_ms": math.inf}, "age_ms is inf"),
+    ],
+)
+def test_non_finite_number_refuses_a_pose_only_if_it_is_needed(more, problem):
+    poses = history()
+    poses.add_payload(json.dumps(pose(1, 2, 0) | more).encode(), 0)
+    assert poses.problem.partition(";")[0] == problem
+    assert problem or poses.at(0) == (1, 2, 0)
 
 
 @pytest.mark.parametrize(

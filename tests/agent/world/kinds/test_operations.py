@@ -1,5 +1,7 @@
 """The topics and payloads of agents' operations, as people type them."""
 
+import json
+
 import numpy as np
 import pytest
 
@@ -58,23 +60,87 @@ ROCK = ReportObstacle("rock", (3.0, 1.0), "", 60_000)
         ("table/t/k/put", b"", ("t", "k", (b"{}", None))),
         ("table/t/clear/remove", b"", ("t", "clear")),
         ("table/t/clear", b"", ("t",)),
+        ("table/t/clear", b"PRESS", ("t",)),
+        ("table/t/k/put", b"4.5\0", ("t", "k", (b"4.5", None))),
+        ("table/t/k/put", b"it's #1", ("t", "k", (b'"it\'s #1"', None))),
+        ("table/t/k/put", b'{"ttl":4,"ttl_s":NaN}', ("t", "k", (b'{"ttl":4,"ttl_s":null}', None))),
+        ("table/t/k/put", rb'["\"NaN",-Infinity]', ("t", "k", (rb'["\"NaN",null]', None))),
+        ("count/a/add", b"1\r\n\0", ("a", (1, ""))),
+        ("agent/a/heartbeat", b"30\0", ("a", 30)),
+        ("agent/a/heartbeat", b"1798301002\0", ("a", 5)),
+        ("agent/a/heartbeat", b'{"battery": NaN, "timeout_s": Infinity}', ("a", 5)),
+        *[
+            ("agent/a/goodbye", will, ("a",))
+            for will in (b"offline", b"0", b"disconnected", b'{"online": false}')
+        ],
+        (
+            "obstacle/a/report",
+            b'{"kind": "rock", "x": 3, "x_m": NaN, "y": 1, "ttl_s": NaN, "frame": null, "lat": NaN}',
+            ("a", ROCK._replace(fields={"lat": None})),
+        ),
     ],
 )
 def test_operation_is_read(topic, payload, expected):
     read = read_operation(f"local/flockmq/{topic}", payload)
     kind, *_, verb = topic.split("/")
     assert (read.kind, read.verb, read.arguments) == (kind, verb, expected)
+    assert read.warning is None
+
+
+@pytest.mark.parametrize(
+    "place",
+    [
+        b'"lat": "53.5", "lon": "9.9"',
+        b'"lat": 53.5, "lng": 9.9',
+        b'"latitude": 53.5, "longitude": 9.9, "altitude": NaN, "header": {"frame_id": "gps"}',
+        b'"x": NaN, "y": NaN, "lat": 53.5, "lon": 9.9',
+    ],
+)
+def test_degrees_are_read_as_receivers_write_them(place):
+    read = read_operation("local/flockmq/obstacle/a/report", b'{"kind": "buoy", %s}' % place)
+    _, report = read.arguments
+    assert (report.position, report.is_geodetic, report.frame) == ((53.5, 9.9), True, "")
+
+
+@pytest.mark.parametrize(
+    "text", ["'{\"a\": 1}'", "'4'", '# depth\r\n{"a": 1}', "/* a */ [1]", "4,5", "NaN"]
+)
+def test_record_that_resembles_json_stays_text_with_a_warning(text):
+    read = read_operation("local/flockmq/table/t/k/put", text.encode())
+    assert json.loads(read.arguments[2][0]) == text
+    assert "stored as text" in read.warning.reason
+
+
+@pytest.mark.parametrize(
+    ("topic", "payload", "reason"),
+    [
+        ("table/t/k/put", b'{"lifetime": 4}', "does not expire"),
+        ("table/t/k/put", b'{"ttl": 64}', "does not expire"),
+        ("agent/a/heartbeat", b"'{\"timeout_s\": 30}'", "time-out is 5 s"),
+        *[
+            ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, %s}' % more, reason)
+            for more, reason in [
+                (b'"ttl_s": Infinity', "lasts 60 s"),
+                (b'"ttl_s": 2, "ttl_ms": 500', "lasts 2 s"),
+                (b'"units": "mm"', "units is ignored"),
+                (b'"relative": true', "relative is ignored"),
+            ]
+        ],
+    ],
+)
+def test_field_without_the_effect_that_it_suggests_gets_a_warning(topic, payload, reason):
+    assert reason in read_operation(f"local/flockmq/{topic}", payload).warning.reason
 
 
 @pytest.mark.parametrize(
     ("topic", "payload", "reason", "form"),
     [
-        ("obstacle/a/report", b"", "truncated", '{"kind": "rock", "x": 3, "y": 1}'),
+        ("obstacle/a/report", b"", "not valid JSON", '{"kind": "rock", "x": 3, "y": 1}'),
         ("obstacle/a/report", b'{"x": 3, "y": 1}', "kind", '"kind": "rock"'),
         ("obstacle/a/report", b'{"kind": "rock", "x": 3}', "one x and one y", '"y": 1'),
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "x_m": 4, "y": 1}', "one x", '"x": 3'),
         ("obstacle/a/report", b'{"kind": "r", "x": "3", "y": 1}', "$.x", '"x": 3'),
-        ("obstacle/a/report", b'{"kind": "r", "x": NaN, "y": 1}', "malformed", '"x": 3'),
+        ("obstacle/a/report", b'{"kind": "r", "x": NaN, "y": 1}', "x is NaN", '"x": 3'),
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "ttl": 5}', "ttl", "ttl_s"),
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "ttl_s": 3601}', "3600", "ttl_s"),
         ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "frame": "self"}', "scan", "frame"),
@@ -87,8 +153,8 @@ def test_operation_is_read(topic, payload, expected):
         ("count//add", b"1", "no name", "count/NAME/add"),
         ("table/cells/put", b"{}", "no name and key", "table/NAME/KEY/put"),
         ("table/cells/3/4/put", b"{}", "no name and key", "table/NAME/KEY/put"),
-        ("table/cells/a/put", b'{"depth": 4', "no JSON", '{"depth_m": 4}'),
-        ("table/cells/a/put", b'{"TTL": 4}', "looks like ttl_s", '"ttl_s"'),
+        ("table/cells/a/put", b'{"depth": 4', "not valid JSON", '{"depth_m": 4}'),
+        ("table/cells/a/put", b'{"TTL_ms": 4}', "looks like ttl_s", '"ttl_s"'),
         ("table/cells/a/put", b'{"ttl_s": "4"}', "$.ttl_s", '"ttl_s"'),
         ("table/cells/a/put", b"null", "the verb remove", "JSON"),
         ("table/cells/a/put", b"x" * 4_097, "4096 bytes", "JSON"),
@@ -97,8 +163,16 @@ def test_operation_is_read(topic, payload, expected):
             ("obstacle/a/report", b'{"kind": "r", "x": 3, "y": 1, "%s": 5}' % key, "looks like", "ttl_s")
             for key in (b"ttl_ms", b"TTL", b"lifetime_s", b"share")
         ],
-        ("obstacle/a/report", b'{"kind": "r", "lat": 91, "lon": 1}', "$.lat", '"x": 3'),
+        ("obstacle/a/report", b'{"kind": "r", "lat": 91, "lon": 1}', "lat is 91", '"lat": 53'),
         ("obstacle/a/report", b'{"kind": "r", "lat": 53.5}', "lon", '"x": 3'),
+        ("obstacle/a/report", b'{"kind": "r", "z": NaN, "lat": 1, "lon": -Infinity}', "lon is -Infinity", "lat"),
+        ("obstacle/a/report", b'{"kind": NaN, "x": 3, "y": 1}', "kind is NaN", "kind"),
+        ("obstacle/a/report", b'{"kind": "r", "lat": "53 N", "lon": 1}', "lat is '53 N'", "lat"),
+        ("obstacle/a/report", b'{"kind": "r", "lat": 1, "lon": 1, "lng": 2.5}', "but lng is 2.5", "lat"),
+        ("table/cells/a/put", b"{'a': 1}", "single quotes", "JSON"),
+        ("table/cells/clear", b"OFF", "no payload", "an empty message"),
+        ("agent/a/goodbye", b"online", "verb heartbeat", "an empty message"),
+        ("agent/a/goodbye", b'{"state": "Online"}', "verb heartbeat", "an empty message"),
         ("count/a/b/add", b"1", "no name", "count/NAME/add"),
         *[
             ("count/a/add", payload, "whole number", "such as 1 or -3")
@@ -136,9 +210,13 @@ def test_fraction_is_refused_with_both_remedies(verb, payload):
         read_operation(f"local/flockmq/count/kwh/{verb}", payload)
 
 
-def test_method_may_pass_numpy_numbers_and_any_text_but_no_nan():
+def test_method_may_pass_numpy_numbers_and_any_text_and_nan_only_in_an_optional_field():
     report = {"kind": "rock", "x": np.float32(3), "y": np.int64(1)}
     assert read_operation(*message_for("obstacle", "a", "report", report)).arguments == ("a", ROCK)
     assert read_operation(*message_for("set", "a", "add", ' "x" ')).arguments == ("a", ' "x" ')
+    unknown = message_for("obstacle", "a", "report", report | {"alt": np.float32("nan")})
+    assert read_operation(*unknown).arguments[1].fields == {"alt": None}
     with pytest.raises(ValueError, match="finite"):
+        message_for("set", "a", "add", float("nan"))
+    with pytest.raises(ValueError, match="x is NaN"):
         message_for("obstacle", "a", "report", report | {"x": float("nan")})
