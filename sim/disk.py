@@ -16,7 +16,14 @@ from flockmq_broker.mesh.wire.skip import SkippedBundles
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
-    from flockmq_broker.mesh.events import Forgotten, OwnBundle, Shortfall, StoredTally, StreamForks
+    from flockmq_broker.mesh.events import (
+        Forgotten,
+        OwnBundle,
+        Shortfall,
+        StoredEvents,
+        StoredTally,
+        StreamForks,
+    )
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position, Span
     from flockmq_broker.mesh.wire.skip import Skip
@@ -35,6 +42,7 @@ class _Content:
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
+    newest_events: dict[Position, StoredEvents] = field(default_factory=dict)
     own_expiries: dict[tuple[int, int, int], int] = field(default_factory=dict)
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
     holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
@@ -58,6 +66,7 @@ class _Content:
             compacted=dict(self.compacted),
             heard=dict(self.heard),
             own=dict(self.own),
+            newest_events=dict(self.newest_events),
             own_expiries=dict(self.own_expiries),
             passed=dict(self.passed),
             holes=dict(self.holes),
@@ -119,6 +128,8 @@ class _Content:
             self.retained_expiries = {t: at + step for t, at in self.retained_expiries.items()}
             self.own_expiries = {key: at + step for key, at in self.own_expiries.items()}
         self.own_expiries.update(changes.own_expiries)
+        events = self.newest_events | changes.newest_events
+        self.newest_events = {at: each for at, each in events.items() if each is not None}
         for topic, entry in changes.retained.items():
             if entry is None:
                 self.retained.pop(topic, None)
@@ -196,6 +207,7 @@ class Disk:
             clock_run=content.clock_run,
             heard=dict(content.heard),
             own=own,
+            newest_events=dict(content.newest_events),
             own_expiries=dict(content.own_expiries),
             passed=dict(content.passed),
             holes=dict(content.holes),

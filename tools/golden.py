@@ -143,6 +143,8 @@ def bundles() -> dict[str, tuple[str, list[bytes]]]:
         for index, chunk in enumerate((whole[:9], whole[9:]))
     ]
     never = frame.NO_EXPIRY
+    urgent = bundle(lane_of(1, kept=True), [obstacle, car], remaining_ms=35_000, sequence=9)
+    _, head, body, left_ms, _ = frame.decode_bundle(urgent[frame.RECORD_BYTES :])
     return {
         "bundle-kept": ("the first of its incarnation: closes the previous one at (6, 41)", [
             bundle(kept, [obstacle], remaining_ms=59_000, hops=2, closes=(6, 41)),
@@ -181,6 +183,9 @@ def bundles() -> dict[str, tuple[str, list[bytes]]]:
             bundle(lane_of(1, kept=True), [car], remaining_ms=60_000, hops=1, authenticator=Mac(),
                    packed=True),
         ]),
+        "preview": ("of two events, only the second is still the newest on its topic", [
+            frame.encode_preview(head, body, left_ms, [text_hash(car.topic)]),
+        ]),
         "unicast": ("a message for one device", [
             bundle(kept, [obstacle], remaining_ms=60_000, sequence=4, to="j-2-2"),
         ]),
@@ -194,7 +199,7 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
     sums = pack_sums(list(range(16)))
     examples: dict[str, tuple[str, Control]] = {
         "hello": ("the first record on a link", Hello(
-            1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789, True, 2, [(5, 3, 41)])),
+            1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789, True, 2, [(5, 3, 41)], True)),
         "attachment": ("a leaf names its uplink, and waits for lane 3", Attachment(
             3, "j-1-1", 16, 1, 8, 5, ("a", "b"))),
         "ping": ("", Ping(123_456_789, 4_000, 1_048_576)),
@@ -253,6 +258,12 @@ def plain(value: Any) -> Any:
 def fields(record: bytes) -> dict[str, Any]:
     """Return the fields of a record, with the names of docs/developers/protocol.md."""
     kind, body = record[0], record[frame.RECORD_BYTES :]
+    if kind == frame.PREVIEW:
+        resent, newest = frame.decode_preview(body)
+        return fields(frame.encode_record(frame.BUNDLE, resent)) | {
+            "kind": kind,
+            "newest": sorted(newest),
+        }
     if kind == frame.TIMED:
         inner, body, sent_ns, is_untimed = frame.decode_timed(body)
         timing = {"kind": kind, "inner": inner, "is_untimed": is_untimed, "sent_ns": sent_ns}

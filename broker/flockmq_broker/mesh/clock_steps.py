@@ -28,6 +28,7 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
     """Apply a step that the clock has just made. Own bundles with stamps below `first` keep their stamps."""
     step = step_ms << LOGICAL_BITS
     state.changes.postpone_expiries(step)
+    _follow_in_newest_events(state, step, first, now_ns)
     if step < 0:
         _store_own_expiries(state, now_ns)
         return
@@ -44,6 +45,17 @@ def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> 
                 state.changes.own.append(
                     OwnBundle(header.lane, header.position, stored.head, stored.body)
                 )
+
+
+def _follow_in_newest_events(state: MeshState, step: int, first: int, now_ns: int) -> None:
+    """Apply a step to the own bundles in the table of newest events, which the log may no longer hold."""
+    table, last = state.newest_events, state.clock.read(now_ns) - step
+    for bundle in table.bundles(state.device):
+        if step > 0 and first <= bundle.header.clock <= last:
+            header = bundle.header._replace(clock=bundle.header.clock + step)
+            bundle.header, bundle.head = with_tag(header, bundle.body, state.authenticator)
+    table.on_disk = dict.fromkeys(table.on_disk, 0)
+    table.store_own(START, state.clock, state.changes)
 
 
 def _store_own_expiries(state: MeshState, now_ns: int) -> None:

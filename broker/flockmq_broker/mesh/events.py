@@ -49,6 +49,12 @@ class DeliveryEvent(NamedTuple):
     """By clock: since when own messages had waited before they were published. The driver fills this in."""
 
 
+class PreviewEvent(NamedTuple):
+    """The newest events of some obstacles, ahead of their stream and for the world only (`repair/previews.py`)."""
+
+    delivery: DeliveryEvent
+
+
 class ValueReplaced(NamedTuple):
     """Another device replaced the retained value of a guarded topic, or its will replaced a value of this device.
 
@@ -138,6 +144,7 @@ class RecordsEnded(NamedTuple):
 
 Event = (
     DeliveryEvent
+    | PreviewEvent
     | RecordsEnded
     | ValueReplaced
     | Gap
@@ -170,6 +177,17 @@ class RelayedBundle(NamedTuple):
     body: bytes
     expires: int
     """The hybrid clock at which the bundle expires; 0 if never."""
+
+
+class StoredEvents(NamedTuple):
+    """An own bundle that stays on disk because it has newest events; see `spread/newest_events.py`."""
+
+    head: bytes
+    body: bytes
+    expires: int
+    """The hybrid clock at which the bundle expires."""
+    topics: list[str]
+    """The topics that have no later event."""
 
 
 class StoredTally(NamedTuple):
@@ -274,6 +292,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     this field."""
     synchronised_offset_ms: int | None = None
     """The clock's offset when it was last synchronised; see `retained/power_cut.py`. Releases up to 0.9.0 ignore it."""
+    newest_events: dict[Position, StoredEvents | None] = {}
+    """By position on the urgent lane; None deletes one. Releases up to 0.10.0 ignore this field."""
 
     def postpone_expiries(self, step: int) -> None:
         """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
@@ -361,6 +381,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             self.large.update(newer.large)
         if newer.own_expiries:
             self.own_expiries.update(newer.own_expiries)
+        if newer.newest_events:
+            self.newest_events.update(newer.newest_events)
         self.relayed += newer.relayed
         self.wills += newer.wills
         for bundles in (self.own, self.relayed):
@@ -433,6 +455,7 @@ class RestoredState:
     own_held: dict[int, Position] = field(default_factory=dict)
     """By lane: the position up to which the store has dropped own bundles, since a neighbour has them."""
     synchronised_offset_ms: int | None = None
+    newest_events: dict[Position, StoredEvents] = field(default_factory=dict)
 
 
 class MeshFullError(Exception):

@@ -25,7 +25,8 @@ from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.limits import INCARNATION_JITTER, INCARNATION_KNOWN_MAX
 from flockmq_broker.mesh.repair.forks import leave_branch
 from flockmq_broker.mesh.spread.large_messages import bundles_after
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
+from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, decode_body
 from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.tags import CONTROL_LANES
 
@@ -152,6 +153,9 @@ def _move(state: MeshState, moving: dict[Stream, list[EncodedBundle]], incarnati
             state.log.replace(stream, old[0].position, end, new)
             state.kept[stream].position = new[-1].position
             state.mark_advanced(stream)
+    for stored in moved:
+        if stored.header.lane == EVENTS_LANE and stored.body:
+            state.newest_events.add(stored, decode_body(stored.header, stored.body))
     for peer in state.peers.values():
         peer.outbox.clear()
     state.note_incarnation(state.device, incarnation)

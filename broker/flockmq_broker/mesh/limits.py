@@ -124,6 +124,11 @@ OWN_STORED_BYTES: Final = 1024 * 1024
 6,000 obstacle updates, which a boot has to decode. An estimate, not measured."""
 OWN_STORED_BUNDLES: Final = 1_024
 """The limit of OWN_STORED_BYTES as a number of bundles."""
+NEWEST_ORIGIN_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Memory for the newest events of one device's obstacles, including removed ones: about 2,500 small events, where a
+world holds 560 of each device."""
+NEWEST_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Memory for those of all devices: about 10,000 small events, where a world holds 8,192."""
 WAITING_BUNDLES_MAX: Final = 1_024
 """Bundles in the reorder buffer of one stream, where they wait for a gap to close. Beyond this limit the bundle
 farthest ahead is dropped, and repair fetches it again."""
@@ -521,6 +526,11 @@ REBUILD_RETRY_MS: Final = 2_000
 REBUILD_REQUESTS_MAX: Final = 15
 """Requests for the history of one stream. Without a limit, bundles that logs drop meanwhile would be requested for
 ever. A bundle in three parts takes nine requests through a hub that loses every third frame and reorders the others."""
+MISSED_EVENT_MS: Final = 1_000
+"""The age from which an obstacle's event counts as part of a backlog: twice what a tree takes around a silent link."""
+PREVIEW_REVIEW_MS: Final = 3_000
+"""The time in which a new neighbour requests obstacle events by itself, before it is sent those that it still lacks. It
+covers one repetition of a request for history."""
 JOIN_WAIT_MS: Final = 3_000
 """A device without stored state waits this long for a neighbour with history before it treats bundles as new. An
 estimate, not measured."""

@@ -23,6 +23,7 @@ from flockmq_broker.mesh.limits import (
     LINK_TIMEOUT_MS,
     MS,
 )
+from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.ticks import nearest_tick_ns
 from flockmq_broker.mesh.wire import frame
 
@@ -233,6 +234,7 @@ class MeshTimers:
         state.log.expire(now_ns)
         if state.log.has_skips_to_store or state.has_fetched_skips:
             state.store_skips()
+        previews.run_housekeeping(state, now_ns)
         state.wishes.expire(now_ns)
         self._muting.on_timer(now_ns)
         self._attachments.forget_unread()

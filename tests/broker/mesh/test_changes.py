@@ -10,7 +10,7 @@ pytestmark = pytest.mark.interpreted
 NEWER_WINS = "incarnation", "clock_bound", "known_since", "clock_run", "skips", "returned"
 BY_KEY = (
     "heard", "passed", "holes", "tallies", "shortfalls", "retained", "large", "proofs", "activity", "forks",
-    "certificates", "write_times", "own_expiries",
+    "certificates", "write_times", "own_expiries", "newest_events",
 )  # fmt: skip
 
 

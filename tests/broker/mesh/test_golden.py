@@ -36,6 +36,7 @@ FIELDS = {
         "skips",
         "medium",
         "positions",
+        "previews",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
     2: ("stamp", "spent_bytes", "granted_bytes"),
@@ -173,6 +174,11 @@ def read_record(kind, body):
         inner, is_untimed, sent_ns = struct.unpack(">B?Q", body[-10:])
         timing = {"kind": kind, "inner": inner, "is_untimed": is_untimed, "sent_ns": sent_ns}
         return read_record(inner, body[:-10]) | timing
+    if kind == 36:
+        count = int.from_bytes(body[-2:], "big")
+        at = -2 - 8 * count
+        newest = list(struct.unpack(f">{count}Q", body[at:-2]))
+        return read_record(4, body[:at]) | {"kind": kind, "newest": newest}
     reader = Reader(unpacked(body) if kind == 26 else body)
     if kind in {4, 16, 26}:
         remaining_ms, hops, head_bytes = reader.number(4), reader.number(1), reader.number(2)
@@ -224,7 +230,7 @@ def test_every_record_kind_has_a_golden_frame():
         for name in FRAMES
         for record in json.loads((DIRECTORY / f"{name}.json").read_text())["records"]
     }
-    assert kinds == {*FIELDS, 3, 4, 5, 11, 14, 16, 25, 26, 29, 31}
+    assert kinds == {*FIELDS, 3, 4, 5, 11, 14, 16, 25, 26, 29, 31, 36}
 
 
 def hash_of(text):

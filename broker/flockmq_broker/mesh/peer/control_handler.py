@@ -29,8 +29,9 @@ from flockmq_broker.mesh.limits import (
     WORK_RESEND,
 )
 from flockmq_broker.mesh.peer.peer_clock import PeerClock
-from flockmq_broker.mesh.repair import forks, own_branches
+from flockmq_broker.mesh.repair import forks, own_branches, previews
 from flockmq_broker.mesh.retained.restamp import restamp
+from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import (
@@ -177,6 +178,7 @@ class ControlHandler:
         between them only once it has moved past them all, and searches for its hole.
         """
         log = self._state.log
+        previewed: set[str] = set()
         for origin, lane, *numbers in ranges:
             stream = (origin, lane)
             positions = log.positions(stream, (numbers[0], numbers[1]), (numbers[2], numbers[3]))
@@ -187,6 +189,9 @@ class ControlHandler:
                     log.last_skipped.get(stream, START),
                 )
                 positions = [each for each in positions if not passed < each <= low_water]
+            if positions and lane == EVENTS_LANE and origin not in previewed:
+                previewed.add(origin)
+                previews.on_request(self._state, peer, origin, positions[0], now_ns)
             peer.queue_resends([(stream, position) for position in positions], now_ns)
 
     def repair_gaps(self, now_ns: int) -> None:
@@ -219,6 +224,7 @@ class ControlHandler:
                 unpacks=True,
                 stamp=now_ns,
                 skips=True,
+                previews=True,
                 positions=held_positions(state, peer.name),
                 medium=self._attachments.medium,
             )
@@ -295,6 +301,7 @@ class ControlHandler:
             peer.exchange.recall_wait.start(recalled, now_ns, knows_lost_start=is_lost)
         state.hole_search.on_new_neighbour(peer)
         forks.on_new_neighbour(state, peer)
+        previews.schedule_review(peer, state.newest_events.origins(), now_ns)
 
     def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
         state = self._state
@@ -386,6 +393,8 @@ class ControlHandler:
             tail_start = state.log.tail_start(stream, OWN_STORED_BYTES, OWN_STORED_BUNDLES)
             if (upto := min(position, mine.position, tail_start)) > START:
                 state.changes.own_held[stream[1]] = upto
+                if stream[1] == EVENTS_LANE:
+                    state.newest_events.store_own(upto, state.clock, state.changes)
 
 
 def _is_valid_kept_stream(origin: str, lane: int) -> bool:

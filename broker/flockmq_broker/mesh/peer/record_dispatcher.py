@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import DOUBTFUL_TRANSIT_MS, MS
+from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import Certificates, decode_control
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.spread.unicast import Unicast
     from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
 
 
 class RecordDispatcher:
@@ -29,9 +31,10 @@ class RecordDispatcher:
         intake: BundleIntake,
         unicast: Unicast,
         control_handler: ControlHandler,
+        guard: BundleGuard,
     ) -> None:
         self._state, self._name_search, self._intake = state, name_search, intake
-        self._unicast, self._control_handler = unicast, control_handler
+        self._unicast, self._control_handler, self._guard = unicast, control_handler, guard
 
     def dispatch(self, peer: Peer, kind: int, body: bytes, now_ns: int) -> None:
         """Unwrap a record, and pass it to its handler.
@@ -55,7 +58,14 @@ class RecordDispatcher:
         # Records with messages count against the neighbour's credit as they were sent. Then two wrappers come off:
         # TIMED says when the lifetime was measured, and PACKED is compressed.
         sent_ns, is_untimed = now_ns, True
-        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED, frame.TIMED, frame.SKIP):
+        if kind in (
+            frame.BUNDLE,
+            frame.UNICAST,
+            frame.PACKED,
+            frame.TIMED,
+            frame.SKIP,
+            frame.PREVIEW,
+        ):
             credit = peer.credit
             credit.received_bytes += frame.RECORD_BYTES + len(body)
             if credit.received_bytes >= credit.low_at_bytes:
@@ -76,6 +86,8 @@ class RecordDispatcher:
             self._unicast.receive(peer, kind, body, now_ns)
         elif kind == frame.SKIP:
             self._intake.receive_skip(peer, body, now_ns)
+        elif kind == frame.PREVIEW:
+            previews.receive(self._state, self._guard, peer, body, sent_ns, now_ns)
         elif kind == frame.CERTIFICATES:
             self._receive_certificates(peer, body, now_ns)
         else:
@@ -94,6 +106,10 @@ class RecordDispatcher:
                     self._intake.receive_bundle(sender, parked.data, parked.since_ns, now_ns)
                 elif parked.kind == frame.SKIP:
                     self._intake.receive_skip(sender, parked.data, now_ns)
+                elif parked.kind == frame.PREVIEW:
+                    previews.receive(
+                        self._state, self._guard, sender, parked.data, parked.since_ns, now_ns
+                    )
                 elif parked.kind == frame.PROOFS:
                     self._control_handler.handle(sender, parked.kind, parked.data, now_ns)
                 else:

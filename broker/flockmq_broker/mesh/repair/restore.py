@@ -20,12 +20,14 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.repair.rename import origin_of
 from flockmq_broker.mesh.retained.power_cut import dated_values, has_true_dates
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.retained.write_times import BEFORE_BOOT
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire.bundle import (
     InvalidBundleError,
     decode_body,
@@ -38,7 +40,13 @@ from flockmq_broker.mesh.wire.skip import Skip, check_skip
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle, RestoredState
+    from flockmq_broker.mesh.events import (
+        MeshChanges,
+        OwnBundle,
+        RelayedBundle,
+        RestoredState,
+        StoredEvents,
+    )
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
@@ -95,15 +103,21 @@ def restore(
         state.changes.own_replaced, state.changes.own = True, complete
     names = {origin_of(own.head) for own in complete} if restored.skips else set()
     streams = {_restore_skip(state, skip, names) for skip in restored.skips}
+    for position, events in sorted(restored.newest_events.items()):
+        state.newest_events.on_disk[position] = len(events.topics)
+        _restore_events(state, guard, events, step_ms, now_ns)
     for own in complete:
         expires = restored.own_expiries.get((own.lane, *own.position))
         streams.add(_restore_own(state, guard, own, expires, step_ms, now_ns))
-    streams |= {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
+    streams |= {
+        _restore_relayed(state, guard, relayed, step_ms, now_ns) for relayed in restored.relayed
+    }
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_low_water_mark(stream)
         state.vector.changed[stream] = None
     if step_ms:
         follow_step(state, step_ms, now_ns)
+    previews.show_restored(state, now_ns)
 
 
 def _note_earlier_stamps(state: MeshState, restored: RestoredState) -> None:
@@ -149,7 +163,11 @@ def _is_tag_refused(state: MeshState, header: Header, head: bytes, body: bytes) 
 
 
 def _add_to_log(
-    state: MeshState, stored: EncodedBundle, messages: list[Message], now_ns: int
+    state: MeshState,
+    guard: BundleGuard,
+    stored: EncodedBundle,
+    messages: list[Message],
+    now_ns: int,
 ) -> None:
     """Log a stored bundle. An obsolete one is marked at once, so that it displaces nothing while the log is filled."""
     if not stored.remaining_ms(now_ns):
@@ -157,10 +175,12 @@ def _add_to_log(
     state.log.add(stored)
     if stored.body and messages:
         state.note_values(stored.header, messages)
+        if stored.header.lane == EVENTS_LANE:
+            state.newest_events.add(stored, guard.permitted(stored.header, messages))
 
 
 def _restore_relayed(
-    state: MeshState, relayed: RelayedBundle, step_ms: int, now_ns: int
+    state: MeshState, guard: BundleGuard, relayed: RelayedBundle, step_ms: int, now_ns: int
 ) -> Stream | None:
     """Return a relayed bundle to the log. Returns its stream, or None if the bundle is of no use."""
     try:
@@ -180,7 +200,7 @@ def _restore_relayed(
     if stream is None or stream.knows(header.position) or header.position > stream.position:
         return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
     stream.accept(stored)
-    _add_to_log(state, stored, messages, now_ns)
+    _add_to_log(state, guard, stored, messages, now_ns)
     return header.stream
 
 
@@ -192,37 +212,63 @@ def _restore_own(
     step_ms: int,
     now_ns: int,
 ) -> Stream | None:
-    """Return an own bundle to the log. Returns its stream, or None if the bundle is of no use.
+    """Return an own bundle to the log. Returns its stream, or None if the bundle is of no use."""
+    if (decoded := _decode_own(state, guard, own.head, own.body, expires, step_ms, now_ns)) is None:
+        return None
+    stored, messages = decoded
+    if stored.stream not in state.kept:
+        state.start_stream(stored.stream, stored.position)
+    _add_to_log(state, guard, stored, messages, now_ns)
+    state.kept[stored.stream].accept(stored)
+    return stored.stream
+
+
+def _restore_events(
+    state: MeshState, guard: BundleGuard, events: StoredEvents, step_ms: int, now_ns: int
+) -> None:
+    """Return an own bundle to the table of newest events, but not to the log."""
+    decoded = _decode_own(state, guard, events.head, events.body, events.expires, step_ms, now_ns)
+    if decoded is not None:
+        (stored, messages), topics = decoded, set(events.topics)
+        newest = [each for each in guard.permitted(stored.header, messages) if each.topic in topics]
+        state.newest_events.add(stored, newest)
+
+
+def _decode_own(
+    state: MeshState,
+    guard: BundleGuard,
+    head: bytes,
+    stored_body: bytes,
+    expires: int | None,
+    step_ms: int,
+    now_ns: int,
+) -> tuple[EncodedBundle, list[Message]] | None:
+    """Return an own bundle with a current tag, and its messages; None if the bundle is of no use.
 
     Without a stored time at which it `expires`, its lifetime counts from its stamp.
     """
     try:
-        header = decode_header(own.head)
+        header = decode_header(head)
         # The body may be empty if the bundle has expired.
-        messages = decode_body(header, own.body) if own.body else []
+        messages = decode_body(header, stored_body) if stored_body else []
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return None
-    head, body, authenticator = own.head, own.body, state.authenticator
+    body, authenticator = stored_body, state.authenticator
     if header.origin != state.device:
         if _is_tag_refused(state, header, head, body):
             return None
     elif authenticator is not None and not authenticator.is_current(header):
         if body and not header.tag_kind:
             header, body = _without_forbidden(guard, header, body)
-        header, head = with_tag(header, body or own.body, authenticator)
+        header, head = with_tag(header, body or stored_body, authenticator)
     expires_ns = None if body else now_ns
     if header.lifetime_ms and body:
         if expires is None:
             expires = header.clock + (header.lifetime_ms << LOGICAL_BITS)
         left_ms = state.clock.ahead_ms(expires, now_ns) + step_ms
         expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
-    stored = EncodedBundle(header, head, body, expires_ns, 0)
-    if header.stream not in state.kept:
-        state.start_stream(header.stream, header.position)
-    _add_to_log(state, stored, messages, now_ns)
-    state.kept[header.stream].accept(stored)
-    return header.stream
+    return EncodedBundle(header, head, body, expires_ns, 0), messages
 
 
 def _without_forbidden(guard: BundleGuard, header: Header, body: bytes) -> tuple[Header, bytes]:

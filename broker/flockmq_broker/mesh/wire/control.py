@@ -101,6 +101,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     """How the sender is connected: 1 by cable, 2 by radio, 3 neutral. Releases up to 0.6.0 do not say."""
     positions: Annotated[list[tuple[int, Count, Count]], msgspec.Meta(max_length=PRIORITIES)] = []
     """Lane, incarnation and sequence of the receiver's streams at the sender. Releases up to 0.7.0 send none."""
+    previews: bool = False
+    """Whether the sender accepts PREVIEW records. Releases up to 0.10.0 do not."""
 
 
 class Attachment(msgspec.Struct, array_like=True, frozen=True):

@@ -55,6 +55,7 @@ ATTACHMENT: Final = 32
 TOMBSTONE_REQUEST: Final = 33
 TOMBSTONES: Final = 34
 FORKS: Final = 35
+PREVIEW: Final = 36
 
 RESENT: Final = 255
 """Value of `hops` in a bundle that was resent on request: it does not describe a path from the origin."""
@@ -67,6 +68,7 @@ BUNDLE_FIELDS: Final = struct.Struct(">IBH")
 """The fields before the header in BUNDLE, UNICAST and PACKED records: remaining_ms, hops, and header length."""
 _BUNDLE_RECORD: Final = struct.Struct(">BIIBH")
 _TIMING: Final = struct.Struct(">B?Q")
+_TOPIC_COUNT_BYTES: Final = 2
 _CREDIT: Final = struct.Struct(">Q")
 _LANE_AT: Final = BUNDLE_FIELDS.size + 1
 """The offset of the header's lane within such records; see bundle.py."""
@@ -159,8 +161,27 @@ def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes
     return header, head, body, remaining_ms, hops
 
 
+def encode_preview(head: bytes, body: bytes, remaining_ms: int, topics: list[int]) -> bytes:
+    """Encode a PREVIEW record: a resent bundle, and the hashes of the topics whose newest events it has."""
+    trailer = struct.pack(f">{len(topics)}QH", *topics, len(topics))
+    return encode_bundle(head, body + trailer, remaining_ms, RESENT, PREVIEW)
+
+
+def decode_preview(data: bytes) -> tuple[bytes, set[int]]:
+    """Split a PREVIEW record into the body of a BUNDLE record, and the hashes of its topics.
+
+    Raises:
+        InvalidFrameError: The record is too short for its hashes.
+    """
+    hashes = struct.Struct(f">{int.from_bytes(data[-_TOPIC_COUNT_BYTES:])}Q")
+    at = len(data) - _TOPIC_COUNT_BYTES - hashes.size
+    if at < 0:
+        raise InvalidFrameError("preview truncated")
+    return data[:at], set(hashes.unpack_from(data, at))
+
+
 def encode_timed(record: bytes, sent_ns: int, *, is_untimed: bool) -> bytes:
-    """Turn a BUNDLE or PACKED record into a TIMED one. `sent_ns` is on the receiver's clock."""
+    """Turn a BUNDLE, PACKED or PREVIEW record into a TIMED one. `sent_ns` is on the receiver's clock."""
     return encode_record(
         TIMED, record[RECORD_BYTES:] + _TIMING.pack(record[0], is_untimed, sent_ns)
     )
@@ -170,10 +191,10 @@ def decode_timed(data: bytes) -> tuple[int, bytes, int, bool]:
     """Return kind and body of the record in a TIMED record, when it was sent, and whether an earlier link was untimed.
 
     Raises:
-        InvalidFrameError: It holds no BUNDLE or PACKED record.
+        InvalidFrameError: It holds no BUNDLE, PACKED or PREVIEW record.
     """
     at = len(data) - _TIMING.size
-    if at < 0 or data[at] not in (BUNDLE, PACKED):
+    if at < 0 or data[at] not in (BUNDLE, PACKED, PREVIEW):
         raise InvalidFrameError("timed record without a bundle")
     kind, is_untimed, sent_ns = _TIMING.unpack_from(data, at)
     return kind, data[:at], sent_ns, is_untimed

@@ -18,6 +18,7 @@ from flockmq_broker.mesh.events import (
     OwnBundle,
     RestoredState,
     Shortfall,
+    StoredEvents,
     StoredTally,
     StreamForks,
 )
@@ -61,6 +62,7 @@ TIMED_INCARNATION_MAX: Final = 1 << 30
 _URGENT_LANE: Final = lane_of(URGENT_PRIORITY, kept=True)
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
+_decode_events: Final = msgspec.msgpack.Decoder(StoredEvents).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
 _decode_tally: Final = msgspec.msgpack.Decoder(StoredTally).decode
 _decode_shortfalls: Final = msgspec.msgpack.Decoder(list[Shortfall]).decode
@@ -173,6 +175,8 @@ CREATE TABLE IF NOT EXISTS own_held (
 CREATE TABLE IF NOT EXISTS own_expiry (
     lane INTEGER, incarnation INTEGER, sequence INTEGER, expires INTEGER NOT NULL,
     UNIQUE (lane, incarnation, sequence));
+CREATE TABLE IF NOT EXISTS newest_events (
+    incarnation INTEGER, sequence INTEGER, events BLOB NOT NULL, UNIQUE (incarnation, sequence));
 CREATE TABLE IF NOT EXISTS passed (
     origin TEXT, lane INTEGER, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL,
     PRIMARY KEY (origin, lane)) WITHOUT ROWID;
@@ -242,6 +246,12 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 (lane, incarnation_of, sequence): expires
                 for lane, incarnation_of, sequence, expires in _rows(
                     database, "own_expiry", int, int, int, int
+                )
+            },
+            newest_events={
+                (incarnation_of, sequence): _decode_events(events)
+                for incarnation_of, sequence, events in _rows(
+                    database, "newest_events", int, int, bytes
                 )
             },
             passed={
@@ -365,6 +375,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         if changes.own:
             self._drop_oldest_own(database)
         self._write_own_expiries(database, changes)
+        self._write_newest_events(database, changes)
         if changes.passed:
             database.executemany(
                 "INSERT OR REPLACE INTO passed VALUES (?, ?, ?, ?)",
@@ -400,6 +411,19 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 "DELETE FROM own_expiry WHERE rowid <= (SELECT max(rowid) FROM own_expiry) - ?",
                 (STORED_BUNDLES_MAX,),
             )
+
+    @staticmethod
+    def _write_newest_events(database: sqlite3.Connection, changes: MeshChanges) -> None:
+        for position, events in changes.newest_events.items():
+            if events is None:
+                database.execute(
+                    "DELETE FROM newest_events WHERE incarnation = ? AND sequence = ?", position
+                )
+            else:
+                database.execute(
+                    "INSERT OR REPLACE INTO newest_events VALUES (?, ?, ?)",
+                    (*position, _encode(events)),
+                )
 
     @staticmethod
     def _write_certificates(database: sqlite3.Connection, changes: MeshChanges) -> None:

@@ -1,0 +1,189 @@
+"""Previews: the newest event of each obstacle reaches the world ahead of its stream.
+
+A stream is delivered in order, so a device that was away gets the oldest events first. Its world would show obstacles
+that have moved or ended since. So a neighbour that is asked for a backlog first sends copies of the bundles with the
+newest events (`spread/newest_events.py`). Only the world gets these. It then finds the older events stale, and nothing
+has to wait for the end of the backlog. Streams, logs and subscribers are not affected.
+
+A live bundle that waits behind the backlog is a preview, too.
+
+An obstacle that rests may outlive its bundle in all logs. So a while after a link has come up, each side *reviews* the
+other's digest, and sends the newest events that the other has passed but does not hold. A device that learns of an
+event in this way reviews its other links.
+
+Previews are not acknowledged. If a link loses one, it is sent again only when a request is repeated, or on a new link.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.events import DeliveryEvent, PreviewEvent
+from flockmq_broker.mesh.limits import (
+    LOG_BUNDLES_MAX,
+    MISSED_EVENT_MS,
+    MS,
+    OWN_STORED_BUNDLES,
+    OWN_STORED_BYTES,
+    PREVIEW_REVIEW_MS,
+)
+from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.spread.newest_events import EVENTS_LANE, has_only_removals
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import START, InvalidBundleError, decode_body
+from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.tags import with_tag
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.newest_events import EventBundle
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
+    from flockmq_broker.mesh.wire.bundle import Header, Message, Position
+
+
+# Sending.
+
+
+def on_request(state: MeshState, peer: Peer, origin: str, first: Position, now_ns: int) -> None:
+    """Queue previews if a neighbour has requested a backlog. `first` is the earliest entry of the log that it gets."""
+    stream, queue = (origin, EVENTS_LANE), peer.frame_builder.previews
+    oldest = state.log.get(stream, first)
+    if oldest is None or not _takes_previews(peer):
+        return
+    left_ms = oldest.remaining_ms(now_ns)
+    if left_ms and oldest.header.lifetime_ms - left_ms < MISSED_EVENT_MS:
+        return  # an ordinary repair
+    bundles = state.newest_events.bundles(origin)
+    peer.work_budget.charge(len(bundles) // 16, "bundle requests", now_ns)
+    is_queued = (stream, first) in peer.urgent_resends or (stream, first) in peer.resends
+    if queue.last_request.get(origin) == first and not is_queued:
+        queue.sent.pop(origin, None)  # the last answer was lost or refused
+    queue.last_request[origin] = first
+    # A neighbour that asks for the start of the log also lacks what has left the log.
+    before = (first[0], first[1] - oldest.skip.bundles) if oldest.skip else oldest.header.previous
+    if before > state.log.low_water_marks.get(stream, START):
+        bundles = [each for each in bundles if each.position >= first]
+    _queue(state, peer, origin, bundles)
+
+
+def schedule_review(peer: Peer, origins: list[str], now_ns: int) -> None:
+    """Note that a neighbour may lack newest events of some origins, which it will not request."""
+    if peer.hello is not None and peer.hello.previews:
+        for origin in origins:
+            peer.frame_builder.previews.review_ns.setdefault(
+                origin, now_ns + PREVIEW_REVIEW_MS * MS
+            )
+
+
+def run_housekeeping(state: MeshState, now_ns: int) -> None:
+    """Drop expired events, store the own ones that the disk may drop, and run the reviews that are due."""
+    table, own = state.newest_events, (state.device, EVENTS_LANE)
+    table.expire(now_ns)
+    origins = set(table.origins())
+    if state.device in origins or table.on_disk:
+        tail_start = state.log.tail_start(own, OWN_STORED_BYTES, OWN_STORED_BUNDLES)
+        upto = max(tail_start, state.log.low_water_marks.get(own, START))
+        table.store_own(upto, state.clock, state.changes)
+    for peer in state.peers.values():
+        queue = peer.frame_builder.previews
+        if queue.sent or queue.last_request:
+            queue.keep_origins(origins)
+        if queue.review_ns and peer.progress.digests_received and _takes_previews(peer):
+            for origin in [each for each, due_ns in queue.review_ns.items() if due_ns <= now_ns]:
+                del queue.review_ns[origin]
+                _review(state, peer, origin)
+
+
+def _review(state: MeshState, peer: Peer, origin: str) -> None:
+    """Queue the bundles that a neighbour has passed without holding them, or that it cannot request from this log."""
+    stream = (origin, EVENTS_LANE)
+    passed, low_water = peer.progress.entries.get(stream, (START, START))
+    own_low_water = state.log.low_water_marks.get(stream, START)
+    lacking = [
+        each
+        for each in state.newest_events.bundles(origin)
+        if each.position <= low_water or passed < each.position <= own_low_water
+    ]
+    _queue(state, peer, origin, lacking)
+
+
+def _takes_previews(peer: Peer) -> bool:
+    return peer.hello is not None and peer.hello.previews and not peer.suspended
+
+
+def _queue(state: MeshState, peer: Peer, origin: str, bundles: list[EventBundle]) -> None:
+    """Queue the bundles that this link has not had, with present obstacles first."""
+    queue, authenticator = peer.frame_builder.previews, state.authenticator
+    current = {each.position for each in state.newest_events.bundles(origin)}
+    sent = queue.sent[origin] = queue.sent.get(origin, set()) & current
+    unsent = sorted([each for each in bundles if each.position not in sent], key=has_only_removals)
+    for bundle in unsent[: LOG_BUNDLES_MAX - len(queue.waiting)]:
+        sent.add(bundle.position)
+        header, head = bundle.header, bundle.head
+        if authenticator is not None and authenticator.has_earlier_key(header):
+            header, head = with_tag(header, bundle.body, authenticator)
+        stored = EncodedBundle(header, head, bundle.body, bundle.expires_ns, RESENT)
+        queue.waiting.append((stored, [text_hash(topic) for topic in bundle.events]))
+
+
+# Receiving.
+
+
+def receive(
+    state: MeshState, guard: BundleGuard, peer: Peer, data: bytes, sent_ns: int, now_ns: int
+) -> None:
+    """Process a PREVIEW record, whose remaining lifetime counts from `sent_ns`. It is checked like any bundle.
+
+    Raises:
+        InvalidFrameError: It has no valid bundle of obstacle events, or the integrity tag is wrong.
+    """
+    record, topics = frame.decode_preview(data)
+    header, head, body, remaining_ms, _ = frame.decode_bundle(record)
+    if header.lane != EVENTS_LANE or not header.lifetime_ms:
+        raise InvalidFrameError("preview without obstacle events")
+    if guard.find_fault(peer, frame.PREVIEW, data, header, head, body, sent_ns):
+        return
+    peer.last_resend_ns = now_ns
+    if not body or guard.is_expired(header, remaining_ms, now_ns):
+        return
+    try:
+        events = guard.permitted(header, decode_body(header, body))
+    except InvalidBundleError as error:
+        raise InvalidFrameError(str(error)) from None
+    stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, RESENT)
+    if accept(state, stored, [each for each in events if text_hash(each.topic) in topics], now_ns):
+        for other in state.peers.values():
+            if other is not peer:
+                schedule_review(other, [header.origin], now_ns)
+
+
+def accept(state: MeshState, stored: EncodedBundle, events: list[Message], now_ns: int) -> bool:
+    """Pass the events of a checked bundle to the world if they are the newest. Return whether any is."""
+    header, expires_ns = stored.header, stored.expires_ns
+    if expires_ns is None or expires_ns <= now_ns:
+        return False
+    if not state.has_room(stored.stream) or state.departures.may_be_repeat(header):
+        return False
+    if newest := state.newest_events.add(stored, events):
+        _show(state, header, newest, expires_ns - header.lifetime_ms * MS, now_ns)
+    return bool(newest)
+
+
+def show_restored(state: MeshState, now_ns: int) -> None:
+    """Pass the newest events on this device's disk to the world, ahead of the stored history."""
+    for origin in state.newest_events.origins():
+        for bundle in state.newest_events.bundles(origin):
+            _show(state, bundle.header, list(bundle.events.values()), bundle.made_ns, now_ns)
+
+
+def _show(
+    state: MeshState, header: Header, events: list[Message], made_ns: int, now_ns: int
+) -> None:
+    stream = state.kept.get(header.stream)
+    is_passed = stream is not None and header.position <= stream.position
+    is_history = is_passed or header.origin == state.device
+    if alive := [each for each in events if made_ns + each.lifetime_ms * MS > now_ns]:
+        delivery = DeliveryEvent(header.origin, header.incarnation, alive, is_history, made_ns)
+        state.events.append(PreviewEvent(delivery))
