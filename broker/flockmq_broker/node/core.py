@@ -217,6 +217,10 @@ class NodeCore:
             self.add_reader(lambda topic: topic.startswith(prefixes or ""))
         self._turn.subscribe(callback, prefixes, waits_for_disk=waits_for_disk)
 
+    def watch_hidden(self, callback: Callable[[Delivered], None]) -> None:
+        """Call back with each message that the site filter hides from the subscribers."""
+        self._turn.watch_hidden(callback)
+
     def serve_operations(self, apply: ApplyOperation) -> None:
         """Call `apply` with each operation of an agent, during its publish.
 

@@ -41,6 +41,8 @@ class Subscribers:
         self._uncommitted_topics: set[str] = set()
         self.prefixes: tuple[str, ...] = ()
         """The topic prefixes of all subscribers together."""
+        self.on_hidden: Callable[[Delivered], None] = lambda _: None
+        """See `Node.watch_hidden`."""
 
     def add(
         self,
@@ -63,7 +65,7 @@ class Subscribers:
 
     def deliver_early(self, event: DeliveryEvent, site: str) -> bool:
         """Pass on the messages of an event ahead of its commit. Return whether a callback got any."""
-        batch = _batch_for(site, event)
+        batch = self._batch_for(site, event)
         waiting = self._uncommitted_topics
         is_latest = event.header is not None and is_timely(event.header)
         if is_latest and not (waiting and any(each.topic in waiting for each in batch)):
@@ -74,7 +76,7 @@ class Subscribers:
 
     def deliver(self, event: DeliveryEvent, site: str) -> None:
         """Pass on the messages of an event after `on_commit`."""
-        batch = _batch_for(site, event)
+        batch = self._batch_for(site, event)
         self._call(batch, self._pass_barrier(batch))
 
     def on_commit(self) -> None:
@@ -87,6 +89,19 @@ class Subscribers:
             self._uncommitted_topics.clear()
             for batch in batches:
                 self._call([], self._pass_barrier(batch))
+
+    def _batch_for(self, site: str, event: DeliveryEvent) -> list[Delivered]:
+        """Return the messages of an event, except those that the site filter hides."""
+        batch = batch_of(event)
+        if not site:
+            return batch
+        shown = []
+        for message in batch:
+            if is_of_other_site(message.topic, site):
+                self.on_hidden(message)
+            else:
+                shown.append(message)
+        return shown
 
     def _pass_barrier(self, batch: list[Delivered]) -> list[Delivered]:
         """Hold the messages that must wait for a stalled write, and return the others."""
@@ -120,9 +135,3 @@ def _shortest(prefixes: Iterable[str]) -> tuple[str, ...]:
         if not (kept and prefix.startswith(kept[-1])):
             kept.append(prefix)
     return tuple(kept)
-
-
-def _batch_for(site: str, event: DeliveryEvent) -> list[Delivered]:
-    """Return the messages of an event, except those of other sites."""
-    batch = batch_of(event)
-    return [each for each in batch if not is_of_other_site(each.topic, site)] if site else batch

@@ -83,7 +83,7 @@ class RulesPart(Part):
             context.world.readings.is_deleted,
             context.world.readings.verified_ns,
         )
-        self._state_file = RuleStateFile(Path(context.config.state))
+        self._state_file = RuleStateFile(Path(context.config.state), context.config.site)
         self._is_restored = False
         self._woken = asyncio.Event()
         self._budget = TokenBucket(CHECKS_PER_S, CHECKS_PER_S)

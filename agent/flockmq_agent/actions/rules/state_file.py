@@ -60,6 +60,8 @@ class _File(msgspec.Struct):
     """When the file was written, by the hybrid clock."""
     values: list[SavedRuleValue]
     clock: SavedClock = SavedClock()
+    site: str = ""
+    """The site whose values these are; empty up to release 0.10.0."""
 
 
 class RuleStateFile:
@@ -67,9 +69,11 @@ class RuleStateFile:
 
     Args:
         folder: The device's state folder.
+        site: The device's site. Values that were saved at another site are not restored.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, site: str = "") -> None:
+        self._site = site
         consequence = "the rules start without their saved values"
         self._file = StoredValue(folder / FILE, _File, _File(0, []), consequence)
         self._downtime = Downtime(self._file.stored.at_ms, self._file.stored.clock)
@@ -78,7 +82,9 @@ class RuleStateFile:
     def restore(self, clock: int) -> tuple[list[SavedRuleValue], int]:
         """Return the saved values and the time since they were saved, in nanoseconds."""
         self._downtime.settle(wall_ms_of(clock))
-        return self._file.stored.values, self._downtime.passed_ms(wall_ms_of(clock)) * 1_000_000
+        stored = self._file.stored
+        values = stored.values if stored.site in {"", self._site} else []
+        return values, self._downtime.passed_ms(wall_ms_of(clock)) * 1_000_000
 
     def is_due(self, clock: int, *, has_changed: bool) -> bool:
         """Return whether the next write is due."""
@@ -89,7 +95,9 @@ class RuleStateFile:
     async def write(self, known: Sequence[SavedRuleValue], clock: int) -> None:
         """Save the most recently received values. A failure is logged, not raised."""
         newest = sorted(known, key=lambda each: each.heard_s)[:VALUES_MAX]
-        state = _File(wall_ms_of(clock), newest, self._downtime.to_save(wall_ms_of(clock)))
+        state = _File(
+            wall_ms_of(clock), newest, self._downtime.to_save(wall_ms_of(clock)), self._site
+        )
         size_bytes = len(msgspec.json.encode(state))
         self._next_s = time.monotonic() + max(PAUSE_S, size_bytes / BYTES_PER_S)
         self._repeat_s = max(self._next_s, time.monotonic() + REPEAT_S)

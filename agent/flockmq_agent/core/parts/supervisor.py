@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from flockmq_agent.core.parts.backlog import LATE_NS, ReportBacklog
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import BatchEvent, LateReadingsEvent
+from flockmq_agent.core.parts.events import BatchEvent, LateReadingsEvent, OtherSiteEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
-from flockmq_broker.api.topics import READING_MS, TABLE, classify
+from flockmq_broker.api.topics import READING_MS, TABLE, classify, is_of_other_site
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -43,6 +44,8 @@ PAUSE_S_MAX: Final = 60.0
 one part's failures. An estimate."""
 TASKS_S: Final = 5.0
 """How long `stop` waits for cancelled tasks. They normally end at once, unless a sensor has a bare `except`."""
+_IGNORED: Final = Outcome.IGNORED
+"""A module-level alias, because accessing an enum member would cost 70 ns for every message."""
 
 
 @dataclass(slots=True)
@@ -218,6 +221,9 @@ class PartSupervisor:
         if BatchEvent in listeners:
             self.emit(BatchEvent(batch, outcomes))
         for message, outcome in zip(batch, outcomes, strict=True):
+            if outcome is _IGNORED and is_of_other_site(message.topic, self._world.site):
+                self.emit(OtherSiteEvent(message))
+                continue
             for guard, listener in listeners.get(classify(message.topic).name, ()):
                 try:
                     listener(message, outcome)

@@ -53,7 +53,7 @@ class DeviceDocuments:
         self._world = world
         self._note = note
         self.trust = trust
-        self.history = ManifestHistory(state / kind.file, self._is_revoked)
+        self.history = ManifestHistory(state / kind.file, self._is_revoked, here.site)
         self.conflicts = ConflictTracker(
             kind.name, here, self.history, trust, self._others, self._on_lost
         )

@@ -7,6 +7,9 @@ there, "model" means a setting's key.
 A version that failed is not tried again under the same manifest. Neither is a version under which the device restarted
 repeatedly: each boot that tries a version is recorded before the trial begins.
 
+Each site counts its documents separately. After a change of site, the entries of the former site are set aside, and
+apply again if the device returns there. Operators' keys belong to the whole fleet.
+
 The file is always replaced as a whole. An unreadable file is renamed, and the device starts without history, as with a
 new disk.
 
@@ -16,6 +19,7 @@ Source: TUF, whose clients must remember the last trusted version (a client that
 from __future__ import annotations
 
 import threading
+from copy import deepcopy
 from hashlib import sha256
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -26,7 +30,7 @@ from msgspec.structs import asdict, replace
 from flockmq_agent.core.signed_documents.past_values import PastValues, values_in, within_limit
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import StoredValue
-from flockmq_broker.api.security import manifest_in, read_envelope
+from flockmq_broker.api.security import ManifestSignatureError, manifest_in, read_envelope
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -146,6 +150,16 @@ class _History(msgspec.Struct):
     """By model: the past versions, newest last."""
     values: PastValues = {}
     """The whole values of the replaced settings that `past` shortens."""
+    other_sites: dict[str, _History] = {}
+    """By site: the entries from the time when the device belonged to that site."""
+
+
+_BY_MODEL: Final = ("floors", "taken", "earlier", "good", "bad", "begun", "past", "values")
+"""The fields of `_History` that have an entry for each model."""
+
+
+class _Sited(msgspec.Struct):
+    site: str
 
 
 class ManifestHistory:
@@ -154,13 +168,14 @@ class ManifestHistory:
     Args:
         path: The history file.
         is_revoked: Returns whether the certificate with a serial number is revoked.
+        site: The device's site. If it is empty, the history is that of the site at which the device ran last.
     """
 
-    def __init__(self, path: Path, is_revoked: Callable[[int], bool]) -> None:
+    def __init__(self, path: Path, is_revoked: Callable[[int], bool], site: str = "") -> None:
         consequence = "the device forgets which models it has run and refused"
         self._file = StoredValue(path, _History, _History(), consequence)
         self._is_revoked = is_revoked
-        self._history = self._file.stored
+        self._history = _for_site(self._file.stored, site) if site else self._file.stored
         self._lock = threading.Lock()
         self.on_conflict: Callable[[str, bytes], None] = lambda _, __: None
         """Called when an accepted manifest replaces a concurrent one, with the model's name and the replaced manifest.
@@ -353,6 +368,28 @@ class ManifestHistory:
         self._file.value = remembered
         self._file.write()
         self._history = remembered
+
+
+def _for_site(stored: _History, site: str) -> _History:
+    """Sort a stored history by site, and return that of one site, with the rest in `other_sites`.
+
+    An entry belongs to the site that its document names, since releases up to 0.10.0 kept all sites in one history.
+    """
+    by_site = deepcopy(stored.other_sites)
+    sites = {model: _site_of(each) for model, each in (stored.good | stored.taken).items()}
+    for field in _BY_MODEL:
+        for model, entry in getattr(stored, field).items():
+            history = by_site.setdefault(sites.get(model) or site, _History())
+            getattr(history, field)[model] = entry
+    return replace(by_site.pop(site, _History()), keys=stored.keys, other_sites=by_site)
+
+
+def _site_of(payload: bytes) -> str:
+    """Return the site that a published document names; empty if the document is unreadable."""
+    try:
+        return msgspec.json.decode(manifest_in(read_envelope(payload)), type=_Sited).site
+    except (ManifestSignatureError, ValueError, RecursionError):
+        return ""
 
 
 def _whole_values(

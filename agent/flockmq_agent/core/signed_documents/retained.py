@@ -14,7 +14,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
-from flockmq_broker.api.topics import parse
+from flockmq_broker.api.topics import is_of_other_site, parse
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -35,9 +35,16 @@ class FleetSnapshot(NamedTuple):
     device: str
     """The device that was asked."""
     retained: dict[str, bytes]
-    """Payloads by topic."""
+    """Payloads by topic, without those of other sites."""
     follows: frozenset[str] = frozenset()
     """The models that this device tracks."""
+    other_sites: tuple[tuple[str, bytes], ...] = ()
+    """Topic and payload of the other sites' values, such as those from before a change of site."""
+
+    @property
+    def of_all_sites(self) -> dict[str, bytes]:
+        """The values of all sites, which a `Signer` needs because operators' keys belong to the whole fleet."""
+        return dict(self.other_sites) | self.retained
 
 
 class _Report(msgspec.Struct):
@@ -66,14 +73,20 @@ async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSn
                 async for message in client.messages:
                     if message.topic == STATUS_TOPIC:
                         report = msgspec.json.decode(message.payload, type=_Report)
-                        follows = frozenset(filter(None, (report.follows, *report.shares)))
-                        return FleetSnapshot(report.site, report.device, values, follows)
+                        return _snapshot(report, values)
                     if message.payload and (parse(message.topic) or message.topic in filters):
                         values[message.topic] = message.payload
     raise NoDevice(
         f"the broker on {access} has published no report of a flockmq device within {WAIT_S:.0f} s; choose a device "
         "started by `flockmq run` with --host and --port, since `flockmq broker` has no models"
     )
+
+
+def _snapshot(report: _Report, values: dict[str, bytes]) -> FleetSnapshot:
+    own = {at: each for at, each in values.items() if not is_of_other_site(at, report.site)}
+    others = tuple((at, each) for at, each in values.items() if at not in own)
+    follows = frozenset(filter(None, (report.follows, *report.shares)))
+    return FleetSnapshot(report.site, report.device, own, follows, others)
 
 
 async def publish_retained(

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.contract.releases import Feature, supports
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
+from flockmq_agent.core.parts.events import LinkChangedEvent, OtherSiteEvent, ReportEvent
 from flockmq_agent.core.parts.protocols import ReadsClientTopics
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
+from flockmq_agent.fleet.network.other_sites import OtherSites
 from flockmq_agent.fleet.network.retired import RetiredDevices
 from flockmq_broker.api.node import DEVICE_TOPIC, Neighbourhood, introduction, serve_traces
 
@@ -45,11 +46,14 @@ class NetworkPart(Part):
             context.node, neighbourhood_settings(config), host, trust=self.trust
         )
         context.node.watch_links(lambda peer, up: context.parts.emit(LinkChangedEvent(peer, up)))
+        self._other_sites = OtherSites(context.world)
+        context.node.watch_hidden(self._other_sites.note)
         serve_traces(context.node, context.calls, self._is_read)
 
     def listens(self) -> Listeners:
         return {
             ReportEvent: self._on_reported,
+            OtherSiteEvent: lambda event: self._other_sites.note(event.message),
             "model": self._forget_dropped,
             "status": self._on_status,
             "retired-certificate": self._on_retired,
@@ -72,6 +76,7 @@ class NetworkPart(Part):
             report["identity"] = identity_report(self.trust, self.credentials)
 
     def problems(self) -> Iterable[ProblemFinding]:
+        yield from self._other_sites.problems()
         counters = self._context.node.clients.counters
         if counters.plugin_failures:
             yield ProblemFinding(

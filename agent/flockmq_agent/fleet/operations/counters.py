@@ -97,7 +97,8 @@ class FleetCounters(Writer):
 
     def __init__(self, context: PartContext) -> None:
         super().__init__(context, KIND)
-        here, self._applied_ids = context.here, AppliedIds(context.node.operation_values)
+        here = context.here
+        self._applied_ids = AppliedIds(context.node.operation_values, here.site)
         here.node.recall.prefixes += (self._prefix,)
         here.node.recall.listeners.append(
             lambda: asyncio.get_running_loop().call_soon(self._merge_recalled)

@@ -54,6 +54,8 @@ class _File(_Batch):
 
     Release 0.8.0 ignores this field, so `readings` has them too, with the ages by that clock.
     """
+    site: str = ""
+    """The site at which the readings were made; empty up to release 0.10.0."""
 
 
 class ReadingsFile:
@@ -71,6 +73,8 @@ class ReadingsFile:
         self._here = here
         self._replica = replica
         stored = self._file.stored
+        if stored.site not in {"", here.site}:
+            stored = _File(0, [])
         self._downtime = Downtime(stored.at_ms, stored.clock, here.node.ran_until_ms)
         self._earlier = [(each, Downtime(each.at_ms, each.clock)) for each in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
@@ -149,7 +153,7 @@ class ReadingsFile:
         batches = self._waiting()
         if waiting := _versions(*batches):
             readings += [each for each in self._aged() if waiting.get(each.name) == each.version]
-        state = _File(now_ms, readings, self._downtime.to_save(now_ms), batches)
+        state = _File(now_ms, readings, self._downtime.to_save(now_ms), batches, self._here.site)
         if has_stepped or _versions(state) != _versions(stored):
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
             if not await self._file.save(state):

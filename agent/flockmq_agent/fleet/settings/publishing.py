@@ -101,7 +101,7 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     if unconfirmed is None:  # saved work may have outlasted its device
         _check_device(change, fleet.site, fleet.retained)
     _check_capacity([topic], fleet.retained)
-    signer = await asyncio.to_thread(Signer, access.identity, fleet.retained)
+    signer = await asyncio.to_thread(Signer, access.identity, fleet.of_all_sites)
     if unconfirmed is None or change.after != unconfirmed.counter:
         signer.check_after(topic, change.after)
     counter = signer.highest_counter(topic) + 1

@@ -50,11 +50,13 @@ def device(fleet, tmp_path):
     it = SimpleNamespace(now_ms=T_MS, revoked=set())
     authority = (fleet.directory / "ca" / "ca.pem").read_bytes()
 
-    def boot(*, secured=True, unsigned=False):
+    def boot(*, secured=True, unsigned=False, site="town"):
         trust = ModelTrust("town", authority, lambda: it.revoked) if secured else None
-        memory = ManifestHistory(tmp_path / "manifests.json", trust.is_revoked if trust else bool)
+        memory = ManifestHistory(
+            tmp_path / "manifests.json", trust.is_revoked if trust else bool, site
+        )
         it.acceptance = ManifestValidator(
-            TOPIC,
+            TOPIC.replace("town", site),
             trust,
             memory,
             lambda: Moment(it.now_ms, synchronised=True),
@@ -99,6 +101,20 @@ def test_lower_counter_is_refused_also_after_a_restart(device, key):
     device.boot()
     assert device.refusal(signed(key, counter=4)) == "lower counter"
     assert device.take(signed(key, counter=6)).manifest.counter == 6
+
+
+@pytest.mark.parametrize("former_counter", [1, 5])
+def test_each_site_has_its_own_counters_and_last_good_version(device, key, former_counter):
+    device.acceptance.store_good(device.take(signed(key, counter=former_counter + 1)))
+    device.boot(site="swarm")
+    assert device.acceptance.last_good() is None
+    assert device.take(signed(key, site="swarm", counter=2)).manifest.site == "swarm"
+    device.boot()
+    assert device.acceptance.last_good().manifest.site == "town"
+    assert device.refusal(signed(key, counter=former_counter)) == "lower counter"
+    device.take(signed(key, counter=9))
+    device.boot(site="swarm")
+    assert device.refusal(signed(key, site="swarm", counter=1)) == "lower counter"
 
 
 @pytest.fixture

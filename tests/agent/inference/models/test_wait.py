@@ -7,7 +7,8 @@ from flockmq_agent.cli.commands.model import wait as model_wait
 from flockmq_agent.cli.commands.model.wait import wait_for_version
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus
-from flockmq_agent.core.signed_documents.retained import publish_retained
+from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
+from flockmq_broker.topics.contract import parse
 from tests.agent.inference.models.devices import one
 from tests.agent.inference.models.follow import TOPIC, good, payload
 
@@ -32,11 +33,20 @@ async def story(tmp_path, devices, wait_s, *, off_by=0.0):
             at, f"flock/v1/NOWHERE/model-status/{draft.name}/{draft.name}", STATUS
         )
         await publish_retained(at, TOPIC, payload(msgspec.structs.replace(draft, sample=sample), 1))
-        return await wait_for_version(at, "occupancy", devices, wait_s)
+        return await wait_for_version(at, parse(TOPIC)["site"], "occupancy", devices, wait_s)
 
 
 async def test_wait_ends_when_enough_devices_run_the_version(tmp_path):
     assert await story(tmp_path, 1, 30) == 1
+
+
+async def test_statuses_of_a_former_site_are_not_listed(tmp_path):
+    former = "flock/v1/former/model-status/a/occupancy"
+    async with one(tmp_path) as (_, at):
+        await publish_retained(at, former, STATUS)
+        fleet = await fetch_retained(at, ["flock/v1/+/model-status/+/+"])
+    assert former not in fleet.retained
+    assert former in fleet.of_all_sites
 
 
 async def test_too_few_devices_in_time_is_an_error(tmp_path):

@@ -117,7 +117,9 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
     if settings.devices:
         digest = sha256_of(signed.data)
         published.running = asyncio.run(
-            wait_for_version(target, draft.name, settings.devices, settings.wait_s, digest)
+            wait_for_version(
+                target, fleet.site, draft.name, settings.devices, settings.wait_s, digest
+            )
         )
         print_line(f"{count_of(published.running, 'device')} running it")
     return published
@@ -193,7 +195,7 @@ def _sign(
     draft: Draft, fleet: FleetSnapshot, target: Target, settings: PublishSettings
 ) -> SignedVersion:
     """Sign a version, and warn if there is no identity."""
-    signer = Signer(target.identity, fleet.retained)
+    signer = Signer(target.identity, fleet.of_all_sites)
     signer.check_after(model_topic(site=fleet.site, name=draft.name), settings.after)
     signed = sign_version(
         draft, fleet, signer, settings.days, settings.counter, replace_cases=settings.replace_cases

@@ -125,7 +125,7 @@ def _ask_fleet(draft: Draft, shape: tuple[int, int], target: Target, within_s: f
     devices = devices_with(fleet, "model-status", draft.name) & devices_with(fleet, "status")
     if not devices:
         raise NoDevice(f"no device runs {draft.name}; publish it, and let devices collect examples")
-    signer = Signer(target.identity, fleet.retained)
+    signer = Signer(target.identity, fleet.of_all_sites)
     with ExitStack() as progress_line:
 
         def say(sentence: str) -> None:

@@ -135,7 +135,8 @@ def status(
     if devices:
         if name is None:
             raise ModelUnusable("--wait-for needs the name of a model")
-        asyncio.run(wait_for_version(target, name, devices, wait_s))
+        site = asyncio.run(fetch_retained(target, [])).site
+        asyncio.run(wait_for_version(target, site, name, devices, wait_s))
     fleet = asyncio.run(fetch_retained(target, [MODELS, STATUSES]))
     names = {name, *_stages_of(name, fleet, target)} if name is not None else None
     statuses = _read_statuses(fleet, names, _others_manifests(name, fleet))

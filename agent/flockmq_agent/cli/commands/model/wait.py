@@ -153,12 +153,13 @@ class _Rollout:
 
 
 async def wait_for_version(
-    target: Target, name: str, devices: int, wait_s: float, manifest: str = ""
+    target: Target, site: str, name: str, devices: int, wait_s: float, manifest: str = ""
 ) -> int:
     """Wait until enough devices run the published version.
 
     Args:
         target: The device to connect to.
+        site: That device's site.
         name: Name of the model.
         devices: Number of devices to wait for.
         wait_s: The timeout.
@@ -173,8 +174,8 @@ async def wait_for_version(
     """
     rollout = _Rollout(name)
     async with connect(target) as client:
-        await client.subscribe(READERS_TOPIC, "flock/v1/+/resources/+")
-        await client.subscribe(f"flock/v1/+/model/{name}", "flock/v1/+/model-status/+/+")
+        await client.subscribe(READERS_TOPIC, f"flock/v1/{site}/resources/+")
+        await client.subscribe(f"flock/v1/{site}/model/{name}", f"flock/v1/{site}/model-status/+/+")
         try:
             with progress(lambda: rollout.describe(name, devices)):
                 clock = asyncio.get_running_loop().time

@@ -136,6 +136,9 @@ class _Tracer:
             return
         if isinstance(status, Status) and names:
             device = names["device"]
+            known = self._results.get(device)
+            if known is not None and (known.since_ms or 0) > status.at_ms:
+                return  # the device's status at its former site
             self._sites[device] = names["site"]
             state = TraceState.SILENT if status.state == "up" else TraceState(status.state)
             self._results[device] = DeviceTraceResult(device, state, since_ms=status.at_ms)

@@ -172,7 +172,7 @@ def _sign_earlier(
 ) -> _Earlier:
     """Find the version to go back to, and sign it with a new counter."""
     known = _with_states(read_published(identity, fleet.site, name), fleet, name)
-    signer = Signer(identity, fleet.retained)
+    signer = Signer(identity, fleet.of_all_sites)
     current = current_manifest(signer, fleet.site, name) or known[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
