@@ -6,12 +6,14 @@ tested by default. Modules whose annotations msgspec reads are left out, since c
 
 The hook runs if HATCH_BUILD_HOOK_ENABLE_CUSTOM=true is set, as by `make wheels`. It needs a C compiler, Python's
 headers and memory: 0.6 GB for mypyc, and 0.25 GB for each compiler that runs beside it (measured). If the compiler
-fails, its messages are shown and no wheel is built.
+fails, its messages are shown and no wheel is built. `pip --verbose` shows the progress.
 """
 
 from __future__ import annotations
 
+import itertools
 import os
+import sys
 import sysconfig
 import tempfile
 from pathlib import Path
@@ -22,6 +24,7 @@ from mypyc.build import mypycify
 from setuptools import Distribution, Extension
 from setuptools._distutils.ccompiler import new_compiler
 from setuptools._distutils.sysconfig import customize_compiler
+from setuptools.command.build_ext import build_ext
 
 __all__ = ["CompiledHook"]
 
@@ -78,6 +81,24 @@ class CompiledHook(BuildHookInterface[Any]):
             self._built.cleanup()
 
 
+class _BuildWithProgress(build_ext):
+    """Builds the extensions, and reports each twentieth of them."""
+
+    def build_extensions(self) -> None:
+        self._finished = itertools.count(1)
+        super().build_extensions()
+
+    def build_extension(self, ext: Extension) -> None:
+        super().build_extension(ext)
+        done, total = next(self._finished), len(self.extensions)
+        if 20 * done // total > 20 * (done - 1) // total:
+            _report(f"compiled {100 * done // total} %")
+
+
+def _report(step: str) -> None:
+    sys.stderr.write(f"flockmq: {step}\n")
+
+
 def _modules(root: Path) -> list[str]:
     found = sorted(path for pattern in MESSAGE_PATH for path in (root / BROKER).glob(pattern))
     return [
@@ -92,6 +113,7 @@ def _compile(modules: list[str], into: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         # The types were checked before, with all dependencies installed; most of them are missing here.
         checker = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent"]
+        _report(f"translating {len(modules)} modules to C")
         extensions = mypycify(
             [*checker, f"--cache-dir={scratch}", *modules],
             opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),  # as in mypy's own wheel build
@@ -105,7 +127,7 @@ def _compile(modules: list[str], into: Path) -> None:
         )
         _share_runtime(extensions, scratch)
         distribution = Distribution({"name": "flockmq", "ext_modules": extensions})
-        build = distribution.get_command_obj("build_ext")
+        build = _BuildWithProgress(distribution)
         build.build_lib, build.build_temp = str(into), scratch
         build.parallel = max(1, min(os.cpu_count() or 1, _available_mb() // COMPILER_MB))
         build.ensure_finalized()
