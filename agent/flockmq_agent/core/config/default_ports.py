@@ -7,7 +7,8 @@ Setup scripts append to that file. Those for release 0.8.0 expect neither table 
 from __future__ import annotations
 
 import re
-from typing import Final
+import tomllib
+from typing import Any, Final
 
 from flockmq_agent.core.config.tables.amqtt import PORT, STANDARD_PORT
 
@@ -26,6 +27,14 @@ def without_replaced_tables(text: str) -> str:
     if (blanked := _blank(text, _BROKER)) != text and _has_table(blanked, "broker"):
         return blanked
     return text
+
+
+def replaced_by(added: dict[str, Any], own: dict[str, Any]) -> set[str]:
+    """Return the names of the generated tables in `own` that the tables of another file replace, by the same rule."""
+    generated = tomllib.loads("".join(TABLES))
+    unchanged = {name for name, table in generated.items() if own.get(name) == table}
+    replaced = unchanged & added.keys()
+    return unchanged if "amqtt" in replaced else replaced
 
 
 def _blank(text: str, table: str) -> str:

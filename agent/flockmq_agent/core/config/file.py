@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-_BYTES_MAX: Final = 1024 * 1024
+BYTES_MAX: Final = 1024 * 1024
 """Maximum file size: ten times the largest useful configuration."""
 _DEPTH_MAX: Final = 128
 """Maximum nesting of tables and lists. Useful files have less than ten levels, and Python's stack holds about 300."""
@@ -44,7 +44,7 @@ def read_table(
         ConfigError: The file cannot be read, or is not TOML.
     """
     try:
-        text = read_text(path, what, bytes_max=_BYTES_MAX)
+        text = read_text(path, what, bytes_max=BYTES_MAX)
     except OSError as error:
         if isinstance(error, PermissionError):
             advice = "let the user who runs flockmq read it"

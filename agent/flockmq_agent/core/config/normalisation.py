@@ -110,10 +110,14 @@ def _tables(table: dict[str, Any], *names: str) -> Iterator[tuple[str, dict[str,
                 yield name, entry
 
 
+def is_path_key(key: str) -> bool:
+    """Return whether the value of a key is the path of a file or folder."""
+    return key in _PATHS or key.endswith("_file")
+
+
 def _expand_paths(entry: dict[str, Any], folder: Path) -> None:
     for key, value in entry.items():
-        is_path = key in _PATHS or key.endswith("_file")
-        if is_path and isinstance(value, str) and (value.startswith("~") or "$" in value):
+        if is_path_key(key) and isinstance(value, str) and (value.startswith("~") or "$" in value):
             entry[key] = str(beside(folder, value))
 
 

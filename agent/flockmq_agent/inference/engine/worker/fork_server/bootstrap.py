@@ -16,8 +16,8 @@ import traceback
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
-MODEL: Final = re.compile(rb"^[^#\n]*\bmodel\b", re.MULTILINE)
-"""Matches the word `model` outside comments, which a device.toml contains if the device runs a model."""
+MODEL: Final = re.compile(rb"^[^#\n]*\bmodel\b|^swarm\b", re.MULTILINE)
+"""Matches the word `model` outside comments, or the key `swarm`. The device.toml of a device with a model has one."""
 BYTES_MAX: Final = 1024 * 1024
 """Maximum size of device.toml; a device rejects larger files."""
 THREADS: Final = Path("/proc/self/task")

@@ -1,0 +1,81 @@
+"""Adds the settings of a swarm's folder, which `swarm` in device.toml names, to those of one device.
+
+The folder's rover.toml is the same file that Compose and the demo use. Tables are merged key by key, and arrays of
+tables are joined. Where both files have a value, device.toml wins.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.core.config.default_ports import replaced_by
+from flockmq_agent.core.config.file import read_table
+from flockmq_agent.core.config.normalisation import is_path_key
+
+SETTINGS: Final = "rover.toml"
+_OF_THE_MACHINE: Final = frozenset({"state", "tls.identity", "http.host"})
+"""The keys with which rover.toml describes a container. They are not taken over."""
+_IN_COMPOSE: Final = "/swarm/"
+"""Where Compose mounts the folder."""
+
+
+class Merged(NamedTuple):
+    """The settings of both files."""
+
+    table: dict[str, Any]
+    overridden: dict[str, tuple[Any, Any]]
+    """By dotted key: the value of device.toml, and the different one of rover.toml."""
+
+
+def merge_swarm(own: dict[str, Any], folder: Path) -> Merged:
+    """Merge the contents of a device.toml with the rover.toml of a folder.
+
+    Raises:
+        ConfigError: rover.toml cannot be read, or is not TOML.
+    """
+    read = read_table(folder / SETTINGS, advice="correct or remove `swarm` in device.toml")
+    shared = _for_this_machine(read, "", folder)
+    replaced = replaced_by(shared, own)
+    overridden = {}
+
+    def merge(ours: Any, theirs: Any, key: str) -> Any:
+        if isinstance(ours, dict) and isinstance(theirs, dict):
+            common = (name for name in ours if name in theirs)
+            merged = {name: merge(ours[name], theirs[name], _below(key, name)) for name in common}
+            return theirs | ours | merged
+        if _is_array_of_tables(ours) and _is_array_of_tables(theirs):
+            return ours + [each for each in theirs if each not in ours]
+        if ours != theirs:
+            overridden[key] = ours, theirs
+        return ours
+
+    kept = {name: value for name, value in own.items() if name not in replaced}
+    return Merged(merge(kept, shared, ""), overridden)
+
+
+def _for_this_machine(value: Any, key: str, folder: Path) -> Any:
+    """Return a value of rover.toml without the container's keys, and with full paths for the folder's files."""
+    if isinstance(value, dict):
+        return {
+            name: _for_this_machine(each, _below(key, name), folder)
+            for name, each in value.items()
+            if _below(key, name) not in _OF_THE_MACHINE
+        }
+    if isinstance(value, list):
+        return [_for_this_machine(each, key, folder) for each in value]
+    if isinstance(value, str) and value:
+        name = value.removeprefix(_IN_COMPOSE)
+        may_be_path = name != value or Path(name).suffix or is_path_key(key.rpartition(".")[2])
+        if may_be_path and exists(folder / name):
+            return str(folder / name)
+    return value
+
+
+def _below(key: str, name: str) -> str:
+    return f"{key}.{name}" if key else name
+
+
+def _is_array_of_tables(value: Any) -> bool:
+    return isinstance(value, list) and bool(value) and all(isinstance(each, dict) for each in value)
