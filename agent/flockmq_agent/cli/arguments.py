@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
+from flockmq_agent.cli.board.service_files import default_path
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import Address, AddressError, parse_address
@@ -21,6 +22,16 @@ TLS_PORT = 8883
 def path_option(*names: str, help: str, envvar: str | None = None) -> Any:  # noqa: A002 - typer's name for it
     """Return an option for a path, in which `~` stands for the home directory."""
     return typer.Option(*names, parser=expanded, metavar="PATH", help=help, envvar=envvar)
+
+
+def device_file_option(*, help: str) -> Any:  # noqa: A002 - typer's name for it
+    """Return an option for one of a device's files. On a board, its default can be the file of the service."""
+    return typer.Option(parser=expanded, metavar="PATH", help=help, callback=_resolve_default)
+
+
+def _resolve_default(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
+    source = context.get_parameter_source(option.name or "")
+    return default_path(value) if source and source.name == "DEFAULT" else value
 
 
 def number_option(*names: str, help: str, **limits: Any) -> Any:  # noqa: A002 - typer's name for it

@@ -8,7 +8,7 @@ import tomllib
 import pytest
 
 from flockmq import ConfigError, Device, PortInUse, load_config
-from flockmq_agent.cli.commands.fleet.new_config import configure
+from flockmq_agent.cli.commands.fleet.new_config import write_config
 from flockmq_agent.fleet.network import ports
 from flockmq_agent.fleet.network.embedded_amqtt import part
 from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings
@@ -26,7 +26,7 @@ from tests.support.waiting import until
 
 @pytest.fixture
 def new_file(tmp_path):
-    configure("pi", "home", [], tmp_path / "identity", tmp_path / "device.toml")
+    write_config("pi", "home", [], tmp_path / "identity", tmp_path / "device.toml")
     return tmp_path / "device.toml"
 
 

@@ -11,11 +11,11 @@ import shutil
 import struct
 import sys
 from collections import Counter
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from rich.markup import escape
 
+from flockmq_agent.cli.board.service_files import CONFIG, become_service_user, default_path
 from flockmq_agent.cli.commands.doctor.accelerator_trial import (
     TrialModel,
     configured_models,
@@ -38,14 +38,17 @@ from flockmq_broker.api.runtime import is_compiled, is_synchronised
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
-USUAL_CONFIG: Final = Path("device.toml")
 _WORST_FIRST: Final = ("missing", "warn", "ok")
 
 
 def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
     """Print a summary and all findings, the worst first; return the exit status."""
-    results = list(findings(_given_or_usual(config_path)))
+    config_path = _given_or_usual(config_path)
+    if config_path is not None:
+        become_service_user(config_path)
+    results = list(findings(config_path))
     return _report(results, "A device {} work here", as_json=as_json)
 
 
@@ -58,6 +61,8 @@ def doctor_accelerator(
         ConfigError: device.toml cannot be used.
     """
     config_path = _given_or_usual(config_path)
+    if config_path is not None and model is None:  # the service may be unable to read that file
+        become_service_user(config_path)
     config = None if config_path is None else load(config_path)
     models = [] if config is None else configured_models(config)
     if model is not None:
@@ -67,7 +72,9 @@ def doctor_accelerator(
 
 
 def _given_or_usual(config_path: Path | None) -> Path | None:
-    return USUAL_CONFIG if config_path is None and exists(USUAL_CONFIG) else config_path
+    if config_path is None and exists(usual := default_path(CONFIG)):
+        return usual
+    return config_path
 
 
 def _library_of(config: Config | None) -> str:

@@ -54,8 +54,8 @@ if TYPE_CHECKING:
 MDNS_GROUP: Final = "224.0.0.251"
 
 
-def check_device_toml(path: Path) -> Iterator[Finding]:
-    """Check everything that a device.toml refers to."""
+def check_device_toml(path: Path, *, with_running_problems: bool = True) -> Iterator[Finding]:
+    """Check everything that a device.toml refers to, and by default list the problems of its running device."""
     try:
         config = load(path)
     except ConfigError as error:
@@ -68,7 +68,8 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
     if without_amqtt is not None:
         yield Finding("warn", f"{without_amqtt.what}: {without_amqtt.why}", without_amqtt.do)
     if report is not None:
-        yield from _check_running(report)
+        if with_running_problems:
+            yield from _check_running(report)
     else:
         ports = [check_port(*address, key) for key, address in config.listeners().items()]
         is_running = any(

@@ -9,6 +9,7 @@ import typer
 from flockmq_agent.cli.arguments import (
     Json,
     RoleName,
+    device_file_option,
     host_of,
     number_option,
     path_option,
@@ -129,12 +130,16 @@ def init(
             metavar="NAME", help="Also make this machine a device with this name, ready to run."
         ),
     ] = None,
+    site: Annotated[
+        str,
+        typer.Option(help="Site of the fleet's devices, which their topics name; by default home."),
+    ] = "",
     directory: Directory = CA,
 ) -> None:
     """Create the certificate authority of a new fleet."""
     from flockmq_agent.cli.commands.fleet import authority as ca
 
-    ca.init(directory, fleet, device)
+    ca.init(directory, fleet, device, site)
 
 
 @app.command()
@@ -149,7 +154,7 @@ def invite(
         str,
         typer.Option(
             help="Site of the new device. It goes into its device.toml, and after `fleet backbone` into its "
-            "certificate. By default the site of this machine's device, or else home; `ca invite` defaults to home."
+            "certificate. By default the site of this machine's device, or else that of `fleet init`."
         ),
     ] = "",
     seed: Annotated[
@@ -180,15 +185,14 @@ def invite(
 
     Shows a one-time code, and waits until the device has used it.
     """
+    from flockmq_agent.cli.commands.fleet.default_site import default_site
     from flockmq_agent.cli.commands.fleet.invite import Invitee
     from flockmq_agent.cli.commands.fleet.invite import invite as do_invite
-    from flockmq_agent.cli.commands.fleet.own_device import OWN_SITE
     from flockmq_broker.api.security import Role
 
     if context.parent is not None and context.parent.info_name == "ca":
-        site = (
-            site or OWN_SITE
-        )  # as up to release 0.3.0, `ca invite` ignores the local device's site
+        # As up to release 0.3.0, `ca invite` ignores the local device's site.
+        site = site or default_site(directory)
     hosts = [host_of("--host", each) for each in host or []]
     invited = Invitee(name, Role(role), site, hosts, seed or [], days, backbone)
     do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
@@ -203,10 +207,12 @@ def enroll(
     at: Annotated[
         str, typer.Option(help="HOST or HOST:PORT of the machine that runs `flockmq fleet invite`.")
     ],
-    identity: Annotated[Path, path_option(help="Identity folder to create.")] = Path("identity"),
-    config: Annotated[Path, path_option(help="Configuration to create, unless it exists.")] = Path(
-        "device.toml"
+    identity: Annotated[Path, device_file_option(help="Identity folder to create.")] = Path(
+        "identity"
     ),
+    config: Annotated[
+        Path, device_file_option(help="Configuration to create, unless it exists.")
+    ] = Path("device.toml"),
 ) -> None:
     """Join a fleet with a code from `flockmq fleet invite`."""
     from flockmq_agent.cli.commands.fleet.enroll import enroll as do_enroll

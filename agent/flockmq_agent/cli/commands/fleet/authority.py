@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_agent.cli.arguments import TLS_PORT
+from flockmq_agent.cli.commands.fleet.default_site import check_site, store_default_site
 from flockmq_agent.cli.commands.fleet.saved_work import print_saved_work
 from flockmq_agent.cli.connection.connect import WAIT_S, Target, connect
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
@@ -71,14 +72,18 @@ RENEW_RETRY_S: Final = 10.0
 """Retry interval of `fleet keep` while the device does not answer."""
 
 
-def init(directory: Path, fleet: str, device: str | None = None) -> None:
+def init(directory: Path, fleet: str, device: str | None = None, site: str = "") -> None:
     """Create the authority of a new fleet, and a first device on this machine if `device` names one."""
     from flockmq_agent.cli.commands.fleet.own_device import check_own_device, make_own_device  # noqa: PLC0415 - the import takes 0.1 s
 
+    check_site(site)
     if device is not None:
         check_own_device(device)
     Authority.create(directory, fleet, wall_ms())
     print_line(f"created the authority of fleet {fleet} in {directory}")
+    if site:
+        store_default_site(directory, site)
+        print_line(f"its devices join the site {site}")
     print_line(
         "anyone with ca.key can add members to this fleet: do not copy this folder to devices, and keep a backup"
     )

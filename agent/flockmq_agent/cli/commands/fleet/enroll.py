@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.commands.fleet.new_config import configure
+from flockmq_agent.cli.board.service_files import become_service_user
+from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq_agent.cli.commands.run.systemd import how_to_start
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.core.config.addresses import AddressError, parse_address
@@ -71,6 +73,7 @@ def enroll(text: str, at: str, identity: Path, config: Path) -> None:
         raise EnrolmentFailed(
             f"--at is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7:{ENROLMENT_PORT}"
         ) from None
+    become_service_user(identity, config)
     if path_exists(identity / KEY_FILE):
         raise EnrolmentFailed(
             f"{identity} already contains an identity; remove it, or choose another folder with --identity"
@@ -145,6 +148,18 @@ async def _connect(
 
 
 def _store(answer: EnrolmentAnswer, key: bytes, identity: Path, config: Path) -> None:
+    if store_identity(answer, key, identity):
+        write_config(answer.name, answer.site, answer.seeds, identity, config, answer.backbone)
+        print_line(f"start it with {how_to_start(config)}")
+
+
+def store_identity(answer: EnrolmentAnswer, key: bytes, identity: Path) -> bool:
+    """Check the authority's answer, write the identity folder, and return whether the new member is a device.
+
+    Raises:
+        EnrolmentFailed: The answer is not a usable identity.
+        SecretUnusable: The identity cannot be written.
+    """
     authority, certificate = answer.authority.encode(), answer.certificate.encode()
     fleet_key = answer.fleet_key.encode()
     with temporary_folder() as folder:
@@ -155,6 +170,4 @@ def _store(answer: EnrolmentAnswer, key: bytes, identity: Path, config: Path) ->
             raise EnrolmentFailed(f"the authority sent an unusable identity: {error}") from None
     write_identity(identity, authority, certificate, key, fleet_key)
     print_line(f"this is {own.role} {own.name} of fleet {own.fleet}; its identity is in {identity}")
-    if own.role != "device":
-        return
-    configure(own.name, answer.site, answer.seeds, identity, config, answer.backbone)
+    return own.role == "device"

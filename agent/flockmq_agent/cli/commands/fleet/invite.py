@@ -23,7 +23,8 @@ import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from flockmq_agent.cli.commands.fleet.authority import warn_if_clock_unsynchronised
-from flockmq_agent.cli.commands.fleet.own_device import OWN_SITE, own_device
+from flockmq_agent.cli.commands.fleet.default_site import check_site, default_site
+from flockmq_agent.cli.commands.fleet.own_device import own_device
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import Address, AddressError, is_loopback, parse_address
@@ -45,7 +46,6 @@ from flockmq_broker.api.security import (
     certificates,
     make_code,
 )
-from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,7 +67,7 @@ class Invitee(NamedTuple):
     name: str
     role: Role
     site: str
-    """The device's site; if empty, the site of the device on this machine."""
+    """The device's site; if empty, that of the device on this machine, or else the fleet's default."""
     hosts: Sequence[str]
     """Addresses and names at which clients reach the device; if empty, the address from which it joins."""
     seeds: Sequence[str]
@@ -95,15 +95,16 @@ def invite(
         ConfigError: The site, a seed or the backbone is invalid.
         EnrolmentFailed: No device joined.
     """
-    if invited.site and not is_id(invited.site):
-        raise ConfigError(f"--site {invited.site} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
+    check_site(invited.site)
     invited = invited._replace(seeds=[_parse_seed(text) for text in invited.seeds])
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
         if invited.backbone:
             invited = invited._replace(backbone=_parse_backbone(authority, invited))
         own = own_device(authority.pem)
-        invited = invited._replace(site=invited.site or (own.site if own else OWN_SITE))
+        invited = invited._replace(
+            site=invited.site or (own.site if own else default_site(directory))
+        )
         authority.check_free(invited.name, now_ms, _site_of(authority, invited))
         authority.save(now_ms)
     own_link_port = own.tls.port if own and own.tls and own.site == invited.site else None
@@ -182,6 +183,11 @@ async def _serve(
         else:
             print_line(f"run this on {invited.name}, within {minutes:g} minutes:")
             print_line(f"  flockmq fleet enroll {invitation.code} --at {Address(first, port)}")
+            if invited.role is Role.DEVICE and sys.stdout.isatty():  # scripts expect the code once
+                print_line(
+                    "or, in a clone on a new board, with --swarm FOLDER for a rover:\n"
+                    f"  sudo deploy/pi/install --join {invitation.code} --at {Address(first, port)}"
+                )
             if is_loopback(first) and not is_loopback(host):
                 print_line(
                     "this machine has no IPv4 network, so only a device on it can join; "

@@ -1,4 +1,4 @@
-"""Generates the device.toml of a newly enrolled device, and prints how to start the device.
+"""Generates the device.toml of a newly enrolled device.
 
 An existing file is never changed: the lines that it lacks are printed instead.
 """
@@ -11,7 +11,6 @@ import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.cli.commands.run.systemd import how_to_start
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config import default_ports
@@ -27,7 +26,7 @@ PAGE: Final = "[http]\n"
 """The table that enables the device's web page, for browsers on the same machine."""
 
 
-def configure(
+def write_config(
     name: str, site: str, seeds: Sequence[str], identity: Path, config: Path, backbone: str = ""
 ) -> None:
     """Create device.toml for a new device, or print the lines that an existing file lacks.
@@ -55,7 +54,6 @@ def configure(
             f"{config} already exists and was not changed. Add these lines to it, and remove other values of the same "
             f"keys; without them the device does not join, or is not encrypted:\n\n{missing}"
         )
-    print_line(f"start it with {how_to_start(config)}")
 
 
 def _create(config: Path, text: str) -> None:

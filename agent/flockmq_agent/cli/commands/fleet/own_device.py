@@ -6,7 +6,10 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.cli.commands.fleet.new_config import configure
+from flockmq_agent.cli.board.service_files import CONFIG
+from flockmq_agent.cli.commands.fleet.default_site import default_site
+from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq_agent.cli.commands.run.systemd import how_to_start
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import is_loopback
@@ -20,10 +23,7 @@ from flockmq_broker.api.security import AUTHORITY_FILE, KEY_FILE, Authority, Rol
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
 
-CONFIG: Final = Path("device.toml")
 IDENTITY: Final = Path("identity")
-OWN_SITE: Final = "home"
-"""The default site of a device."""
 
 
 def check_own_device(name: str) -> None:
@@ -54,7 +54,8 @@ def make_own_device(directory: Path, name: str) -> None:
     with Authority.at(directory, now_ms) as authority:
         authority.create_identity_folder(IDENTITY, name, Role.DEVICE, now_ms, hosts=hosts)
     print_line(f"this machine is its device {name}")
-    configure(name, OWN_SITE, [], IDENTITY, CONFIG)
+    write_config(name, default_site(directory), [], IDENTITY, CONFIG)
+    print_line(f"start it with {how_to_start(CONFIG)}")
 
 
 def own_device(authority_pem: bytes) -> Config | None:

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from flockmq_agent.cli.arguments import number_option, path_option
+from flockmq_agent.cli.arguments import device_file_option, number_option
 from flockmq_agent.cli.commands.messages.options import Count, Filters, checked_filters
 from flockmq_agent.cli.connection.options import (
     ConnectionOptions,
@@ -76,7 +76,9 @@ def map_messages(
             help="Sample messages; by default, lines of `mosquitto_sub -v` on standard input.",
         ),
     ] = None,
-    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+    config: Annotated[Path, device_file_option(help="Configuration of the device.")] = Path(
+        "device.toml"
+    ),
 ) -> None:
     """Show what a sensor's jq makes of sample messages.
 

@@ -13,6 +13,7 @@ from flockmq_agent.cli.arguments import (
     PasswordFile,
     Port,
     UserName,
+    device_file_option,
     number_option,
     path_option,
 )
@@ -210,7 +211,7 @@ def try_recording(
         ),
     ] = None,
     config: Annotated[
-        Path, path_option(help="Configuration of the device whose model is tried.")
+        Path, device_file_option(help="Configuration of the device whose model is tried.")
     ] = Path("device.toml"),
     against: Annotated[
         str | None,
@@ -401,7 +402,9 @@ def detect(
     photo: Annotated[
         Path, typer.Argument(parser=expanded, metavar="PHOTO", help="A JPEG or PNG file.")
     ],
-    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+    config: Annotated[Path, device_file_option(help="Configuration of the device.")] = Path(
+        "device.toml"
+    ),
     sensor: Annotated[
         str | None, typer.Option(help="Name of the camera, if there are several.")
     ] = None,

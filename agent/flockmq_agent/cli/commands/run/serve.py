@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_agent.cli.commands.run.log_rate import LogRateLimit
 from flockmq_agent.cli.commands.run.log_writer import BackgroundLogHandler
-from flockmq_agent.cli.commands.run.systemd import SystemdNotifier, is_journal
+from flockmq_agent.cli.commands.run.systemd import SystemdNotifier, is_journal, refer_to_service
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_agent.core.config.paths import temporary_folder
@@ -157,6 +157,7 @@ def run_device(config_path: Path) -> None:
     from flockmq_agent.device import Device
 
     set_up_logging()
+    refer_to_service(config_path)
     config = load(config_path)
 
     async def log_start(server: Server) -> None:

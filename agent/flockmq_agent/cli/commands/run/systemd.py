@@ -11,11 +11,14 @@ import contextlib
 import os
 import socket
 import sys
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-UNIT: Final = Path("/etc/systemd/system/flockmq.service")
-"""The service that `deploy/pi/install` installs."""
+from flockmq_agent.cli.board.service_files import CONFIG, UNIT
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.typed_values import exists
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 KEEPALIVES_PER_TIMEOUT: Final = 3
 """Keep-alives sent per watchdog timeout; man sd_watchdog_enabled recommends two."""
@@ -59,7 +62,16 @@ def how_to_start(config: Path) -> str:
             )
     except (OSError, ValueError):
         pass  # no service is installed, or its unit file is not flockmq's
-    return "`flockmq run`" if config == Path("device.toml") else f"`flockmq run --config {config}`"
+    return "`flockmq run`" if config == CONFIG else f"`flockmq run --config {config}`"
+
+
+def refer_to_service(config: Path) -> None:
+    """Raise `ConfigError` if `flockmq run` has no device.toml here, but this machine has the service."""
+    if config == CONFIG and not exists(config) and exists(UNIT):
+        raise ConfigError(
+            "there is no device.toml here, and this board's device is a service; start it with "
+            "`sudo systemctl enable --now flockmq`, or apply changes with `sudo systemctl restart flockmq`"
+        )
 
 
 def is_journal() -> bool:

@@ -5,7 +5,8 @@ from typing import Annotated
 
 import typer
 
-from flockmq_agent.cli.arguments import Json, RoleName, path_option
+from flockmq_agent.cli.arguments import Json, RoleName, device_file_option, path_option
+from flockmq_agent.cli.board.service_files import USERS
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -13,9 +14,8 @@ app = typer.Typer(
     help="Manage the users that can log in to a device with a password.",
 )
 
-File = Annotated[Path, path_option(help="Users file, as set in [users] of device.toml.")]
+File = Annotated[Path, device_file_option(help="Users file, as set in [users] of device.toml.")]
 Name = Annotated[str, typer.Argument(help="Name of the user.")]
-USERS = Path("users")
 
 
 @app.command()

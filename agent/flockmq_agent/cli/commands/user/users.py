@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from flockmq_agent.cli.board.service_files import become_service_user
 from flockmq_agent.cli.connection.password import read_new_password
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.core.config.paths import path_exists
@@ -38,6 +39,7 @@ def add(file: Path, name: str, role: Role | None) -> None:
         ConfigError: The password is invalid.
     """
     check_user_name(name)
+    become_service_user(file)
     new_file = not path_exists(file)
     if not new_file:
         read_users(file)  # fail before asking for a password
@@ -63,6 +65,7 @@ def import_mosquitto(file: Path, passwords: Path | None, acl_file: Path | None) 
     if passwords is not None:
         users = parse_users(_read(passwords, "the password file"), str(passwords)).users
     acl = None if acl_file is None else Acl(_read(acl_file, "the ACL file"), str(acl_file))
+    become_service_user(file)  # only now, since Mosquitto's files may need root
     new_file = not path_exists(file)
     with change_users(file) as content:
         for name, user in users.items():
@@ -101,6 +104,7 @@ def remove(file: Path, name: str) -> None:
     Raises:
         UsersUnusable: The file cannot be used, or does not contain the user.
     """
+    become_service_user(file)
     with change_users(file) as content:
         users = content.users
         if name not in users:
@@ -117,6 +121,7 @@ def list_users(file: Path, *, as_json: bool = False) -> None:
     Raises:
         UsersUnusable: The file is missing or cannot be used.
     """
+    become_service_user(file)
     content = read_users(file)
     users = content.users
     if as_json:

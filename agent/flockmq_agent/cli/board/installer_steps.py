@@ -1,0 +1,102 @@
+"""The steps of `deploy/pi/install` that need flockmq's own code. They run as the service's user, in its folder.
+
+    enrol                   stores the identity that `accept_invitation.py` has received, from standard input
+    check NEW INSTALLED     checks device.toml with the swarm's folder NEW, and writes device.toml.next, which names the
+                            folder INSTALLED. Prints the agent's arguments: the device's name and its MQTT port
+
+A step that fails prints the reason, and exits with status 1.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import sys
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from flockmq_agent.cli.board.service_files import CONFIG
+from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
+from flockmq_agent.cli.commands.fleet.enroll import store_identity
+from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq_agent.cli.commands.fleet.own_device import IDENTITY
+from flockmq_agent.contract.errors import AgentError, ConfigError
+from flockmq_agent.core.config.default_ports import without_replaced_tables
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.file import BYTES_MAX, read_table
+from flockmq_agent.core.config.swarm_folder import SETTINGS, merge_swarm
+from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import read_text, write_file
+from flockmq_broker.api.security import EnrolmentAnswer  # noqa: TC001 - msgspec reads the annotation
+
+NEXT_CONFIG: Final = Path("device.toml.next")
+
+
+class Accepted(msgspec.Struct, frozen=True):
+    """What `accept_invitation.py` saves."""
+
+    key: str
+    answer: EnrolmentAnswer
+
+
+def enrol(saved: bytes) -> None:
+    """Write the identity and device.toml of an accepted invitation."""
+    accepted = msgspec.json.decode(saved, type=Accepted)
+    answer = accepted.answer
+    if not store_identity(answer, accepted.key.encode(), IDENTITY):
+        raise ConfigError(
+            f"a board must be a device; delete {IDENTITY.absolute()}, and invite it without --role"
+        )
+    write_config(answer.name, answer.site, answer.seeds, IDENTITY, CONFIG, answer.backbone)
+
+
+def check(new: str, installed: str) -> str:
+    """Check the device with a new swarm folder, write NEXT_CONFIG, and return the agent's arguments.
+
+    Raises:
+        ConfigError: The device would not start.
+    """
+    own = read_table(CONFIG, prepare=without_replaced_tables)
+    text = read_text(CONFIG, "the configuration", bytes_max=BYTES_MAX)
+    if "swarm" in own:
+        text = re.sub(r"(?m)^[ \t]*swarm[ \t]*=.*\n?", "", text, count=1)
+
+    def write_with(folder: str) -> None:
+        write_file(NEXT_CONFIG, f"swarm = {json.dumps(folder)}\n{text}".encode())
+
+    write_with(new)
+    findings = check_device_toml(NEXT_CONFIG, with_running_problems=False)
+    if problems := [each for each in findings if each.state == "missing"]:
+        NEXT_CONFIG.unlink()
+        lines = "\n".join(f"{each.what}; {each.advice}".rstrip("; ") for each in problems)
+        raise ConfigError(lines.replace(NEXT_CONFIG.name, str(CONFIG.absolute())))
+    config = load(NEXT_CONFIG)
+    for key, (ours, theirs) in merge_swarm(own, Path(new)).overridden.items():
+        sys.stderr.write(
+            f"flockmq: {SETTINGS} has {key} = {theirs!r}, but this board keeps {ours!r} from {CONFIG.absolute()}\n"
+        )
+    write_with(installed)
+    return f"{config.device} {(config.amqtt and config.amqtt.port) or config.broker.port}"
+
+
+def main() -> None:
+    """Run the step that the command line names."""
+    try:
+        match sys.argv[1:]:
+            case ["enrol"]:
+                enrol(sys.stdin.buffer.read())
+            case ["check", new, installed]:
+                with contextlib.redirect_stdout(sys.stderr):  # the user's modules may print
+                    arguments = check(new, installed)
+                sys.stdout.write(f"{arguments}\n")
+            case _:
+                sys.exit(__doc__)
+    except (AgentError, FlockmqError) as error:
+        sys.exit(f"flockmq: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,65 @@
+"""`swarm` in device.toml adds the settings of a swarm's folder."""
+
+import sys
+
+import pytest
+
+from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.device_config import load
+from tests.support.paths import ROOT
+
+
+@pytest.fixture
+def board(tmp_path, monkeypatch):
+    """Load the device.toml of a newly enrolled board, with a rover.toml and further lines of its own."""
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    path = tmp_path / "device.toml"
+    write_config("scout", "farm", [], tmp_path / "identity", path)
+    (tmp_path / "swarm").mkdir()
+
+    def load_with(shared, own=""):
+        (tmp_path / "swarm/rover.toml").write_text(shared)
+        path.write_text(f'swarm = "swarm"\n{path.read_text()}{own}')
+        return load(path)
+
+    return load_with
+
+
+def test_board_takes_the_shipped_settings_and_stays_itself(board, tmp_path):
+    config = board((ROOT / "deploy/swarm/rover.toml").read_text())
+    assert (config.model.name, config.floor.pose) == ("drive", "pose")
+    assert (config.device, config.site, config.discovery.mdns) == ("scout", "farm", True)
+    assert (config.amqtt.port, config.broker.port, config.http.host) == (1883, 1884, "127.0.0.1")
+    assert config.state == str(tmp_path / "state/scout")
+    assert config.tls.identity == str(tmp_path / "identity")
+
+
+def test_own_keys_win_and_arrays_of_tables_are_joined(board):
+    neighbour = "[[neighbour]]\nname = '{}'\nhost = '127.0.0.1'\n".format
+    config = board(
+        "[history]\ndays = 2\nmb = 3\n" + neighbour("a"), "[history]\ndays = 5\n" + neighbour("b")
+    )
+    assert (config.history.days, config.history.mb) == (5, 3)
+    assert {each.name for each in config.neighbour} == {"a", "b"}
+
+
+@pytest.mark.parametrize("written", ["amqtt.yaml", "/swarm/amqtt.yaml"])
+def test_files_and_modules_of_the_folder_are_found(board, tmp_path, written):
+    (tmp_path / "swarm/amqtt.yaml").touch()
+    (tmp_path / "swarm/pose").touch()
+    config = board(
+        f"[amqtt]\nconfig_file = '{written}'\n[floor]\npose = 'pose'\n[users]\nfile = 'users'"
+    )
+    assert (config.amqtt.config_file, config.amqtt.port) == (
+        str(tmp_path / "swarm/amqtt.yaml"),
+        None,
+    )
+    assert (config.floor.pose, config.users.file) == ("pose", str(tmp_path / "users"))
+    assert str(tmp_path / "swarm") in sys.path
+
+
+@pytest.mark.parametrize("shared", ["[model", "[histroy]", "[http]\nport = 8883"])
+def test_error_names_the_swarms_file(board, shared):
+    with pytest.raises(ConfigError, match=r"swarm/rover\.toml"):
+        board(shared)
