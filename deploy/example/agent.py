@@ -9,8 +9,12 @@ import orjson
 async def judge(client: aiomqtt.Client) -> None:
     """Publish the pump's state whenever it changes."""
     await client.subscribe("flock/v1/city/inference/pump/wear")
+    await client.subscribe("local/flockmq/refused")  # aiomqtt raises no error for a refusal
     published = ""
     async for message in client.messages:
+        if message.topic.matches("local/flockmq/refused"):
+            print("refused:", message.payload.decode())
+            continue
         result = orjson.loads(message.payload)
         [[wear]] = result["outputs"]["wear"]
         verdict = f"{'worn' if wear > 0.5 else 'sound'}, says version {result['version']}"

@@ -21,6 +21,7 @@ async def main() -> None:
             await mqtt.publish(topic, json.dumps(fields))
 
         await mqtt.subscribe(f"flock/v1/home/inference/{BOAT}/steer")
+        await mqtt.subscribe("local/flockmq/refused")  # aiomqtt raises no error for a refusal
         for step in count():
             north_m = (north_m + speed) % 100
             lat, lon = 53.54 + north_m / 111_300, 9.98 + lane * 0.0003
@@ -34,7 +35,11 @@ async def main() -> None:
                 await send(f"local/flockmq/obstacle/{name}/report", **seen, radius_m=2, shared=True)
             await asyncio.sleep(1)
             for _ in range(len(mqtt.messages)):
-                speed = json.loads((await anext(mqtt.messages)).payload)["outputs"]["speed"][0][0]
+                message = await anext(mqtt.messages)
+                if message.topic.matches("local/flockmq/refused"):
+                    print("refused:", message.payload.decode(), flush=True)
+                else:
+                    speed = json.loads(message.payload)["outputs"]["speed"][0][0]
 
 
 asyncio.run(main())
