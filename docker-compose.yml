@@ -1,4 +1,6 @@
-# Runs five devices, each in a container with its own address and disk: a ring with one chord.
+# This is the fleet of road junctions. The README's rovers are in deploy/swarm/docker-compose.yml.
+#
+# It runs five devices, each in a container with its own address and disk: a ring with one chord.
 #
 #         j-0-1 ─── j-1-0
 #           │         │

@@ -1,7 +1,7 @@
 # Installs or upgrades flockmq on one device after the other, and stops at the first failure. docs/features/raspberry-pi.md
 # describes the inventory and the variables.
 #
-#   ansible-playbook -i pis.ini deploy/ansible/install.yml -e flockmq_wheel=dist/FILE.whl
+#   ansible-playbook -i pis.ini deploy/ansible/install.yml -e flockmq_wheel=dist/FILE.whl [-e flockmq_swarm=FOLDER]
 
 - name: Install flockmq
   hosts: flockmq
@@ -12,6 +12,13 @@
   vars:
     options: "{{ flockmq_install_options | default('') }}"
     extras: "{{ flockmq_extras | default('') }}"
+    swarm: "{{ flockmq_swarm | default('') }}"
+    # Only an enrolled device can run a swarm.
+    has_swarm: "{{ swarm != '' and config.stat.exists }}"
+    # The same files give the same archive. Environments and private keys stay on this machine.
+    pack_swarm: >-
+      tar -C {{ swarm | expanduser | realpath | quote }} -c --dereference --sort=name --mtime=@0 --owner=0 --group=0
+      --exclude-vcs --exclude=__pycache__ --exclude-tag-all=pyvenv.cfg --exclude-tag-all=ca.key --exclude-tag-all=own.key .
     # pip records the folder from which it has installed, so this name tells whether a device is up to date.
     folder: /var/cache/flockmq-install/{{ (wheel.stat.checksum ~ extras ~ options) | checksum }}
 
@@ -27,6 +34,17 @@
       ansible.builtin.fail:
         msg: "flockmq_wheel is '{{ flockmq_wheel | default('') }}', which is no wheel; add -e flockmq_wheel=dist/FILE.whl"
       when: wheel.stat.checksum is undefined or not wheel.stat.path.endswith('.whl')
+
+    - name: Read the swarm's folder
+      ansible.builtin.shell:
+        cmd: set -o pipefail; {{ pack_swarm }} | sha256sum | cut -c-64
+        executable: bash
+      delegate_to: localhost
+      become: false
+      when: swarm != ''
+      register: swarm_checksum
+      changed_when: false
+      check_mode: false
 
     - name: Look for the device's configuration
       ansible.builtin.stat:
@@ -48,22 +66,60 @@
       failed_when: installed.rc is undefined
       check_mode: false
 
-    - name: Install the wheel
-      when: installed is changed and not ansible_check_mode
+    # The installer replaces /opt/flockmq-swarm as a whole, so an update by hand removes this mark.
+    - name: Compare the swarm's folder with the installed one
+      ansible.builtin.stat:
+        path: /opt/flockmq-swarm/ansible-{{ swarm_checksum.stdout }}
+      when: has_swarm | bool
+      register: installed_swarm
+      changed_when: not installed_swarm.stat.exists
+
+    - name: Install the wheel and the swarm's folder
+      when: (installed is changed or installed_swarm is changed) and not ansible_check_mode
       block:
         - name: Copy the installer and the wheel
           ansible.builtin.copy:
             src: "{{ item }}"
             dest: "{{ folder }}/"
             mode: "0700"
-          loop: ["{{ playbook_dir }}/../pi/install", "{{ wheel.stat.path }}"]
+          loop: ["{{ playbook_dir }}/../pi/", "{{ wheel.stat.path }}"]
+
+        - name: Copy the swarm's folder
+          when: has_swarm | bool
+          block:
+            - name: Create a temporary file
+              ansible.builtin.tempfile: {suffix: .tar}
+              delegate_to: localhost
+              become: false
+              register: archive
+
+            - name: Pack the folder
+              ansible.builtin.command: "{{ pack_swarm }} -f {{ archive.path | quote }}"
+              delegate_to: localhost
+              become: false
+
+            - name: Create an empty folder on the device
+              ansible.builtin.file: {path: "{{ folder }}/swarm", state: "{{ item }}", mode: "0700"}
+              loop: [absent, directory]
+
+            - name: Unpack the folder
+              ansible.builtin.unarchive: {src: "{{ archive.path }}", dest: "{{ folder }}/swarm"}
+          always:
+            - name: Remove the temporary file
+              ansible.builtin.file: {path: "{{ archive.path }}", state: absent}
+              delegate_to: localhost
+              become: false
 
         - name: Run the installer
           ansible.builtin.command:
-            cmd: ./install {{ options }} ./{{ (wheel.stat.path | basename ~ extras) | quote }}
+            cmd: ./install {{ options }} {{ '--swarm swarm' if has_swarm | bool else '' }} ./{{ (wheel.stat.path | basename ~ extras) | quote }}
             chdir: "{{ folder }}"
           async: 3600  # The installer goes on if SSH is interrupted. It takes some minutes.
           poll: 15
+
+        - name: Mark the swarm's folder as installed
+          ansible.builtin.file: {path: "/opt/flockmq-swarm/ansible-{{ swarm_checksum.stdout }}", state: touch, mode: "0644"}
+          when: has_swarm | bool
 
         - name: Remove the copies
           ansible.builtin.file:
@@ -85,5 +141,6 @@
 
     - name: Name a device that is in no fleet yet
       ansible.builtin.debug:
-        msg: "{{ inventory_hostname }} has no device.toml. Enrol it and start its service, as docs/features/raspberry-pi.md describes."
+        msg: "{{ inventory_hostname }} has no device.toml. Enrol it and start its service, as docs/features/raspberry-pi.md describes.
+          {{ 'Then run this playbook again for its agent.' if swarm else '' }}"
       when: not config.stat.exists

@@ -1,4 +1,5 @@
-# Five rovers, each with a device and an agent. "Your own swarm" in flockmq's guide has the steps.
+# Five rovers, each with a device and an agent. `docker compose up -d --build` builds the image and starts them.
+# "Your own swarm" in flockmq's guide has the further steps.
 #
 #     r1 ───── r3 ───── r4         Only r3 is in both networks, `west` and `east`.
 #       ╲     ╱  ╲     ╱
@@ -7,7 +8,7 @@
 name: swarm
 
 x-container: &container
-  image: flockmq                # `docker compose build` in flockmq's clone makes it
+  image: flockmq                # built by `identities`
   pull_policy: never
   volumes: [&folder ".:/swarm:ro", &sockets "sockets:/run/amqtt"]
   read_only: true
@@ -88,6 +89,7 @@ services:
   # Creates the certificate authority and all certificates. Later starts renew those that are due.
   identities:
     <<: *container
+    build: ${FLOCKMQ_CLONE:-../..}   # set this variable if the folder is not in the clone's `deploy`
     user: root
     cap_add: [CHOWN, DAC_OVERRIDE]
     network_mode: none

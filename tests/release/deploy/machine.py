@@ -179,7 +179,7 @@ def make_wheel(folder, version, refuses="nothing"):
         for name, text in files.items():
             wheel.writestr(name, text)
         for source, target in shared.items():
-            for file in (ROOT / source).iterdir():
+            for file in filter(Path.is_file, (ROOT / source).iterdir()):
                 wheel.write(file, f"flockmq-{version}.data/data/{target}/{file.name}")
     return path
 

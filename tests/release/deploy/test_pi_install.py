@@ -52,7 +52,7 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     told = done(machine.install(make_wheel(tmp_path, "1")))
     assert "apex" in done(machine.shell("id -nG flockmq"))
     assert "flockmq 1" in told  # doctor
-    assert "sudo -u flockmq flockmq fleet enroll CODE" in told
+    assert "sudo flockmq fleet enroll CODE" in told
     assert done(machine.shell("flockmq status")) == "flockmq 1 status\n"
     assert "systemctl restart flockmq" not in machine.calls()
     done(machine.shell(WRITE_CONFIG))
@@ -159,7 +159,7 @@ def test_command_of_another_installation_stays(machine, tmp_path):
     before = machine.files()
     told = done(machine.install(make_wheel(tmp_path, "1")))
     assert "left: /usr/local/bin/flockmq" in told
-    assert "sudo -u flockmq /opt/flockmq/bin/flockmq fleet enroll" in told
+    assert "sudo /opt/flockmq/bin/flockmq fleet enroll" in told
     done(machine.install("--remove", "--yes"))
     assert machine.files() == before
 

@@ -1,4 +1,4 @@
-"""docs/guide/swarm.md, run from its first command to its last in a copy of its folder.
+"""docs/guide/swarm.md, run in a copy of the clone. tests/release/deploy/test_booted_boards.py runs its last section.
 
 The test changes only the ports and the project's name, and ends the endless subscriptions. Where the reader waits or
 looks at a page, it waits for what the text promises.
@@ -13,6 +13,7 @@ import urllib.request
 import pytest
 
 from tests.project.docs.pages import commands
+from tests.release.clone import copy_clone
 from tests.release.docker.fleet import COMMAND_S, remains_of, until, why_docker_is_unusable
 from tests.support.paths import ROOT
 
@@ -112,14 +113,11 @@ def reader(tmp_path, monkeypatch):
     for name in ("MQTT_PORTS", "PAGE_PORTS"):
         monkeypatch.setenv(name, "")  # the engine chooses free ports
 
-    build, copy, start, *_ = commands(PAGE)
-    reader = Reader(ROOT, project)
-    reader.shell(build, timeout_s=BUILD_S)
-    (tmp_path / "deploy").symlink_to(ROOT / "deploy")
-    reader.folder = tmp_path
-    reader.folder = reader.shell(f"{copy} && pwd")
-    assert start == "docker compose up -d"
-    reader.typed += [build, copy, start]
+    copy, start, enter, *_ = commands(PAGE)
+    copy_clone(tmp_path)
+    reader = Reader(tmp_path, project)
+    reader.folder = reader.shell(f"{copy} && {start} >&2 && {enter} && pwd", timeout_s=BUILD_S)
+    reader.typed += [copy, start, enter]
     with DockerCompose(reader.folder, wait=False):
         yield reader
 
@@ -158,4 +156,4 @@ def test_page_works_as_printed(reader):
     reader.until_results("2", done=False)
     reader.type(remove)
     assert remains_of(reader.project) == []
-    assert reader.typed == commands(PAGE)
+    assert reader.typed + commands(PAGE, "Put it on boards") == commands(PAGE)
