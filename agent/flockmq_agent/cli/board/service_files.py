@@ -36,7 +36,9 @@ def default_path(name: Path) -> Path:
         )
         return name
     sys.dont_write_bytecode = True  # root must leave no files beside the user's modules
-    return FOLDER / (_users_file() if name == USERS else name)
+    path = FOLDER / (_users_file() if name == USERS else name)
+    sys.stderr.write(f"flockmq: this folder has no device.toml, so the command uses {path}\n")
+    return path
 
 
 def _users_file() -> Path:
