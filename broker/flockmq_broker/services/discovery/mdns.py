@@ -4,7 +4,8 @@ Each device announces itself as a service of type SERVICE_TYPE, with its site, i
 beside the address, and listens for other announcements. It uses only the interfaces that its broker listens on, and
 IPv4 only: a broker on loopback is announced on loopback. Each interface gets only its own addresses. Other sites and
 this device itself are skipped, and malformed announcements are counted. The address book limits the devices kept.
-`client_names.py` announces the device to MQTT clients, over the same sockets.
+Over the same sockets, `repeated_query.py` keeps asking for devices that come into range, and `client_names.py`
+announces the device to MQTT clients.
 
 Without multicast (in many containers, behind some access points) nothing is announced or found; `problem` has the
 reason, and another attempt follows every AGAIN_S. Announcements are not authenticated: the broker's listener checks who
@@ -17,6 +18,7 @@ import asyncio
 import contextlib
 import ipaddress
 import socket
+from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -38,6 +40,7 @@ from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.transport.sockets import is_any_ipv6
 from flockmq_broker.services.discovery.client_names import ClientEndpoints, ClientNames
 from flockmq_broker.services.discovery.interface_zeroconf import InterfaceZeroconf
+from flockmq_broker.services.discovery.repeated_query import RepeatedQuery
 from flockmq_broker.topics.topic_names import is_id
 
 if TYPE_CHECKING:
@@ -84,6 +87,7 @@ class Mdns:
         found: Called with each announcement of another device of the site.
         lost: Called with the id of a device that withdrew its announcement, or has not repeated it for over an hour.
         clients: The endpoints to announce to MQTT clients; None: announce nothing to them.
+        is_on_mesh: Returns whether a device's messages arrive, so that there is no need to look for it.
     """
 
     def __init__(
@@ -93,10 +97,12 @@ class Mdns:
         lost: Callable[[str], None],
         clients: ClientEndpoints | None = None,
         on_medium: Callable[[str, int], None] = lambda _device, _medium: None,
+        is_on_mesh: Callable[[str], bool] = lambda _device: False,
     ) -> None:
         self._service = service
         self._found = found
         self._lost = lost
+        self._is_on_mesh = is_on_mesh
         self._medium = UNKNOWN
         self._has_new_medium = asyncio.Event()
         self._on_medium = on_medium
@@ -147,11 +153,13 @@ class Mdns:
             )
             announcing = start_task(self._announce_to_clients(zeroconf, own), "names for clients")
             updating = start_task(self._announce_new_media(zeroconf, own.name), "new media")
+            asking = start_task(self._keep_asking(zeroconf.zeroconf), "mDNS queries")
             try:
                 await self._wait_for_address_change()
             finally:
                 announcing.cancel()
                 updating.cancel()
+                asking.cancel()
                 await browser.async_cancel()
         finally:
             resolving = list(self._resolving.values())
@@ -159,6 +167,12 @@ class Mdns:
                 task.cancel()
             await asyncio.gather(*resolving, return_exceptions=True)
             await _close(zeroconf)
+
+    async def _keep_asking(self, zeroconf: Zeroconf) -> None:
+        on_answer = partial(
+            self._service_changed, zeroconf, SERVICE_TYPE, state_change=ServiceStateChange.Updated
+        )
+        await RepeatedQuery(zeroconf, SERVICE_TYPE, self._names, self._is_on_mesh, on_answer).run()
 
     async def _announce_to_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
         if self.client_names is None:

@@ -216,6 +216,14 @@ class Neighbourhood:
 
     def _on_found(self, neighbour: Neighbour) -> None:
         self._add(neighbour, AddressSource.MDNS)
+        entry = self._book.get(neighbour.name)
+        if entry is not None and not self._is_on_mesh(neighbour.name):
+            entry.away_until_s = 0.0  # it is in range again, and perhaps no other device dials it
+            self._changed.set()
+
+    def _is_on_mesh(self, device: str) -> bool:
+        last_s = self._last_message_s.get(device)
+        return last_s is not None and time.monotonic() - last_s < ON_MESH_S
 
     def _on_medium(self, device: str, medium: int) -> None:
         if (entry := self._book.get(device)) is not None and entry.medium != medium:
@@ -355,7 +363,9 @@ class Neighbourhood:
             clients = ClientEndpoints(
                 settings.clients_host, node.port, tls_port, settings.mqtt_name
             )
-        self._mdns = Mdns(service, self._on_found, self._on_lost, clients, self._on_medium)
+        self._mdns = Mdns(
+            service, self._on_found, self._on_lost, clients, self._on_medium, self._is_on_mesh
+        )
         self._mdns.set_medium(self._medium)
         await self._mdns.run()
 

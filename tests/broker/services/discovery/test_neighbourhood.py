@@ -307,3 +307,17 @@ async def test_device_that_is_no_longer_announced_is_forgotten_unless_it_has_a_l
         assert finding._book.get("b") is not None
         await finding.stop()
         await node.stop()
+
+
+def test_device_that_answers_mdns_again_no_longer_counts_as_away():
+    """A rover knows more absent devices than it keeps dialling, and may meet any of them."""
+    links = SimpleNamespace(dial_now=lambda _: None, absent_s=lambda _: neighbourhood.AWAY_S)
+    settings = NeighbourhoodSettings(site="town", kind="nearest")
+    finding = Neighbourhood(SimpleNamespace(device="a", links=links), settings, "127.0.0.1")
+    finding._on_found(Neighbour("b", "127.0.0.1", 1))
+    (entry,) = finding._book
+    finding._candidate(entry, {})
+    links.absent_s = lambda _: 0  # it is no longer dialled
+    assert finding._candidate(entry, {}).away
+    finding._on_found(entry.neighbour)
+    assert not finding._candidate(entry, {}).away
