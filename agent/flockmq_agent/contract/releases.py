@@ -20,6 +20,8 @@ class Feature(Enum):
     """Its resources messages have checksums of its stored readings."""
     SHARED_STATE = (0, 10)
     """It knows tables, typed names, shared obstacles and the resets of counters, and evicts removed obstacles first."""
+    NEGATIVE_RESETS = (0, 11)
+    """It reads the reset of a counter to a total below 0."""
 
 
 def supports(release: str, feature: Feature) -> bool:

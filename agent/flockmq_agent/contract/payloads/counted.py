@@ -20,6 +20,8 @@ class CountReset(Struct, frozen=True, omit_defaults=True):
         tuple[tuple[Id, StartId, StartId, Tally, Tally], ...], Meta(max_length=3 * REPLICAS_MAX)
     ]
     """What it replaces, in about two parts of each share: the device, a first and a last start, and their two sums."""
+    below_zero: Tally = 0
+    """Is subtracted from `total`, since release 0.10.0 refuses a share whose `total` is negative."""
 
 
 class Count(Payload, frozen=True, omit_defaults=True):

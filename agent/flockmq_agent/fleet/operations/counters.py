@@ -32,6 +32,7 @@ from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encod
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
+from flockmq_agent.fleet.operations.older_devices import misreading_negative_resets
 from flockmq_agent.fleet.operations.part import Writer
 from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
@@ -133,6 +134,11 @@ class FleetCounters(Writer):
 
     def set(self, name: str, total: int) -> None:
         """Give a counter this total in place of all that this device has seen of it."""
+        if total < 0 and (older := misreading_negative_resets(self._world)):
+            raise OperationRefused(
+                f"{older[0]} would read a total below 0 as 0",
+                "upgrade that device, or set the counter to 0 and then add",
+            )
         shares = self._shares(id_for(name))
         seen = tuple(
             mark

@@ -1,4 +1,4 @@
-"""Names what devices of releases up to 0.9.0 lack of the shared state that the fleet uses."""
+"""Names what devices of earlier releases lack of the shared state that the fleet uses."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.releases import Feature
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.kinds.counters import newest_setter
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -16,8 +17,29 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
 
 
+def misreading_negative_resets(world: World) -> list[str]:
+    """Return the devices of release 0.10.0. Earlier ones know no resets, and get each as a difference."""
+    lacking = {*world.devices_without(Feature.NEGATIVE_RESETS)}
+    return sorted(lacking - {*world.devices_without(Feature.SHARED_STATE)})
+
+
+def _misread_counters(world: World) -> Iterator[ProblemFinding]:
+    """Yield a problem for each device that has joined after a counter was set below 0, and cannot read that."""
+    older = misreading_negative_resets(world) if world.counts.with_resets else ()
+    for counter in sorted(world.counts.with_resets) if older else ():
+        shares = world.counts.shares(counter)
+        if (reset := shares[newest_setter(shares)].reset) and reset.total < 0:
+            for device in older:
+                yield ProblemFinding(
+                    "release", f"its total of {world.counts.name_of(counter)} is too high by {-reset.total}",
+                    "its release reads a counter that was set below 0 as set to 0",
+                    "upgrade it, or set the counter to 0 and then add", device=device, about=counter,
+                )  # fmt: skip
+
+
 def older_device_problems(world: World) -> Iterator[ProblemFinding]:
     """Yield a note for each living device that lacks something which is in use."""
+    yield from _misread_counters(world)
     if not (older := world.devices_without(Feature.SHARED_STATE)):
         return
     snapshot, now_ns = world.snapshot(), time.monotonic_ns()

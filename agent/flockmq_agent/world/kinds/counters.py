@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import AMOUNT_MAX, COUNT_MAX, REPLICAS_MAX
 from flockmq_agent.contract.messages import Count, SupersededCount
-from flockmq_agent.contract.operations import Form, read_number, read_typed
+from flockmq_agent.contract.operations import Form, read_free_form, read_number, read_struct
 from flockmq_agent.contract.payloads.counted import CountReset
 from flockmq_agent.contract.typed_names import unless_id
 from flockmq_agent.world.crdt.counters import PnCounter
@@ -183,7 +183,7 @@ def share_of(message: Count, clock: int) -> Share:
     reset = None
     if (given := message.reset) is not None:
         seen = tuple(map(Mark._make, given.seen))
-        reset = Reset(given.clock, given.total, seen)
+        reset = Reset(given.clock, given.total - given.below_zero, seen)
     return Share(message.folded_until, folded, message.starts, message.folded_from, reset)
 
 
@@ -204,7 +204,8 @@ def to_superseded_count(share: Share) -> SupersededCount:
 def _history_of(share: Share) -> dict[str, Any]:
     reset = None
     if (held := share.reset) is not None:
-        reset = CountReset(held.clock, held.total, tuple(each[:] for each in held.seen))
+        seen = tuple(each[:] for each in held.seen)
+        reset = CountReset(held.clock, max(held.total, 0), seen, max(-held.total, 0))
     return {
         "starts": dict(sorted(share.starts.items())),
         "folded_until": share.folded_until,
@@ -213,8 +214,11 @@ def _history_of(share: Share) -> dict[str, Any]:
     }
 
 
-class _Addition(Struct, forbid_unknown_fields=True):
+class _Amount(Struct, forbid_unknown_fields=True):
     amount: float
+
+
+class _Addition(_Amount):
     id: Annotated[str, Meta(max_length=64)] | int = ""
 
 
@@ -234,17 +238,22 @@ def _read_addition(text: str) -> tuple[int, str]:
     """Return the amount, and the idempotency key by which the device recognises a repetition; it may be empty."""
     if not text.startswith("{"):
         return _whole(text, read_number(text), -AMOUNT_MAX, AMOUNT_MAX), ""
-    addition = read_typed(text, _Addition)
+    addition = read_struct(read_free_form(text), text, _Addition)
     return _whole(text, addition.amount, -AMOUNT_MAX, AMOUNT_MAX), str(addition.id)
+
+
+def _read_total(text: str) -> int:
+    if not text.startswith("{"):
+        return _whole(text, read_number(text), -COUNT_MAX, COUNT_MAX)
+    total = read_struct(read_free_form(text), text, _Amount).amount
+    return _whole(text, total, -COUNT_MAX, COUNT_MAX)
 
 
 KIND: Final = Kind(
     "count",
     {
         "add": Form(_read_addition, 'a number such as 1 or -3, or {"amount": 1, "id": "rock-17"},'),
-        "set": Form(
-            lambda text: _whole(text, read_number(text), 0, COUNT_MAX), "a number such as 12"
-        ),
+        "set": Form(_read_total, 'a number such as 12, or {"amount": 12},'),
     },
     field="counts",
     classes=("count", "outdone-count"),

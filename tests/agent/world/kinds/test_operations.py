@@ -30,6 +30,9 @@ ROCK = ReportObstacle("rock", (3.0, 1.0), "", 60_000)
         ("count/a/add", b"+2", ("a", (2, ""))),
         ("count/a/add", b"-3.0", ("a", (-3, ""))),
         ("count/a/add", b'{"amount": 1, "id": 17}', ("a", (1, "17"))),
+        ("count/a/add", b'{"amount": 1, "id": NaN}', ("a", (1, ""))),
+        ("count/a/set", b"-3", ("a", -3)),
+        ("count/a/set", b'{"amount": 12}', ("a", 12)),
         ("count/a/set", b"0012", ("a", 12)),
         ("set/a/add", b"fetch pallet 7\n", ("a", "fetch pallet 7")),
         ("set/a/add", b"007", ("a", "007")),
@@ -178,11 +181,12 @@ def test_field_without_the_effect_that_it_suggests_gets_a_warning(topic, payload
             ("count/a/add", payload, "whole number", "such as 1 or -3")
             for payload in (b"", b"one", b"true", b"nan", b"1e400", b"1798301002271")
         ],
+        ("count/a/add", b'{"amount": NaN}', "amount is NaN", '"amount": 1'),
         ("count/a/add", b'{"add": 1}', "add", '"amount": 1'),
         ("count/a/add", b'{"amount": true}', "bool", '"amount": 1'),
         *[
             ("count/a/set", payload, "refused", "a number such as 12")
-            for payload in (b"five", b"-1", b"ON", b"9" * 5_000)
+            for payload in (b"five", b'{"amount": 1, "id": 2}', b"ON", b"9" * 5_000)
         ],
         ("set/a/add", b" ", "1 to 64", "one element as text"),
         ("set/a/add", b"x" * 65, "1 to 64", "one element as text"),
