@@ -6,7 +6,7 @@ ellipsoid up to 10 km from the origin. This module does no I/O.
 
 from __future__ import annotations
 
-from math import cos, radians, sin, sqrt
+from math import cos, dist, hypot, radians, sin, sqrt
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
 from msgspec import Meta
@@ -19,6 +19,10 @@ GeoPoint: TypeAlias = tuple[Latitude, Longitude]
 
 _RADIUS_M: Final = 6_378_137.0
 _ECCENTRICITY_SQUARED: Final = 6.694_379_990_14e-3
+SAME_PLACE_M: Final = 10.0
+"""By how much a position in metres may differ from the same in degrees: the error of a plain GPS receiver."""
+SAME_PLACE_SHARE: Final = 0.05
+"""The share of the distance from the origin that is allowed on top, since UTM's grid is turned by up to 3 degrees."""
 
 
 class Origin(NamedTuple):
@@ -47,6 +51,17 @@ class Origin(NamedTuple):
                 "check their order and the GPS fix, or raise extent_m in [floor]"
             )
         return round(east, 3), round(north, 3)
+
+    def check_same(self, metres: tuple[float, float], degrees: tuple[float, float]) -> None:
+        """Raise PlacementError if two forms of a position contradict each other. Without an origin they cannot."""
+        if self.point is None:
+            return
+        apart_m = dist((*metres, 0.0), _east_north_up(self.point, *degrees))
+        if apart_m > SAME_PLACE_M + SAME_PLACE_SHARE * hypot(*metres):
+            raise PlacementError(
+                f"the report's x and y are {apart_m:,.0f} m from its lat and lon; "
+                "give one position, or rename the fields that describe something else"
+            )
 
 
 def _east_north_up(origin: GeoPoint, lat: float, lon: float) -> tuple[float, float, float]:

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
         RELEASE_SERVICE,
         RELEASE_TOPIC,
         SCAN_TOPIC,
+        is_answer_topic,
+        is_operation,
         observer_of,
         robot_to_release,
     )

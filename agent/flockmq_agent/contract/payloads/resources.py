@@ -119,3 +119,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
         default_factory=dict
     )
     """The names of the agents whose ids in `agents` are derived."""
+    reads_ages: bool = False
+    """Whether the device reads the ages of obstacles, so that other devices must not defer reports."""

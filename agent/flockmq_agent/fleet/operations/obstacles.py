@@ -9,6 +9,7 @@ states the shorter one as `shortened_ms`, and the device publishes a removal whe
 A report that changes nothing, and that nobody waits to have acknowledged, is *deferred*: only the last of several is
 published, with the rest of its lifetime, well before the previous event expires. So the obstacle ends when it would
 have. If the device fails meanwhile, that report is lost like any message at QoS 0, and the obstacle ends sooner.
+Nothing is deferred while a device reads the ages of obstacles (`age_readers.py`).
 
 A new or restored disk may start with lower versions than the lost one had reached. If an event of the lost disk then
 *outranks* one of this start, the device publishes its own again. It also does so when its clock steps forward: a new
@@ -39,6 +40,7 @@ from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.events import CountEvent
+from flockmq_agent.fleet.operations.age_readers import AgeReaders
 from flockmq_agent.fleet.operations.part import Writer
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
@@ -92,6 +94,7 @@ class ReportedObstacles(Writer):
         self._frame, self._origin = floor.frame, Origin(floor.origin, floor.extent_m)
         self._reported: dict[str, _Reported] = {}
         """By the id in the topic."""
+        self._age_readers = context.parts.require(AgeReaders)
         self._forgotten_version = 0
         """The highest version of a removal that has given up its place. Other devices may still have it."""
         self._deferred: dict[str, tuple[Obstacle, int]] = {}
@@ -133,7 +136,7 @@ class ReportedObstacles(Writer):
             has_fleet_id=report.is_shared, further_fields=dict(report.fields),
         )  # fmt: skip
         now_ns = time.monotonic_ns()
-        may_wait = not (is_awaited or report.is_shared)
+        may_wait = not (is_awaited or report.is_shared or self._age_readers.exist)
         if may_wait and known and now_ns < known.renewal_ns and known.is_unchanged_by(event):
             self._deferred[obstacle] = event, now_ns
             self._wake_by(known.renewal_ns)
@@ -159,7 +162,7 @@ class ReportedObstacles(Writer):
                 )
 
     def _place(self, report: ReportObstacle) -> tuple[float, float, str]:
-        """Return x, y and the frame of a report. Raises OperationRefused if it has lat and lon that give none."""
+        """Return x, y and the frame of a report. Raises OperationRefused if its lat and lon give none, or another."""
         own, frame = self._frame, report.frame
         if frame in {"", own, f"/{own}"}:  # ROS 1 writes a slash before the name
             frame = own
@@ -168,6 +171,8 @@ class ReportedObstacles(Writer):
                 f'lat and lon give a position in "{own}", not in {frame!r}', "leave frame out"
             )
         try:
+            if report.also_at and frame == own:
+                self._origin.check_same(report.position, report.also_at)
             x_m, y_m = (
                 self._origin.place(*report.position) if report.is_geodetic else report.position
             )

@@ -24,6 +24,7 @@ from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.operations import OperationMessage
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.fleet.operations.input_warnings import InputWarnings
 from flockmq_agent.fleet.operations.older_devices import older_device_problems
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.api.errors import Refused, StoreFailed
@@ -98,6 +99,7 @@ class OperationsPart(Part):
         self._refusals: dict[str, ProblemFinding] = {}
         """By topic, the latest last."""
         self._refused = 0
+        self._warnings = context.parts.require(InputWarnings)
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
 
@@ -147,6 +149,8 @@ class OperationsPart(Part):
     def _apply(self, operation: Operation) -> Unfinished:
         if not self._node.has_restored:
             raise Refused("the device is loading its state; publish when it has started")
+        if operation.warning is not None:
+            self._warnings.warn(operation.topic, operation.warning)
         return self.writers[operation.kind].apply(operation)
 
     def _on_message(self, topic: str, payload: bytes, is_awaited: bool, /) -> Unfinished:  # noqa: FBT001 - the node passes it by position

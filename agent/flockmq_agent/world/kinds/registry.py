@@ -4,6 +4,7 @@ The methods of `Device` and `Fleet` write the same messages as MQTT clients, so 
 """
 
 from codecs import BOM_UTF8
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, SupportsFloat
 
@@ -75,6 +76,11 @@ def _read_payload(form: Form, text: str) -> object:
             with suppress(ValueError):
                 return form.read(text)
         raise
+
+
+def topics_of_verb(verb: str, kinds: Iterable[str]) -> str:
+    """Return the topics of these kinds' operations with a verb, for a remedy; empty if there are none."""
+    return " or ".join(_pattern(kind, verb) for kind in kinds if (kind, verb) in _FORMS)
 
 
 def _pattern(kind: str, verb: str) -> str:

@@ -97,6 +97,10 @@ def pub(
         raise ConfigError("standard input has the messages; add --password-file with the password")
     message = message_option if message is None else message
     check_topic(topic, deletes=delete)
+    if delete and topic.startswith("local/flockmq/table/") and topic.endswith("/put"):
+        raise ConfigError(
+            f"--delete would write an empty record here; use it on {topic.removesuffix('put')}remove"
+        )
     checked_properties = properties.properties()
     target = connection.target()
     payload = (
