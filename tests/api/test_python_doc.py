@@ -37,7 +37,9 @@ def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch
 
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize(
+    "release", [each for each in COMMITS if each not in {"0.1.0", "0.4.0", "0.5.0"}]
+)
 def test_examples_of_earlier_releases_print_the_same(release, tmp_path, monkeypatch):
     """Release 0.1.0 had no such page; tests/release/test_compatibility.py runs a program of its time."""
     path = "docs/python.md" if release in {"0.2.0", "0.3.0", "0.6.0"} else "docs/features/python.md"

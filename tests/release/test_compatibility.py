@@ -17,7 +17,10 @@ The wire format has tests of its own, in `tests/broker/mesh/test_golden.py`.
 
 import importlib
 import inspect
+import json
 import re
+import subprocess
+import sys
 from contextlib import closing
 from importlib.util import find_spec
 from itertools import chain
@@ -36,6 +39,7 @@ from flockmq_agent.fleet.history.database import HistoryFile
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
+from flockmq_agent.world.values.paths import walk
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.security.authority import certificate_authority
 from flockmq_broker.security.authority.certificate_authority import Authority
@@ -47,7 +51,7 @@ from flockmq_broker.storage.store.state_store import Store
 from sim.devices.releases import COMMITS
 from tests.support.paths import DATA
 from tests.support.program import output_of
-from tests.support.releases import long_except
+from tests.support.releases import environment, long_except
 
 RELEASE = DATA / "release-0.1.0"
 MADE_MS = 1_797_765_900_000
@@ -247,6 +251,15 @@ def test_device_toml_of_release_0_9_0_has_the_same_meaning():
     assert make(config.device, config.model.options).floor is None
 
 
+def test_device_toml_of_release_0_10_0_has_the_same_meaning():
+    config = load(DATA / "release-0.10.0" / "device.toml")
+    (rule,) = config.rule
+    assert (config.floor.origin, config.floor.needs_scans) == ((53.54, 9.98), False)
+    assert (config.model.program_readings, config.learn.refit) == (False, True)
+    assert (config.amqtt.log_level, rule.state_age_max_ms) == ("info", 60_000)
+    assert make(config.device, config.model.options).floor is not None
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -272,10 +285,32 @@ def manual_of(release, folder):
 
 @pytest.mark.parametrize(
     ("release", "files"),
-    [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37), ("0.8.0", 42), ("0.9.0", 51)],
+    [("0.5.0", 41), ("0.6.0", 41), ("0.7.0", 37), ("0.8.0", 42), ("0.9.0", 51), ("0.10.0", 54)],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
     assert len([load(path) for _, path in manual_of(release, tmp_path)]) >= files
+
+
+SHOW_SETTINGS = """
+import json, sys, msgspec, flockmq
+print(json.dumps([msgspec.to_builtins(flockmq.load_config(each)) for each in sys.argv[1:]]))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RECORDED[-2:])
+def test_files_of_the_manual_give_the_settings_and_defaults_of_their_release(release, tmp_path):
+    paths = dict(manual_of(release, tmp_path))
+    command = [sys.executable, "-P", "-c", SHOW_SETTINGS, *paths.values()]
+    then, now = (
+        json.loads(subprocess.check_output(command, env=env))
+        for env in (environment(release, tmp_path / "release"), None)
+    )
+    for name, old, new in zip(paths, then, now, strict=True):
+        settings = dict(walk(new, items_max=1_000))
+        assert not [each for each in walk(old, items_max=1_000) if each not in settings.items()], (
+            name
+        )
 
 
 @pytest.mark.slow
