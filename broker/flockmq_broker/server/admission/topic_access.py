@@ -15,6 +15,7 @@ from math import inf
 from typing import Final, TypeVar
 
 from flockmq_broker.security.acl.topic_rules import Access, TopicRules
+from flockmq_broker.server.admission.refused_rights import RefusedRights
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.trace_messages import belongs_to_trace
 
@@ -83,6 +84,13 @@ class TopicAccess:
         self._asking: asyncio.Task[None] | None = None
         self.on_decided: Callable[[], None] = lambda: None
         """Called when the decisions that `may_receive` requested are available."""
+        self.refused = RefusedRights()
+        self.is_subscribed: Callable[[str], bool] = lambda _: True
+        """Returns whether a topic matches a subscription that is not suspended."""
+        self.review: asyncio.Task[None] | None = None
+        """Asks the plugins again about what they have `refused`."""
+        self.is_held_up = False
+        """Whether the next message waits for that review."""
 
     def also_ask(self, ask: Callable[[str, str], Awaitable[bool]], *, each_message: bool) -> None:
         """Add further plugins, which must allow each access, too. With `each_message`, no answer is used twice."""
@@ -179,7 +187,7 @@ class TopicAccess:
     @property
     def is_asking(self) -> bool:
         """Whether the plugins are being asked what the client may receive."""
-        return self._asking is not None
+        return self._asking is not None or self.is_held_up
 
     def may_receive(
         self, topic_field: bytes, following: Iterable[bytes] = (), *, may_wait: bool = True
@@ -191,6 +199,9 @@ class TopicAccess:
         counts as a refusal of these messages.
         """
         topic = topic_field[2:].decode()
+        if self.refused.filters and not self.is_subscribed(topic):
+            self.is_held_up = self.is_held_up or (may_wait and self.refused.is_in_doubt)
+            return False
         if answers := self._answers.get((topic, may_wait)):
             return answers.popleft()
         decision = None if self._asks_each_message else self._known(RECEIVE, topic)
@@ -212,6 +223,8 @@ class TopicAccess:
     def close(self) -> None:
         """Cancel pending requests to the plugins, since the client has disconnected."""
         self.on_decided = lambda: None  # it refers to the connection, in a cycle
+        if self.review is not None:
+            self.review.cancel()
         if self._asking is not None:
             self._asking.cancel()
             self._asking = None

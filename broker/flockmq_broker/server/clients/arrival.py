@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.reason_codes import SUCCESS
 from flockmq_broker.server.admission.topic_access import PluginFailedError
-from flockmq_broker.server.clients.sessions.rights import narrow_session
+from flockmq_broker.server.clients.sessions.topic_rights import narrow_session
 from flockmq_broker.server.links.link import claimed_device
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, SlotKind
 from flockmq_broker.server.transport.sockets import is_local, peer_address

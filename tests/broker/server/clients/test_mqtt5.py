@@ -137,6 +137,17 @@ async def test_message_that_cannot_be_passed_on_is_answered_with_the_reason():
         assert [topic for topic, *_ in node.published] == ["t"]
 
 
+async def test_pubrel_fails_only_after_a_rejection():
+    release = packets.encode_ack(packets.PUBREL, 2)
+    async with running() as node, client5(node) as five:
+        for topic, pubcomp in ("$SYS/x", b"\0\2\x92"), ("t", b"\0\2"):
+            five.send(publish5(topic, qos=2, packet_id=2))
+            await five.expect(packets.PUBREC)
+            for _ in range(2):  # a client repeats it if it has missed the answer
+                five.send(release)
+                await five.expect(packets.PUBCOMP, pubcomp)
+
+
 async def test_message_that_is_too_long_still_sets_its_topic_alias():
     alias, set_alias = [(p.TOPIC_ALIAS, 1)], b"\x23\0\1"
     first, last = (

@@ -29,6 +29,10 @@ from tests.support.waiting import until
 
 PLUGINS = {"tests.broker.server.clients.example_plugins.Denies": {}}
 BOB = {"username": "bob", "password": b"correct horse"}
+QUICK = Limits(plugin_retry_s=0.01)
+queue_and_log = pytest.mark.parametrize(
+    "limits", [QUICK, Limits(plugin_retry_s=0.01, copies_max=0)], ids=["queue", "log"]
+)
 
 
 @pytest.fixture
@@ -53,8 +57,10 @@ def send(node, *topics, qos=1):
     node.request_flush()
 
 
-@pytest.mark.parametrize("limits", [Limits(), Limits(copies_max=0)], ids=["queue", "log"])
-async def test_resumed_session_loses_the_filters_and_backlog_of_narrowed_rights(denied, limits):
+@queue_and_log
+async def test_resumed_session_gets_nothing_for_refused_filters_until_they_are_allowed(
+    denied, limits
+):
     async with running(plugins=PLUGINS, limits=limits) as node:
         async with client(node, "anna", clean=False) as anna:
             for each in ("home/#", "office/door", "$share/w/office/jobs", "office/earlier"):
@@ -70,7 +76,72 @@ async def test_resumed_session_loses_the_filters_and_backlog_of_narrowed_rights(
             send(node, "office/door", "office/jobs", "home/new")
             assert await anna.take(2) == [b"home/waited", b"home/new"]
             assert await anna.messages() == []
-        assert list(node.broker.sessions["anna"].subscriptions) == ["home/#"]
+            denied.clear()
+            assert await anna.take(2) == [b"office/jobs"] * 2
+            send(node, "office/door")
+            assert await anna.take(1) == [b"office/door"]
+
+
+async def after_reviews(node, count=3):
+    """Return once the plugins were asked that often again about what they refuse `anna`."""
+    access = node.broker.sessions["anna"].access
+    for _ in range(count):
+        await until(lambda last=access.is_subscribed: access.is_subscribed is not last, "a review")
+
+
+@queue_and_log
+@pytest.mark.parametrize("qos", [1, 2])
+@pytest.mark.parametrize("in_flight", [[], ["job/sent"]])
+async def test_nothing_is_lost_while_a_plugin_refuses_everything(denied, limits, qos, in_flight):
+    async with running(plugins=PLUGINS, limits=limits) as node:
+        async with client(node, "anna", clean=False) as anna:
+            await anna.subscribe("job/#", qos)
+            for topic in in_flight:
+                send(node, topic, qos=qos)
+                await anna.expect(packets.PUBLISH)
+        await until_all_left(node)
+        send(node, "job/waited", qos=qos)
+        denied["subscribe", "job"] = denied["receive", "job"] = False
+        async with client(node, "anna", clean=False) as anna:
+            assert await anna.subscribe("job/#", qos) == packets.SUBACK_REFUSED
+        async with client(node, "anna", clean=False) as anna:
+            send(node, "job/meanwhile", qos=qos)
+            await after_reviews(node)
+            assert await anna.messages() == []
+            denied.clear()
+            for topic in *in_flight, "job/waited", "job/meanwhile":
+                assert (await anna.expect(packets.PUBLISH)).endswith(topic.encode())
+            await until(lambda: not node.broker.sessions["anna"].access.review, "the last review")
+
+
+@pytest.mark.parametrize("unsubscribes", [False, True])
+async def test_withheld_messages_neither_leak_nor_block_a_new_subscription(denied, unsubscribes):
+    async with running(plugins=PLUGINS, limits=QUICK) as node:
+        async with client(node, "anna", clean=False) as anna:
+            await anna.subscribe("office/#", 1)
+        denied["subscribe", "office"] = False
+        async with client(node, "anna", clean=False) as anna:
+            for qos in 1, 0:
+                send(node, "office/door", qos=qos)
+            if unsubscribes:
+                anna.send(packets.encode_unsubscribe(2, ["office/#"]))
+                await anna.expect(packets.UNSUBACK)
+            await anna.subscribe("home/#", 1)
+            send(node, "home/door")
+            assert await anna.take(1) == [b"home/door"]
+            assert await anna.messages() == []
+
+
+async def test_other_workers_get_the_jobs_of_a_refused_one(denied):
+    async with running(plugins=PLUGINS, limits=QUICK) as node, client(node, "bob") as bob:
+        async with client(node, "anna", clean=False) as anna:
+            for each in anna, bob:
+                await each.subscribe("$share/w/job/#", 1)
+        denied["subscribe", "job"] = False
+        async with client(node, "anna", clean=False) as anna:
+            send(node, "job/1", "job/2")
+            assert await bob.take(2) == [b"job/1", b"job/2"]
+            assert await anna.messages() == []
 
 
 @pytest.mark.parametrize("qos", [1, 2])
@@ -86,10 +157,11 @@ async def test_forbidden_message_in_flight_is_not_sent_again_after_a_restart(den
             await anna.expect(packets.UNSUBACK)
         denied[action, "office"] = False
         async with (
-            restart(node, plugins=PLUGINS) as again,
+            restart(node, plugins=PLUGINS, limits=QUICK) as again,
             client(again, "anna", clean=False) as anna,
         ):
-            assert [topic for _, topic, _ in await anna.messages()] == ["home/door"]
+            assert (await anna.expect(packets.PUBLISH)).endswith(b"home/door")
+            assert await anna.messages() == []
 
 
 async def test_session_stays_whole_if_a_plugin_fails_at_its_check(denied):
@@ -116,7 +188,7 @@ async def test_connected_client_follows_rights_that_are_checked_again(denied):
                 denied[question] = False
             node.broker.recheck_rights()
             node.broker.recheck_rights()  # replaces the running check
-            await until(lambda: len(node.broker.sessions["anna"].subscriptions) == 1, "the check")
+            await until(lambda: node.broker.sessions["anna"].access.review, "the check")
             send(node, "office/lamp", "hall/door")
             anna.send(
                 packets.encode_publish("office/lamp", b"after"),

@@ -277,7 +277,7 @@ class AmqttClient:
             self._broker.checks_topics
             and earlier is not None
             and not earlier.is_of_plugin
-            and earlier.identity != self._login.identity
+            and earlier.principal != self._login.principal
         )
         if not (was_near or is_other):
             return True

@@ -61,6 +61,8 @@ class PluginSession(AmqttSession):  # type: ignore[misc]  # amqtt ships no types
             self.will_topic, self.will_message, self.will_qos, self.will_retain, *_ = connect.will
         self.identity = self.username, self.password, tls and tls.getpeercert(binary_form=True)
         """The credentials. A later login inherits the session's `attributes` only if its credentials are equal."""
+        self.principal = (self.username, self.identity[2]) if self.username else self.identity
+        """Who has logged in. A named user stays the same when its password or token is renewed."""
         self.served: Session | None = None
         """The server's session, once there is one."""
 

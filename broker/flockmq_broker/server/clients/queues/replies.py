@@ -23,6 +23,7 @@ class ReplyQueue:
         self._journal = journal
         self.incoming: set[int] = set()  # QoS 2 packet ids that the client has not released
         self._inherited: frozenset[int] = frozenset()  # see `free_if_inherited`
+        self.rejected: dict[int, str] = {}  # reasons by QoS 2 packet id: see `note_rejected`
         self.ready: list[bytes] = []  # for the next write
         self.is_waiting = False  # whether any of the following queues has entries
         self._uncommitted_acks: list[bytes] = []  # PUBACK and PUBREC
@@ -54,6 +55,7 @@ class ReplyQueue:
         self._uncommitted_acks.append(encode_ack(packet_type, packet_id))
         self.is_waiting = True
         if packet_type == PUBREC and packet_id not in self.incoming:
+            self.rejected.pop(packet_id, None)
             self.incoming.add(packet_id)
             if self._journal is not None:
                 self._journal.binding = True
@@ -64,6 +66,17 @@ class ReplyQueue:
         self._uncommitted_acks.append(packet)
         self.is_waiting = True
 
+    def note_rejected(self, packet_id: int, reason: str, count_max: int) -> None:
+        """Remember why a QoS 2 message was rejected, until its id is used again or `count_max` others have followed.
+
+        paho ignores a failed PUBREC, sends PUBREL, and reports the code of the PUBCOMP, which must then fail too. Other
+        unknown ids get a success, since a client also repeats the PUBREL of an accepted message after a reconnect.
+        """
+        self.rejected.pop(packet_id, None)
+        self.rejected[packet_id] = reason
+        if len(self.rejected) > count_max:
+            del self.rejected[next(iter(self.rejected))]
+
     def release(self, packet_id: int) -> None:
         """Release a QoS 2 packet id after PUBREL, and answer with PUBCOMP."""
         self._forget(packet_id)
@@ -72,6 +85,7 @@ class ReplyQueue:
     def inherit(self, packet_ids: Iterable[int]) -> None:
         """Add the unreleased QoS 2 ids of another session of the client. All ids may then be outdated."""
         for packet_id in set(packet_ids) - self.incoming:
+            self.rejected.pop(packet_id, None)
             self.incoming.add(packet_id)
             if self._journal is not None:
                 self._journal.record("take", self._client_id, packet_id)

@@ -5,10 +5,7 @@ who is merely missing from the file is locked out at once, but keeps its session
 
 Rights to topics can only be checked while the client is there, since a plugin may decide by its password or address. So
 they are checked before a client resumes its session, wherever that was stored, and for connected clients after each
-change.
-
-A session loses the subscriptions that its client could not make any more, and with them the waiting messages that no
-remaining subscription matches. `backlogs.py` applies the latter rule to the messages in the delivery log.
+change (`topic_rights.py`).
 
 On failure: a client is refused if a plugin fails, or disconnected if it keeps failing, and its session stays as it is.
 """
@@ -16,7 +13,6 @@ On failure: a client is refused if a plugin fails, or disconnected if it keeps f
 from __future__ import annotations
 
 import asyncio
-from functools import cache
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
@@ -26,13 +22,10 @@ from flockmq_broker.security.users.users_file import ANYBODY
 from flockmq_broker.server.admission.admitted_client import user_of_session
 from flockmq_broker.server.admission.topic_access import (
     PUBLISH,
-    RECEIVE,
-    SUBSCRIBE,
     PluginFailedError,
     until_answered,
 )
-from flockmq_broker.server.clients.sessions import subscriptions
-from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
+from flockmq_broker.server.clients.sessions.topic_rights import narrow_session, review_refusals
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
@@ -160,6 +153,8 @@ class SessionRights:
                 if not await access.decide(PUBLISH, held.will.topic):
                     wills.discard(held)
             await narrow_session(self._router, name, access)
+            if session.access is access:
+                review_refusals(self._router, session, access)
 
         try:
             await until_answered(check, limits, limits.plugin_outage_s)
@@ -167,60 +162,3 @@ class SessionRights:
             if session.access is access and session.output is not None:
                 session.output.drop("a plugin failed", UNSPECIFIED_ERROR)
         del self._checks[session]
-
-
-async def narrow_session(router: Router, name: str, access: TopicAccess) -> None:
-    """Remove what its client may not get from the session with this name, if there is one.
-
-    The session may change while the answers are awaited. On return it has nothing that was not checked.
-
-    Raises:
-        PluginFailedError: A plugin failed.
-    """
-    answers: dict[tuple[str, str], bool] = {}
-    while (session := router.sessions.get(name)) is not None:
-        unanswered = [each for each in _questions(session) if each not in answers]
-        if not unanswered:
-            _narrow(router, session, access, answers)
-            return
-        for question in unanswered:
-            answers[question] = await access.decide(*question)
-
-
-def _questions(session: Session) -> list[tuple[str, str]]:
-    """Return the actions and topics that decide about a session's subscriptions and its messages in flight."""
-    filters = [(SUBSCRIBE, matched_filter(each)) for each in session.subscriptions]
-    sent = session.window.topics()
-    return filters + [(action, topic) for topic in sent for action in (SUBSCRIBE, RECEIVE)]
-
-
-def _narrow(
-    router: Router, session: Session, access: TopicAccess, answers: dict[tuple[str, str], bool]
-) -> None:
-    denied = [
-        each for each in session.subscriptions if not answers[SUBSCRIBE, matched_filter(each)]
-    ]
-    router.shares.on_denied(denied)
-    for topic_filter in denied:
-        subscriptions.unsubscribe(router, session, topic_filter)
-    if denied:
-        logger.warning(
-            "%s loses %d subscriptions that its rights do not allow, such as %r",
-            session.client_id,
-            len(denied),
-            denied[0][:80],
-        )
-
-    @cache
-    def is_subscribed(topic: str) -> bool:
-        return router.backlogs.is_subscribed(session, topic)
-
-    if access.asks_plugins:  # nothing else refuses subscriptions
-        session.keep_waiting(is_subscribed)
-    # A delivery that has begun is completed after an UNSUBSCRIBE (3.10.4-3), so only the rights can end it.
-    session.window.keep(
-        lambda topic: (
-            answers[RECEIVE, topic] and (answers[SUBSCRIBE, topic] or is_subscribed(topic))
-        )
-    )
-    router.flush_session(session)

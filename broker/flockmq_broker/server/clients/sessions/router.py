@@ -440,6 +440,7 @@ class Router:
         clean: bool,
         bridge: bool = False,
         options: ConnectOptions | None = None,
+        access: TopicAccess | None = None,
     ) -> tuple[Session, bool]:
         """Attach a connection to its session. Returns the session, and whether it existed before.
 
@@ -451,6 +452,7 @@ class Router:
             clean: Whether to start a new session.
             bridge: Whether the client is a bridging broker.
             options: Of an MQTT 5 client.
+            access: Decides which topics the client may use; None if it may use all.
         """
         existing = self.sessions.get(client_id)
         if existing is not None and existing.output is not None:
@@ -467,7 +469,7 @@ class Router:
         if present:
             self.records.on_resumed(session)
             session.window.keep(self.may_wait)
-        session.attach(output, options, bridge=bridge)
+        session.attach(output, options, bridge=bridge, access=access)
         self.shares.client_connected(session)
         self.connected += 1
         self.connected_max = max(self.connected, self.connected_max)

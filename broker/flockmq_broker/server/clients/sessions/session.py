@@ -136,7 +136,12 @@ class Session:
     # The connection.
 
     def attach(
-        self, output: SessionOutput, options: ConnectOptions | None = None, *, bridge: bool = False
+        self,
+        output: SessionOutput,
+        options: ConnectOptions | None = None,
+        *,
+        bridge: bool = False,
+        access: TopicAccess | None = None,
     ) -> None:
         """Attach a connection, and resend the in-flight messages. `options` are those of an MQTT 5 client."""
         self.output = output
@@ -160,9 +165,16 @@ class Session:
         self._ready_bytes = 0
         self.held = None
         self.replies.ready += self.window.restart(options.packet_bytes_max)
-        self._ready += self.window.resend()
-        self._blocked = bool(self.window.to_resend)
+        self._blocked = False
+        self.restrict(access)
+        self.resend()
+        self._blocked = self._blocked or bool(self.window.to_resend)
         self.queue.client_connected()
+
+    def resend(self) -> None:
+        """Send more of the messages that were in flight before this connection, unless one may be forbidden."""
+        if self.access is None or not self.access.refused.holds_in_flight:
+            self._ready += self.window.resend()
 
     def restrict(self, access: TopicAccess | None) -> None:
         """Send only messages that the topic-access plugins let the client receive, while it is connected."""
@@ -361,14 +373,14 @@ class Session:
             self.replies.reply_when_durable(encode_ack(PUBREL, packet_id))
         self.window.acknowledge(packet_type, packet_id)
         if self.window.to_resend:
-            self._ready += self.window.resend()
+            self.resend()
             return True
         return bool(self._waiting or self._replay or self._ready)
 
     def stop_pacing(self) -> None:
         """Give the client the widest window, from the next write on."""
         self.window.stop_pacing()
-        self._ready += self.window.resend()
+        self.resend()
 
     # Writing.
 

@@ -85,6 +85,8 @@ def subscribe(router: Router, session: Session, topic_filter: str, options: int)
             router.migration.on_filter(session, topic_filter)
     if session.tracker is not None:
         session.tracker.on_subscribed(topic_filter)
+    if session.access is not None:  # the plugins have just allowed it
+        session.access.refused.filters.discard(topic_filter)
     add_filter(router, session, topic_filter, options)
     router.on_subscribed(topic_filter)
     if topic_filter.startswith(PREFIX):

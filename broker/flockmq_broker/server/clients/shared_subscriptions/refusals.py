@@ -22,7 +22,7 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.shared_subscriptions.notice import REFUSERS_MAX, Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
@@ -81,13 +81,17 @@ class RefusedMessages:
         """Return the refused messages for which this device has already looked for a member."""
         return [each.message for each in self._refused.values() if each.is_reviewed]
 
-    def set_members(self, members: Iterable[Session | ProgramMember]) -> None:
+    def set_members(
+        self,
+        members: Iterable[Session | ProgramMember],
+        is_absent: Callable[[Session | ProgramMember], bool],
+    ) -> None:
         """Record which local members are connected."""
         hashes = [
-            (text_hash(each.client_id), each.output is None) for each in members if not each.clean
+            (text_hash(each.client_id), is_absent(each)) for each in members if not each.clean
         ]
-        self._connected = frozenset(each for each, is_absent in hashes if not is_absent)
-        self._absent = frozenset(each for each, is_absent in hashes if is_absent)
+        self._connected = frozenset(each for each, is_away in hashes if not is_away)
+        self._absent = frozenset(each for each, is_away in hashes if is_away)
 
     def add(self, message: SharedMessage, now_s: float, *, is_own: bool = False) -> None:
         """Add a message. If `is_own`, this device has refused it, and reports it after the first review."""

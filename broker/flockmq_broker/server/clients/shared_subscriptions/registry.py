@@ -263,7 +263,9 @@ class SharedSubscriptions:
         for key in keys:
             group = self._groups[key]
             group.recheck_refused()
-            count = sum(session in self._connected for session in group.sessions)
+            count = sum(
+                each in self._connected and not group.is_absent(each) for each in group.sessions
+            )
             if not count and self._is_finishing(key, group):
                 continue
             steps = next_steps(self._steps.get(key, []), count, clock, LEAD * has_others)

@@ -338,13 +338,18 @@ class SharedSubscription:
             else:
                 return
 
+    def is_absent(self, member: Session | ProgramMember) -> bool:
+        """Return whether a member is not connected, or a plugin's refusal has suspended its subscription."""
+        access = member.access
+        return member.output is None or (access is not None and self.name in access.refused.filters)
+
     def _hand_to_next(self, message: SharedMessage) -> bool:
         """Give a message to the next free member, round-robin. Return False if no member accepts it now."""
         is_refused = is_awaited = False
         for _ in range(len(self._round_robin)):
             session = self._round_robin[0]
             self._round_robin.rotate(-1)
-            if session.output is None:
+            if self.is_absent(session):
                 continue
             may_read = _may_read(session, message, self._ready)
             if may_read is None and message.qos:  # at QoS 0, the session waits for the plugins
@@ -510,7 +515,7 @@ class SharedSubscription:
         now_s = time.monotonic()
         if self._has_member_changes:
             self._has_member_changes = False
-            self.refused.set_members(self.sessions)
+            self.refused.set_members(self.sessions, self.is_absent)
             for each in self.refused.reviewed():
                 if not 0 < each.check_s <= now_s:
                     self._check_at(each, now_s)
@@ -628,7 +633,7 @@ class SharedSubscription:
             self._forget(message.message_id)
             return True
         for session in self.sessions:
-            if session.output is None:
+            if self.is_absent(session):
                 continue
             following = (
                 self.held.by_id[each] for _, each in self._checks if each in self.held.by_id

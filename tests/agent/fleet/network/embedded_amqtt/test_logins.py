@@ -17,6 +17,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     publish,
 )
 from tests.broker.bridge.certificates import Authority
+from tests.broker.server.clients.example_plugins import Denies
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
@@ -35,7 +36,7 @@ class Password(BaseAuthPlugin):
         await asyncio.sleep(0.1)
         if session.username == "admin":
             session.attributes["is_admin"] = True
-        return {"right": True, "wrong": False}[session.password]
+        return {"right": True, "renewed": True, "wrong": False}[session.password]
 
 
 class Roles(BaseTopicPlugin):
@@ -104,6 +105,27 @@ async def test_other_user_inherits_no_rights_and_only_a_session_that_it_may_read
         assert guest.is_resumed == len(guest.got) == inherits
         assert not device.node.retained_value("secret")
         assert bool(device.node.clients.log.losses) is (topic == "secret")
+
+
+@pytest.mark.parametrize("password", [b"right", b"renewed"])
+async def test_user_keeps_the_session_while_the_plugin_refuses_everything(
+    tmp_path, monkeypatch, password
+):
+    monkeypatch.setattr(Denies, "answers", {})
+    text = configured({f"{__name__}.Password": {}, f"{Denies.__module__}.Denies": {}})
+    async with node_with(tmp_path, text) as device:
+        async with client_at(device, "job", **ADMIN):
+            pass
+        await device.node.publish("job", b"waited", qos=1)
+        await asyncio.sleep(1)
+        Denies.answers |= {("subscribe", "job"): False, ("receive", "job"): False}
+        async with client_at(device, **ADMIN | {"password": password}) as worker:
+            await asyncio.sleep(15)
+            assert (worker.is_resumed, worker.got) == (1, [])
+            Denies.answers.clear()
+            await device.node.publish("job", b"later", qos=1)
+            await asyncio.sleep(2)
+    assert worker.payloads("job") == [b"waited", b"later"]
 
 
 async def test_one_of_simultaneous_logins_keeps_the_session(tmp_path):
