@@ -65,6 +65,8 @@ class Release:
         self.write_thread = name not in EARLIER and self.broker("storage.store.write_thread")
         self.logger = f"{self._prefix}broker" if name in EARLIER else "flockmq"
         self.has_halls_and_leaves = name not in {*EARLIER, "0.6.0"}
+        self.has_shared_state = name not in list(COMMITS)[: list(COMMITS).index("0.10.0")]
+        """Whether the release knows tables, typed names, shared obstacles and the resets of counters."""
         self.has_log = name not in {"0.2.0", "0.3.0"}
         """Whether the release has a delivery log, with which sessions move and bridges keep their backlogs."""
 

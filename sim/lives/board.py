@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar
 
 from sim.devices.disk import Disk
 from sim.devices.machines import Process
-from sim.devices.releases import PRESENT
 from sim.devices.tcp import LATENCY_S, PORT
 from sim.lives.agents import AgentClient
 from sim.lives.clocks import ClockRecord, WrongTime
@@ -199,8 +198,8 @@ class Board:
         history.note_fetched_again(self.name, self.holdings, view, now_s)
         # Stored readings wait until the device has noticed the right time, so their absence shows no deletion.
         may_wait = self.clock_error_s or self.clock.unstored_error_s(now_s)
-        waiting_origin, is_present = self.name if may_wait else "", self.release.name == PRESENT
-        history.observe(self.holdings, view, now_s, waiting_origin, knows_resets=is_present)
+        waiting_origin, knows_resets = self.name if may_wait else "", self.release.has_shared_state
+        history.observe(self.holdings, view, now_s, waiting_origin, knows_resets=knows_resets)
         for name, removal in self._fleet.retired.items():
             if name not in self.read(lambda device: device.world.snapshot().status):
                 self.holdings.setdefault(removal, now_s)

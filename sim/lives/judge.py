@@ -223,7 +223,7 @@ class Judge:
         """Compare the objects of each board with the reports that it shows, and with boards that show the same."""
         placed_by: dict[frozenset[object], list[int]] = {}
         for board, view in self._views.items():
-            if board.release.name != PRESENT or not self._history.has_obstacles:
+            if not board.release.has_shared_state or not self._history.has_obstacles:
                 continue
             shown = frozenset(each for key, each in view.items() if key.kind == "obstacle")
             choices, unshared = list[set[object]](), set(shown)

@@ -13,7 +13,6 @@ import unicodedata
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from sim.devices.releases import PRESENT
 from sim.lives.agents import SharedReport
 from sim.lives.fleet import DAY_S
 from sim.lives.steps import Step
@@ -173,7 +172,7 @@ class StateStep(Step):
             (each, key)
             for each in ([board] if board else self._fleet.running)
             for key in _keys_in(each.read(written_values), "obstacle", each.name)
-            if each.release.name == PRESENT
+            if each.release.has_shared_state
         ]
         if own:
             owner, key = self._choices.choice(own)

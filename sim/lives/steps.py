@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
-from sim.devices.releases import PRESENT
 from sim.lives.agents import SetOperation
 from sim.lives.board import UNSTORED_S
 from sim.lives.history import Write
@@ -212,7 +211,7 @@ class Step:
         name, place = f"gate-{counted // COUNT_PLACES}", counted % COUNT_PLACES
         board.turnstile.counts.put_nowait((name, COUNT_BASE**place))
         write = self._record(board, Key("count", f"{name}/{place}"), 1)
-        if board.release.name == PRESENT:  # earlier releases have a count only once they show it
+        if board.release.has_shared_state:  # earlier releases have a count only once they show it
             board.holdings[write] = write.at_s
 
     async def _setting(self) -> None:
@@ -323,7 +322,7 @@ class Step:
 
     def _with_operations(self, but: Board | None = None) -> Board:
         others = (each for each in self._fleet.running if each is not but)
-        return self._pick(each for each in others if each.release.name == PRESENT)
+        return self._pick(each for each in others if each.release.has_shared_state)
 
     # Power, network and time.
 
@@ -491,7 +490,7 @@ class Step:
                 [self.send_order, self._retain, self._count, self._reading], 3
             ):
                 await write(board)
-            if board.release.name == PRESENT:
+            if board.release.has_shared_state:
                 await self._act_alone(board)
             await self._fleet.wait(self._pick([0.3, 1.5, 1.5, 1.5, 18]))
 
