@@ -113,12 +113,12 @@ class ResultTopic:
     def _send(self, message: Inference, outputs: Mapping[str, Any]) -> None:
         self.newest_outputs = orjson.dumps(outputs)
         try:
-            payload = encode(message)
+            head, mark, tail = encode(message).rpartition(b',"latency_ms":')
             if message.forecast and message.classes and not message.best:
-                payload = payload[:-1] + b',"best":""}'  # a classifier's results all have the field
+                head += b',"best":""'  # a classifier's results all have the field
             if outputs:  # they are valid JSON already, which `encode` would decode again
-                payload = b'%b,"outputs":%b}' % (payload[:-1], self.newest_outputs)
-            self._here.node.publish_nowait(self.topic, payload)
+                head += b',"outputs":' + self.newest_outputs
+            self._here.node.publish_nowait(self.topic, head + mark + tail)
         except (NotBelieved, Refused, PayloadInvalid) as error:
             logger.warning("%s: %s was not published: %s", self._here.device, self.topic, error)
 

@@ -12,7 +12,7 @@ import msgspec
 import orjson
 
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
-from flockmq_agent.contract.messages import encode
+from flockmq_agent.contract.messages import encode, fields_of
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.world.earlier_views import report_entry
 from flockmq_agent.world.floor.summary import floor_summary
@@ -82,7 +82,7 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
         "site": world.site,
         "devices": devices,
         "obstacles": [
-            {"device": seen.device, "id": seen.name, **msgspec.to_builtins(seen.event)}
+            {"device": seen.device, "id": seen.name, **fields_of(seen.event)}
             for seen in world.distinct_obstacles()
         ],
         "floors": {
@@ -109,7 +109,7 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
 
 def _with_age(value: Heard[Any], now_ns: int) -> dict[str, Any]:
     """Return the fields of a received message, plus its age."""
-    return {**msgspec.to_builtins(value.message), "age_ms": _age_ms(value, now_ns)}
+    return {**fields_of(value.message), "age_ms": _age_ms(value, now_ns)}
 
 
 def _age_ms(value: Heard[Any], now_ns: int) -> int:

@@ -46,6 +46,8 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     """The times and places of recent detections from which the track has jumped (`decision/following.py`)."""
     further_fields: Mapping[str, object] | None = None
     """What an agent has reported with the obstacle for which the track stands in."""
+    obstacle: str = ""
+    """That obstacle's id, as its agent has typed it."""
 
 
 class Estimate(msgspec.Struct, frozen=True, gc=False):

@@ -48,7 +48,7 @@ def objects_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, An
             floor.objects.values(),
             key=lambda each: (math.dist(pose[:2], (each.x_m, each.y_m)), each.id),
         )
-    return [_object_summary(each, pose, now_ns) for each in ordered]
+    return [_object_summary(floor, each, pose, now_ns) for each in ordered]
 
 
 def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[str, Any]]:
@@ -57,7 +57,7 @@ def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[st
     nearest = {
         kind: each for kind in sorted(floor.kinds) for each in floor.nearest(*pose[:2], 1, [kind])
     }
-    return {kind: _object_summary(each, pose, now_ns) for kind, each in nearest.items()}
+    return {kind: _object_summary(floor, each, pose, now_ns) for kind, each in nearest.items()}
 
 
 def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any]]:
@@ -65,7 +65,7 @@ def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any
     pose = floor.poses[device]
     count = len(floor.without_body(floor.cautious_in(Circle(pose[:2], REACH_M))))
     return [
-        _object_summary(each, pose, now_ns)
+        _object_summary(floor, each, pose, now_ns)
         for each in floor.nearest(*pose[:2], count)
         if math.dist(pose[:2], (each.x_m, each.y_m)) <= REACH_M
     ]
@@ -88,9 +88,14 @@ def zone_summary(zone: Zone) -> dict[str, Any]:
     }
 
 
-def _object_summary(each: FloorObject, pose: Pose | None, now_ns: int) -> dict[str, Any]:
+def _object_summary(
+    floor: Floor, each: FloorObject, pose: Pose | None, now_ns: int
+) -> dict[str, Any]:
+    members = floor.track_index.members(each.id)
+    obstacle = next((member.obstacle for member in members if member.obstacle), "")
     summary = {
         "id": each.id,
+        **({"obstacle": obstacle} if obstacle else {}),
         "kind": each.kind,
         "x_m": round(each.x_m, 2),
         "y_m": round(each.y_m, 2),

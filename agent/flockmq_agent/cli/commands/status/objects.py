@@ -44,8 +44,9 @@ def _render_floor(frame: str, floor: FloorView, console: Console) -> None:
     columns = "object", "x, y", "speed", "distance", "age", "seen by"
     table = Table(*columns, box=None, pad_edge=False)
     for each in floor.objects:
+        name = f"{each.obstacle} ({each.id})" if each.obstacle else each.id
         table.add_row(
-            escaped(f"{each.kind} {each.id}"),
+            escaped(f"{each.kind} {name}"),
             f"{each.x_m:.1f}, {each.y_m:.1f} ± {each.error_m:.1f} m",
             f"{math.hypot(each.vx_mps, each.vy_mps):.1f} m/s",
             "" if each.distance_m is None else f"{each.distance_m:.1f} m",

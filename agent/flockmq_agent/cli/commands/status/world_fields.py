@@ -35,6 +35,7 @@ class ObjectView(msgspec.Struct, frozen=True):
     age_ms: float = 0.0
     observers: tuple[str, ...] = ()
     distance_m: float | None = None
+    obstacle: str = ""
 
 
 class ZoneView(msgspec.Struct, frozen=True):
