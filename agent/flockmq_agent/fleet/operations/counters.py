@@ -13,6 +13,10 @@ supersede a share that it has never seen. Each world joins the two (`world/kinds
 joined share as soon as it knows it. Until then, the other devices retain the superseded share on `outdone-count/`.
 Plain brokers and earlier releases do not do that, so the device also reads its shares back from each new neighbour
 (`Node.recall`).
+
+A device at its limit deletes its shares of the oldest counters at 0. If shares only cancel each other out, as when one
+device adds and another subtracts, no single one may go. The device then first sets the counter to 0. The others delete
+the shares that this reset replaces, and the share with the reset goes last.
 """
 
 # ruff: noqa: D102 - `Writer` documents the overridden methods
@@ -26,9 +30,12 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
+from msgspec.structs import replace
+
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import COUNT_MAX, COUNTER_SHARES_MAX, COUNTERS_WRITTEN_MAX
 from flockmq_agent.contract.messages import Count, PayloadInvalid, decode, encode
+from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
@@ -63,6 +70,8 @@ STARTS_LISTED_ALONE: Final = 64
 """Starts that a share lists without a link. Folding them sooner would cover the starts of a replaced disk."""
 START_RANDOM_BITS: Final = 15
 """Random bits in a start's id, below the clock's millisecond: a restored board may also repeat its time."""
+RETIRED_AT_ONCE: Final = 4
+"""Counters at 0 that a full device resets or deletes for a new one. Each may need both, and a backlog must shrink."""
 _QUOTA: Final = CLASS_QUOTAS["count"]
 
 
@@ -134,6 +143,10 @@ class FleetCounters(Writer):
 
     def set(self, name: str, total: int) -> None:
         """Give a counter this total in place of all that this device has seen of it."""
+        self._reset(name, total, self._here.node.clock())
+        self._pending.pop(name, None)  # the new total includes it
+
+    def _reset(self, name: str, total: int, clock: int) -> None:
         if total < 0 and (older := misreading_negative_resets(self._world)):
             raise OperationRefused(
                 f"{older[0]} would read a total below 0 as 0",
@@ -148,11 +161,28 @@ class FleetCounters(Writer):
         )
         # A reset must beat those that it has seen, even if this device's clock is behind.
         clocks = [share.reset.clock + 1 for share in shares.values() if share.reset]
-        reset = Reset(max([self._here.node.clock(), *clocks]), total, seen)
+        reset = Reset(max([clock, *clocks]), total, seen)
         # Sums that differ are how a world notices that a lost disk had more. So even a reset to the same total adds.
         difference = total - _net_of(shares.values())
         self._add_now(name, _Change(_as_sums(difference) if difference else (1, 1), reset=reset))
-        self._pending.pop(name, None)  # the new total includes it
+
+    def check(self) -> None:
+        """Delete this device's shares of the counters at 0 that a full device is waiting to give up."""
+        counts, device = self._world.counts, self._here.device
+        by_setter: dict[str, list[str]] = {}
+        for counter in sorted(counts.with_resets - self._deleted):
+            if device in (shares := counts.shares(counter)) and len(shares) > 1:
+                by_setter.setdefault(newest_setter(shares), []).append(counter)
+        for setter, counters in by_setter.items():
+            if (
+                setter == device
+                or len(counts.written_by(setter)) < COUNTERS_WRITTEN_MAX - RETIRED_AT_ONCE
+            ):
+                continue
+            with suppress(Refused):  # the next call tries again
+                for counter in counters:
+                    if not total_of(shares := self._shares(counter)) and _is_void(device, shares):
+                        self._delete(counter)
 
     def restate_resets(self) -> None:
         """Give the earlier releases the right total of each counter that this device has set last."""
@@ -238,24 +268,44 @@ class FleetCounters(Writer):
     def _make_room(self, name: str) -> None:
         """Make room for the share of another counter. Counters at 0 give up their place. Raises OperationRefused."""
         device = self._here.device
-        written = {*self._world.counts.written_by(device), *self._own} - self._deleted
+        oldest_first = dict.fromkeys([*self._world.counts.written_by(device), *self._own])
+        written = [counter for counter in oldest_first if counter not in self._deleted]
         if len(written) < COUNTERS_WRITTEN_MAX:
             return
-        shares = {counter: self._shares(counter) for counter in written}
-        at_zero = [counter for counter in written if not total_of(shares[counter])]
-        void = [counter for counter in at_zero if _is_void(device, shares[counter])]
-        if len(written) - len(at_zero) >= COUNTERS_WRITTEN_MAX or (
-            len(written) >= COUNTER_SHARES_MAX and not void
-        ):
+        in_use, retired, deleted = len(written), 0, 0
+        for counter in written:
+            if in_use < COUNTERS_WRITTEN_MAX and retired == RETIRED_AT_ONCE:
+                break
+            if not total_of(shares := self._shares(counter)):
+                in_use -= 1
+                retired += retired < RETIRED_AT_ONCE and self._retire(counter, shares)
+                deleted += counter in self._deleted
+        if in_use >= COUNTERS_WRITTEN_MAX:
             raise OperationRefused(
-                f"this device has {len(written)} counters, so {name} is not counted",
+                f"this device has {in_use} counters, so {name} is not counted",
                 f"set an unused one to 0, or delete it by an empty message on {self._prefix}NAME at each device",
             )
-        # Two at a time, so that the number returns to the limit once other devices have deleted their shares.
-        for counter in sorted(void, key=lambda each: shares[each][device].mark(device).last)[:2]:
-            self._here.publish_effect(self._prefix + counter, b"")
-            self._own.pop(counter, None)
-            self._deleted.add(counter)
+        if len(written) >= COUNTER_SHARES_MAX and not deleted:
+            raise OperationRefused(
+                f"{len(written) - in_use} counters at 0 still have shares of other devices, so {name} is not counted",
+                "connect or upgrade those devices and try again, or reuse the name of a counter",
+            )
+
+    def _retire(self, counter: str, shares: Mapping[str, Share]) -> bool:
+        """Take the next step towards giving up a counter at 0. Return False if that is up to other devices."""
+        if _is_void(self._here.device, shares):
+            self._delete(counter)
+        elif _is_reset_to_zero(shares) or self._world.devices_without(Feature.SHARED_STATE):
+            return False
+        else:
+            # With the lowest possible clock, this reset loses against an agent's concurrent `set`.
+            self._reset(self._world.counts.name_of(counter), 0, clock=0)
+        return True
+
+    def _delete(self, counter: str) -> None:
+        self._here.publish_effect(self._prefix + counter, b"")
+        self._own.pop(counter, None)
+        self._deleted.add(counter)
 
     def _shares(self, counter: str) -> dict[str, Share]:
         """Return a counter's shares by device, with what this device has published in this turn."""
@@ -333,7 +383,18 @@ def _net_of(shares: Iterable[Share]) -> int:
     return ups - downs
 
 
+def _is_reset_to_zero(shares: Mapping[str, Share]) -> bool:
+    """Return whether the newest reset keeps a counter at 0, whichever of the other shares are deleted."""
+    setter = newest_setter(shares)
+    return bool(setter) and not any(
+        total_of({device: replace(share, reset=None), setter: shares[setter]})
+        for device, share in shares.items()
+    )
+
+
 def _is_void(device: str, shares: Mapping[str, Share]) -> bool:
-    """Return whether a device may delete its share of a counter at 0. A reset must outlive the other shares."""
+    """Return whether a device may delete its share of a counter at 0. The newest reset must outlive all others."""
     others = {each: share for each, share in shares.items() if each != device}
-    return not (others and (shares[device].reset or total_of(others)))
+    if others and shares[device].reset:
+        return newest_setter(shares) != device and _is_reset_to_zero(shares)
+    return not total_of(others)

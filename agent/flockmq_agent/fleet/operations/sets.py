@@ -98,11 +98,14 @@ class SharedSets(Writer):
 
     def check(self) -> None:
         self.repair()
-        # Removed elements leave this device's replicas of empty sets, so that others can delete theirs.
         for key in list(self._costs):
-            if self._own_replica(key).elements and not (joined := self._joined(key)).elements:
-                with suppress(Refused, OperationRefused):  # the next call tries again
-                    self._publish(key, joined, ())
+            self._drop_removed(key)
+
+    def _drop_removed(self, key: str) -> None:
+        """Drop the elements from this device's replica of an empty set, so that all replicas can be deleted."""
+        if self._own_replica(key).elements and not (joined := self._joined(key)).elements:
+            with suppress(Refused, OperationRefused):  # the next check tries again
+                self._publish(key, joined, ())
 
     def _on_replica(self, message: Delivered, _: object) -> None:
         if message.topic.startswith(self._prefix):
@@ -112,6 +115,13 @@ class SharedSets(Writer):
             self._costs.pop(name, None)
             if payload := self._here.node.retained_value(message.topic):
                 self._costs[name] = _QUOTA.cost(payload)
+        elif (
+            not (message.rebuild or self._here.node.has_stopped)
+            and sum(self._costs.values()) > _QUOTA.safe_bytes / 2
+        ):
+            self._drop_removed(
+                message.topic.rpartition("/")[2]
+            )  # the place may be needed before the next check
         self.repair()
 
     def repair(self) -> None:
@@ -155,9 +165,14 @@ class SharedSets(Writer):
         while sum(self._costs.values()) - self._costs.get(key, 0) + cost > _QUOTA.safe_bytes:
             empty = next((each for each in self._costs if each != key and self._is_void(each)), "")
             if not empty:
+                is_any_empty = any(
+                    not self._joined(each).elements for each in self._costs if each != key
+                )
                 raise OperationRefused(
                     f"this device's {len(self._costs)} sets fill its quota of {_QUOTA.safe_bytes // 1024} KiB",
-                    "remove elements, so that a set becomes empty, or keep them in a table",
+                    "some are empty; try again when the devices that added to them have been in reach for a second"
+                    if is_any_empty
+                    else "remove elements, so that a set becomes empty, or keep them in a table",
                 )
             self._unapplied[empty] = self._here.publish_effect(self._prefix + empty, b""), OrSet()
             del self._costs[empty]
