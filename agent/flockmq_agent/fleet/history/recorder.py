@@ -235,8 +235,9 @@ class HistoryRecorder:
             for field, each in fields.items()
         }
         for name, total in self._world.snapshot().counts.items():
-            if self._claim_slot(f"count/{name}"):
-                values[f"count/{name}"] = ValueSummary(total, total, total)
+            path = f"count/{name}"
+            if path in self._paths or (total and self._claim_slot(path)):
+                values[path] = ValueSummary(total, total, total)
         for (device, name), hourly in self._world.snapshot().hourly.items():
             if self._claim_slot(path := f"hourly/{device}/{name}/count"):
                 values[path] = ValueSummary(hourly.count, hourly.count, hourly.count)

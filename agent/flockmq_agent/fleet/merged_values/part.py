@@ -4,6 +4,9 @@ The values of `MERGED_KINDS` and the states of agents are retained below `local/
 built only while a client subscribes to it. The part also copies each retained value that a model or rule reads into the
 world.
 
+A value that becomes empty is published, but does not stay retained, so finished names do not accumulate. A subscriber
+that names it gets the empty value from `current`.
+
 Some values change without a message: a device falls silent, or a lifetime ends. So all are compared once a second, too.
 """
 
@@ -52,8 +55,9 @@ class MergedValuesPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._emit = context.node, context.world, context.parts.emit
         self._is_due = self._is_running = False
-        self._published: dict[str, Any] = {}
-        """By topic: the value that is retained there."""
+        self._published: dict[str, dict[str, Any]] = {parent: {} for parent in _KINDS}
+        """By the parent of their topics, and by name: the last published values of the names that the world has."""
+        self._published_agents: Mapping[tuple[str, str], str] = {}
         self._values: tuple[object, ...] = ()
         """The merged values that models and rules can read, as they were at the last comparison."""
         self._agents: dict[str, dict[str, str]] = {}
@@ -84,13 +88,8 @@ class MergedValuesPart(Part):
         self._is_running = False
 
     def current(self, topic_filter: str) -> CurrentValues:
-        parent, _, name = topic_filter.rpartition("/")
-        kind = _KINDS.get(parent)
-        if topic_filter not in self._published:
-            if topic_filter == AGENTS_TOPIC:
-                yield topic_filter, b"{}", 0
-            elif kind and name and read_name(name) == name and name not in kind.unlisted:
-                yield topic_filter, _encode(kind.empty), 0
+        if (empty := _empty_payload(topic_filter)) and not self._node.retained_entry(topic_filter):
+            yield topic_filter, empty, 0
         if topic_filter.startswith("local/") and topic_matcher(topic_filter)(OBSTACLES_TOPIC):
             payload = obstacle_list(self._world.snapshot())
             if payload != self._obstacles:
@@ -125,9 +124,11 @@ class MergedValuesPart(Part):
         self._is_due = False
         if not self._is_running:
             return
-        for topic in self._world.retained.topics:
+        for topic, before in self._world.retained.topics.items():
             entry = self._node.retained_entry(topic)
-            self._world.retained.set(topic, entry.payload if entry else b"")
+            self._world.retained.set(
+                topic, entry.payload if entry else before and _empty_payload(topic)
+            )
         world, now_ns = self._world.snapshot(), time.monotonic_ns()
         agents = world.agents(now_ns)
         values = (
@@ -139,27 +140,30 @@ class MergedValuesPart(Part):
             for (device, name), state in agents.items():
                 self._agents.setdefault(device, {})[id_for(name)] = state
             self._emit(ValuesChangedEvent())
-            self._publish(world, agents)
+            try:
+                self._publish_changes(world, agents)
+            except Refused:
+                self._values = ()  # the next comparison tries again
 
-    def _publish(self, world: Snapshot, agents: Mapping[tuple[str, str], str]) -> None:
-        values = {
-            f"{parent}/{name}": value
-            for parent, kind in _KINDS.items()
-            for name, value in getattr(world, kind.field).items()
-            if name not in kind.unlisted
-        }
-        if agents:
-            values[AGENTS_TOPIC] = {"/".join(key): state for key, state in agents.items()}
-        for topic in self._published.keys() - values.keys():
-            values[topic] = {} if topic == AGENTS_TOPIC else _KINDS[topic.rpartition("/")[0]].empty
-        for topic, value in values.items():
-            before = self._published.get(topic)
-            if value is not before and value != before:
-                try:
-                    self._node.publish_nowait(topic, _encode(value), retained=True)
-                    self._published[topic] = value
-                except Refused:
-                    self._values = ()  # the next comparison tries again
+    def _publish_changes(self, world: Snapshot, agents: Mapping[tuple[str, str], str]) -> None:
+        if agents != self._published_agents:
+            self._publish(AGENTS_TOPIC, {"/".join(key): state for key, state in agents.items()})
+            self._published_agents = agents
+        for parent, kind in _KINDS.items():
+            published, values = self._published[parent], getattr(world, kind.field).copy()
+            for name in sorted({name for name, _ in published.items() ^ values.items()}):
+                if name not in kind.unlisted and (name in values or published[name]):
+                    self._publish(f"{parent}/{name}", values.get(name, kind.empty))
+                if name in values:
+                    published[name] = values[name]
+                else:
+                    del published[name]
+
+    def _publish(self, topic: str, value: object) -> None:
+        # Even an empty value has the retain flag, so that it replaces the previous one at a bridge's broker.
+        self._node.publish_nowait(topic, _encode(value), retained=True)
+        if not value:
+            self._node.drop_local_value(topic)
 
     async def _keep_comparing(self) -> None:
         while True:
@@ -179,3 +183,12 @@ class MergedValuesPart(Part):
                     self._node.publish_nowait(OBSTACLES_TOPIC, payload)
                     self._obstacles = payload
                 await asyncio.sleep(OBSTACLES_S)
+
+
+def _empty_payload(topic: str) -> bytes:
+    """Return the payload of a topic while its merged value is empty; nothing for any other topic or filter."""
+    parent, _, name = topic.rpartition("/")
+    kind = _KINDS.get(parent)
+    if kind and name and read_name(name) == name and name not in kind.unlisted:
+        return _encode(kind.empty)
+    return b"{}" if topic == AGENTS_TOPIC else b""

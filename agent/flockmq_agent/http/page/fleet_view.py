@@ -165,8 +165,8 @@ class FleetView:
             "decisions": recent,
             "results": recent,
             "readings": world.all_readings,
-            "counts": world.counts,
-            "sets": world.tasks,
+            "counts": {name: total for name, total in world.counts.items() if total},
+            "sets": {name: elements for name, elements in world.tasks.items() if elements},
             "tables": world.tables,
         }
         for name, source in sources.items():

@@ -14,7 +14,7 @@ import time
 from bisect import bisect_left
 from codecs import getincrementaldecoder
 from os.path import commonprefix
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from flockmq_agent.http.page.limits import (
     LIVE_NS,
@@ -171,7 +171,7 @@ class TopicTree:
             topic, payload = message.topic, message.payload
             value = _Value(payload, message.origin, now_ns, message.retained)
             if message.retained:
-                if not payload:
+                if not payload or self._is_dropped(topic):
                     self._forget_retained(topic)
                     continue
                 if topic in transient:
@@ -192,6 +192,12 @@ class TopicTree:
         while self._transient_bytes > VALUES_BYTES_MAX:
             self._is_full = True
             self._forget_transient(next(iter(transient)))
+
+    def _is_dropped(self, topic: str) -> bool:
+        """Return whether a value does not stay retained, like an empty set. A remote site has no local topics."""
+        return topic.startswith("local/flockmq/") and not cast("Node", self._node).retained_entry(
+            topic
+        )
 
     def _forget_retained(self, topic: str) -> None:
         if self._retained.pop(topic, None) is not None and topic not in self._transient:

@@ -89,12 +89,14 @@ def render(view: WorldView, console: Console) -> None:
             about = f"{alert.device}/{alert.typed_name or alert.name} is {msgspec.json.encode(alert.value).decode()}"
             console.print(f"[red]alert {escaped(alert.rule)}:[/red] {escaped(about)}")
     for name, count in view.counts.items():
-        console.print(f"{escaped(name)}, total: {count}")
+        if count:
+            console.print(f"{escaped(name)}, total: {count}")
     for hourly in view.hourly:
         about = f"{hourly.name} of {hourly.device}: {hourly.count} ± {hourly.noise:.0f}"
         console.print(f"hourly {escaped(about)} from {hour_text(hourly.from_ms)}")
     for name, tasks in view.tasks.items():
-        console.print(f"set {escaped(name)}: {escaped(', '.join(tasks)) or 'none'}")
+        if tasks:
+            console.print(f"set {escaped(name)}: {escaped(', '.join(tasks))}")
     for name, table in view.tables.items():
         console.print(f"table {escaped(name)}: {table.size:,} record{'s' * (table.size != 1)}")
         for key, record in table.first.items():

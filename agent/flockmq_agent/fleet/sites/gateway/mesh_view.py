@@ -119,6 +119,7 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
         models={name: dict(models[name]) for name in list(models)[:NAMES_MAX]},
         counters={name: each.counter for name, each in sorted(world.models.items())[:NAMES_MAX]},
         obstacles=world.object_count(),
-        counts=dict(sorted(counts.items())[:NAMES_MAX]),
+        # Counters at 0 take only the places that are left.
+        counts=dict(sorted(counts.items(), key=lambda each: (not each[1], each[0]))[:NAMES_MAX]),
         problems=tuple(problems[:NAMES_MAX]),
     )
