@@ -18,7 +18,10 @@ stalls, a device waits for WAIT_NS to learn what other devices have done. Values
 until new ones arrive (`state_file.py`).
 
 A reading that returns after a restart is no new event. If its alert has been deleted, the value is *dismissed*: the
-rule ignores it until the next one. The deletion of a reading ends its alert, which is then deleted too.
+rule ignores it until the next one.
+
+A value that ends, such as a removed record, ends its alert (`endings.py`). If the rule follows messages, whose names
+may never recur, the alert is then deleted too.
 
 A rule about the object that is nearest to a device, or with `{device}` in its path, has no standby: each device acts on
 its own value.
@@ -39,6 +42,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from flockmq_agent.actions.rules.endings import Endings, Sources, sources_of
 from flockmq_agent.actions.rules.rule import shown_value
 from flockmq_agent.actions.rules.state_file import SavedRuleValue
 from flockmq_agent.contract.payloads.alert import (
@@ -54,7 +58,7 @@ from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_broker.api.node import wall_ms_of
-from flockmq_broker.api.topics import as_id, is_id
+from flockmq_broker.api.topics import NAME_CHARACTERS_MAX, as_id, is_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -109,13 +113,16 @@ class _WatchedValue:
         "is_dismissed",
         "name",
         "since_ns",
+        "sources",
         "value",
     )
 
     def __init__(self, now_ns: int) -> None:
         self.value: Any = None
         self.name = ""
-        """The name of the reading, count or set as it was typed, if that is no id."""
+        """The name of the reading, counter, set or record as it was typed, if that is not an id."""
+        self.sources: Sources = ()
+        """The sources of the last derived value that could keep an alert on."""
         self.clock = 0
         """The hybrid clock of the value's message, which identifies it; 0 if it has none."""
         self.is_dismissed = False
@@ -220,6 +227,7 @@ class RuleEngine:
             watched = self._watched[key] = _WatchedValue(before_ns - int(each.heard_s * _S))
             watched.value, watched.holds = each.value, each.holds
             watched.clock, watched.is_dismissed = each.clock, each.is_dismissed
+            watched.name, watched.sources = each.typed_name, each.sources
             watched.since_ns = before_ns - int(each.since_s * _S)
             watched.deaf_ns = off_ns + int(each.deaf_s * _S)
             self._restored[key] = each
@@ -242,6 +250,8 @@ class RuleEngine:
                 on_s=self._on_s((rule, device, name), now_ns),
                 clock=watched.clock,
                 is_dismissed=watched.is_dismissed,
+                typed_name=watched.name,
+                sources=watched.sources,
             )
             for (rule, device, name), watched in self._watched.items()
         ]  # fmt: skip
@@ -261,9 +271,9 @@ class RuleEngine:
         self._elect(world, now_ns)
         self._update_alerts(world.alerts, now_ns, clock)
         self._update_values(world, now_ns)
-        self._end_deleted_readings(now_ns)
-        self._update_derived_values(self._floor_values(world.floors, now_ns), now_ns)
-        self._update_derived_values(self._fleet_values(world, now_ns), now_ns)
+        endings = Endings(world, now_ns, self._is_reading_deleted, has_caught_up=self.has_caught_up)
+        self._end_matches(endings)
+        self._update_derived_values(world, endings, now_ns)
         if self._has_come(self._listening_ns + WAIT_NS):
             self._forget_removed()
         self._check_silence(now_ns)
@@ -329,7 +339,7 @@ class RuleEngine:
         self._record_alert(key, alert, self._on_ns.get(key, now_ns) if alert.again else now_ns)
 
     def take_obsolete(self) -> list[AlertKey]:
-        """Return and forget the alerts to delete because their readings were deleted or evicted."""
+        """Return and forget the alerts to delete because their values have ended or were evicted."""
         obsolete, self._obsolete = self._obsolete, []
         return [key for key in obsolete if self.acts(key[0])]
 
@@ -384,6 +394,10 @@ class RuleEngine:
         watched = sum(key[0] == rule and not v.is_dismissed for key, v in self._watched.items())
         return watched, sum(key[0] == rule and a.state == "on" for key, a in self._alerts.items())
 
+    def has_ended(self, rule: str) -> bool:
+        """Return whether a rule has had a value that has ended, which shows that its path is right."""
+        return any(key[0] == rule and each.is_dismissed for key, each in self._watched.items())
+
     def problem(self, rule: str) -> str:
         """Describe a problem with one of a rule's values; return an empty string if there is none."""
         for key, text in self._type_errors.items():
@@ -416,6 +430,14 @@ class RuleEngine:
     def _needs_newer_value(self, rule: Rule, key: AlertKey, watched: _WatchedValue) -> bool:
         """Return whether the newest alert may rest on a value that this device has missed."""
         alert_ns = self._alert_received_ns.get(key)
+        if (
+            watched.is_dismissed
+            and alert_ns is not None
+            and watched.heard_ns < alert_ns
+            and not rule.needs_new_value
+        ):
+            # After a partition, an alert may arrive before the record that has raised it.
+            return not self._has_come(alert_ns + WAIT_NS)
         if not rule.needs_new_value or alert_ns is None or watched.heard_ns > alert_ns:
             return False
         if rule.path.kind != "sensor" or key in self._restored or key in self._evicted:
@@ -517,31 +539,34 @@ class RuleEngine:
             if removed and kind == "sensor":
                 self._handle_removed_readings(removed, {device for device, _ in now})
                 continue
-            for key in removed:
+            for key in removed if kind != "count" else ():  # a counter ends, or becomes 0
                 device, name, *_ = entry(kind, key, before[key])
                 for rule in self._rules_for(kind, device, name):
                     self._forget((rule.name, device, id_for(name)))
 
-    def _end_deleted_readings(self, now_ns: int) -> None:
-        """End the alerts of deleted readings, with their commands and webhooks, and then give the values up."""
-        readings = self._world_values.get("sensor")
-        if readings is None:
-            return
-        for key in [key for key in self._watched | self._alerts if key[1:] not in readings]:
-            rule = self._rules[key[0]]
-            if (
-                rule.path.kind != "sensor"
-                or rule.is_looked_up
-                or not self._is_reading_deleted(*key[1:])
-            ):
+    def _end_matches(self, endings: Endings) -> None:
+        """End the alerts of ended values, with their commands and webhooks, and then give the values up."""
+        for key in self._alerts | self._watched:
+            rule, watched = self._rules[key[0]], self._watched.get(key)
+            name = self._alerts[key].shown_name if watched is None else watched.name or key[2]
+            if rule.is_looked_up or not endings.has_match_ended(rule, key[1], name):
                 continue
-            if not (self._is_on(key) or key in self._partial or key in self._webhook_pending):
+            if self._is_on(key) or key in self._partial or key in self._webhook_pending:
+                self._end(rule, key)
+            else:
                 self._give_up(key)
-                continue
-            watched = self._watched.setdefault(key, _WatchedValue(now_ns))
-            if not watched.is_dismissed or watched.holds is None:
-                watched.heard_ns = now_ns  # the deletion is newer than the alert
-                self._dismiss(key, watched, holds=False)
+
+    def _end(self, rule: Rule, key: AlertKey) -> None:
+        """Record that a value has ended, so that its alert ends."""
+        # The mere absence of a value that this device has never had is no newer than an alert. A deletion is.
+        is_news = key in self._watched or rule.path.is_regular
+        watched = self._watched.setdefault(key, _WatchedValue(self._started_ns))
+        self._restored.pop(key, None)
+        if not watched.is_dismissed or watched.holds is None:
+            if is_news:
+                watched.heard_ns = self._evaluated_ns
+            self.has_changed = True
+            self._dismiss(key, watched, holds=False)
 
     def _floor_values(
         self, floors: Mapping[str, Floor], now_ns: int
@@ -564,18 +589,25 @@ class RuleEngine:
                 key = rule.name, self._device if rule.is_relative else FLEET, _alert_name(path)
                 yield rule, key, found.value if found and is_known else None
 
-    def _update_derived_values(
-        self, values: Iterable[tuple[Rule, AlertKey, Any]], now_ns: int
-    ) -> None:
-        """Compare derived values with their rules. Without a value, an alert neither begins nor ends."""
-        for rule, key, value in values:
+    def _update_derived_values(self, world: Snapshot, endings: Endings, now_ns: int) -> None:
+        """Compare derived values with their rules. While a value is unknown, an alert neither begins nor ends."""
+        for rule, key, value in (
+            *self._floor_values(world.floors, now_ns),
+            *self._fleet_values(world, now_ns),
+        ):
+            watched = self._watched.get(key)
             if value is not None:
                 self._record_value(rule, key, value, now_ns)
-                if rule.path.kind in MERGED_KINDS and not rule.path.function:
-                    self._watched[key].name = unless_id(rule.path.name)
-            elif key in self._watched:
-                self._watched[key].value = None
-                self._set_condition(key, self._watched[key], holds=None, at_ns=now_ns)
+                watched = self._watched[key]
+                watched.name = _typed_name(rule.path)
+                watched.sources = () if watched.holds is False else sources_of(rule, world, now_ns)
+            elif (watched or self._is_on(key)) and endings.has_derived_ended(
+                rule, watched.sources if watched else ()
+            ):
+                self._end(rule, key)
+            elif watched is not None:
+                watched.value = None
+                self._set_condition(key, watched, holds=None, at_ns=now_ns)
 
     def _handle_removed_readings(
         self, removed: Iterable[tuple[str, str]], remaining_devices: Container[str]
@@ -758,11 +790,14 @@ class RuleEngine:
                 *last.earlier,
                 PendingWebhookCall(last.id, last.state, last.value, last.at_ms),
             )
+        typed_name = "" if watched is None else watched.name
+        if last is not None and partial.state == "off":
+            typed_name = last.typed_name  # `off` goes to the same topics as `on`
         alert = Alert(
             rule=key[0], device=key[1], name=key[2], state=partial.state, id=partial.id,
             value=None if watched is None else shown_value(watched.value),
             field=rule.path.field[:VALUE_CHARACTERS_MAX], limit=rule.limit[:VALUE_CHARACTERS_MAX],
-            by=self._device, at_ms=wall_ms_of(clock), typed_name="" if watched is None else watched.name,
+            by=self._device, at_ms=wall_ms_of(clock), typed_name=typed_name,
             webhook="waiting" if rule.webhook else "",
             earlier=earlier[-CALLS_MAX:] if rule.webhook else (),
         )  # fmt: skip
@@ -789,6 +824,16 @@ class RuleEngine:
             and self._watched[other].holds is not False
             for other in self._watched.keys() - self._evicted.keys()
         )
+
+
+def _typed_name(path: ValuePath) -> str:
+    """Return the name of a path's one value as it was typed; empty if that is the name in the alert's topic."""
+    if path.function or path.kind not in {"table", *MERGED_KINDS}:
+        return ""
+    # A record is `table-key`, since `{name}` must remain one level of a topic.
+    name = path.name.replace("/", "-")
+    name = name if len(name) <= NAME_CHARACTERS_MAX else path.table_query.key
+    return "" if name == _alert_name(path) else name
 
 
 def _alert_name(path: ValuePath) -> str:

@@ -25,6 +25,7 @@ from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, ValuesChangedEvent
+from flockmq_agent.core.problems.left_out_readings import LeftOutReadings
 from flockmq_agent.core.reports.fields import RuleStatus
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
 from flockmq_agent.world.values.floor_news import FloorNews
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.rules import RuleConfig
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
 
 logger = get_logger(__name__)
 
@@ -99,6 +101,11 @@ class RulesPart(Part):
         self._has_fleet_values = any(rule.is_looked_up for rule in rules)
         for rule in rules:
             rule.path.watch(self._world)
+        self._left_out = [
+            LeftOutReadings(rule.path, rule.fresh_ms, "rule", f"the rule {rule.name}")
+            for rule in rules
+            if rule.path.combines_messages
+        ]
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
         self._news = FloorNews(self._world, None) if self._watches_floor else None
         self._webhooks: dict[str, Webhook] = {}
@@ -154,6 +161,10 @@ class RulesPart(Part):
 
     def report(self, report: dict[str, Any]) -> None:
         report["rules"] = {name: self._state(name, rule) for name, rule in self._rules.items()}
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        for each in self._left_out:
+            yield from each.problems(self._world.snapshot(), time.monotonic_ns())
 
     def resources(self, resources: Resources) -> Resources:
         return msgspec.structs.replace(resources, rules=tuple(self._rules))
@@ -268,6 +279,8 @@ class RulesPart(Part):
     def _explain_missing(self, rule: Rule) -> str:
         """Explain why a rule has no value: the field may be misspelt, or no message has arrived."""
         path = rule.path
+        if path.kind == "count" or (path.kind == "table" and self._engine.has_ended(rule.name)):
+            return ""  # records and counters come and go
         # A wildcard also matches many messages with other fields.
         if path.name != "+" and not path.is_fleet_value:
             for device, name, message, *_ in entries(self._world.snapshot(), path.kind):

@@ -52,7 +52,11 @@ class SavedRuleValue(msgspec.Struct, frozen=True):
     clock: int = 0
     """The hybrid clock of the value's message, by which the same reading is recognised after a restart."""
     is_dismissed: bool = False
-    """Whether the rule ignores this value, since it or its alert was deleted."""
+    """Whether the rule ignores this value, since it has ended or its alert was deleted."""
+    typed_name: str = ""
+    """The name as it was typed, if `name` is derived from it."""
+    sources: tuple[tuple[str, str], ...] = ()
+    """See `endings.py`."""
 
 
 class _File(msgspec.Struct):

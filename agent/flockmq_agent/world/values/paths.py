@@ -97,6 +97,10 @@ class PathMatch(NamedTuple):
     age_ns: int | None
     """Time since the message arrived; None for a retained value, which is valid until it is replaced."""
 
+    def is_fresh(self, fresh_ms: int) -> bool:
+        """Return whether the value is at most this old."""
+        return (self.age_ns or 0) <= fresh_ms * 1_000_000
+
 
 class PathEntry(NamedTuple):
     """A message in the world, with the device and name under which paths address it."""
@@ -241,6 +245,16 @@ class ValuePath(NamedTuple):
             if value is not None:
                 yield PathMatch(device, name, value, None if made_ns is None else now_ns - made_ns)
 
+    def living_matches(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
+        """Yield the values of living devices that the path matches without its function."""
+        return (
+            each for each in self.argument.find(world, now_ns) if world.is_up(each.device, now_ns)
+        )
+
+    def fresh_matches(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Iterator[PathMatch]:
+        """Yield those of the `living_matches` that a function combines."""
+        return (each for each in self.living_matches(world, now_ns) if each.is_fresh(fresh_ms))
+
     def explain_unused(self, world: Snapshot) -> str:
         """Explain why a function takes nothing of the messages or records that exist; empty if it does, or none exist.
 
@@ -282,11 +296,8 @@ class ValuePath(NamedTuple):
         if self.kind == "table" and (query := self.table_query).key == "+":
             statistics: Statistics = world.table_values.get(query, Statistics())
             return statistics
-        return RunningStatistics(
-            each.value
-            for each in self.argument.find(world, now_ns)
-            if world.is_up(each.device, now_ns) and (each.age_ns or 0) <= fresh_ms * 1_000_000
-        ).frozen()
+        matches = self.fresh_matches(world, now_ns, fresh_ms)
+        return RunningStatistics(each.value for each in matches).frozen()
 
     def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
         """Return the matching messages. A path without `+` needs only one lookup."""
