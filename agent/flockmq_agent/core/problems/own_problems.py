@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.reports.fields import DeviceReport, SensorState
 
 NO_RESULT_S: Final = 20.0
-"""Time for which a model may get readings and give no result: enough for other devices to start. An estimate."""
+"""Time for which a model may wait for an input, or give no result: enough for others to start. An estimate."""
 ALONE_S: Final = 10.0
 """How long a missing connection is tolerated. The estimate is longer than a neighbour's restart, and shorter than the
 30 s after which Docker gives up by default."""
@@ -289,11 +289,11 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     elif report.worker.problem:
         # Without readings, their sensor may just not have started yet.
-        level, after_s = (BAD, NO_RESULT_S) if report.worker.unanswered > 1 else (NOTE, 60.0)
+        level = BAD if report.worker.unanswered > 1 else NOTE
         yield ProblemFinding(
             "model", f"model {report.follows} gives no results", report.worker.problem,
             "correct [model] in device.toml, or the readings that the model needs", level,
-            about="results", after_s=after_s,
+            about="results", after_s=NO_RESULT_S,
         )  # fmt: skip
     if report.worker.ended:
         yield ProblemFinding(

@@ -250,6 +250,10 @@ class InputAdapter(ABC):
         except Exception as error:  # noqa: BLE001 - users' features may raise anything
             return self._record_error(error)
 
+    def stalled(self) -> str:
+        """Describe an input that has values, but has stopped before it had enough; empty if there is none."""
+        return ""
+
     def problems(self) -> Iterable[ProblemFinding]:
         """Return what is suspicious about inputs that do not stop the model."""
         return ()

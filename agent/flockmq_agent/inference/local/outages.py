@@ -35,7 +35,7 @@ class Outages:
         intervals_ns.append(now_ns - before_ns)
         self._unbroken = min(self._unbroken + 1, INTERVALS)
         if max(intervals_ns) > self.pause_max_ns:
-            limit_ns = self._limit_ns()
+            limit_ns = self.limit_ns()
             for readings in range(1, self._unbroken + 1):
                 if intervals_ns[-readings] > limit_ns:
                     self._unbroken = readings - 1
@@ -46,8 +46,11 @@ class Outages:
         """Return whether the pause since the last reading is an outage already."""
         if self._heard_ns is None or not self._intervals_ns:
             return False
-        return now_ns - self._heard_ns > self._limit_ns()
+        return now_ns - self._heard_ns > self.limit_ns()
 
-    def _limit_ns(self) -> int:
+    def limit_ns(self) -> int:
+        """Return the longest pause that is not an outage, as far as the readings so far tell."""
+        if not self._intervals_ns:
+            return self.pause_max_ns
         median_ns = sorted(self._intervals_ns)[(len(self._intervals_ns) - 1) // 2]
         return max(self.pause_max_ns, LONGER * median_ns)

@@ -44,6 +44,7 @@ class StageInputs:
         fields.look(world, time.monotonic_ns())  # declares what is needed of the floor
         self.paths: Sequence[ValuePath] = fields.paths
         self._world = world
+        self._left_out = fields.watch_left_out("[share]")
         self._age_max_ms = share.state_age_max_ms
         self._matchers = [
             topic_names.topic_matcher(each.topic_filter(world.site)) for each in fields.paths
@@ -96,6 +97,8 @@ class StageInputs:
 
     def problems(self) -> Iterator[ProblemFinding]:
         """See `JoinedInputs.problems`."""
+        for each in self._left_out:
+            yield from each.problems(self._world.snapshot(), time.monotonic_ns())
         if self._problem:
             yield ProblemFinding(
                 "model", "the last stage of a model gives no results", self._problem,
