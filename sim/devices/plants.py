@@ -63,7 +63,7 @@ PLANTS: Final = {
     ),
     "no-sync": PlantedBug(
         "publishes are acknowledged although the journal is not synced",
-        "split,power", Journal, "sync", returns(None), seed=22,
+        "split,power", Journal, "sync", returns(0), seed=22,
     ),
     "forgotten-acknowledgement": PlantedBug(
         "a message stays in flight although its client has acknowledged it",

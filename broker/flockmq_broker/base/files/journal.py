@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -37,6 +38,8 @@ SEARCH_BYTES_MAX: Final = 256 * 1024 * 1024
 OFFSET_COST_BYTES: Final = 256
 """The cost of trying one offset, in bytes that could be checksummed in that time. A search thus covers a megabyte,
 which is more than most turns store."""
+UNREADABLE_PAGES_MAX: Final = 16
+"""Unreadable pages after which the rest of a journal is given up. A failing card may take seconds for each."""
 
 AHEAD_BYTES_PER_SYNC: Final = 8192
 """Bytes to preallocate for each sync since the last preallocation. Growing the file costs ext4 more (measured)."""
@@ -75,7 +78,7 @@ class Journal:
         """The checksum of the last record."""
         self._file_bytes = 0
         """The end of the preallocated space."""
-        self._synced_bytes = 0
+        self._synced_bytes = self._synced_file_bytes = 0
         self._syncs = 0
         """Number of syncs since preallocation was last considered."""
         self._due_bytes = 0
@@ -109,8 +112,8 @@ class Journal:
         self._append(_RECORD.pack(len(record), checksum) + record)
         self.checksum = checksum
 
-    def sync(self) -> None:
-        """Sync any unsynced records, so that they survive a power cut. Blocks while the disk writes.
+    def sync(self) -> int:
+        """Sync any unsynced records, so that they survive a power cut. Blocks, and returns what `end_sync` does.
 
         Raises:
             OSError: The records may not be durable.
@@ -118,16 +121,25 @@ class Journal:
         size_bytes = self.size_bytes
         if size_bytes > self._synced_bytes:
             _sync(self.begin_sync())
-            self.end_sync(size_bytes)
+        return self.end_sync(size_bytes)
 
     def begin_sync(self) -> int:
         """Count a sync, and return the descriptor to sync."""
         self._syncs += 1
         return self._file
 
-    def end_sync(self, size_bytes: int) -> None:
-        """Record a successful sync. `size_bytes` is the journal's size when the sync began."""
-        self._synced_bytes = max(size_bytes, self._synced_bytes)
+    def end_sync(self, size_bytes: int) -> int:
+        """Record a successful sync, and return the bytes that it has written, in whole pages.
+
+        `size_bytes` is the journal's size when the sync began.
+        """
+        if size_bytes <= self._synced_bytes:
+            return 0
+        has_new_zeros = self._file_bytes > self._synced_file_bytes
+        end = max(size_bytes, self._file_bytes) if has_new_zeros else size_bytes
+        pages = math.ceil(end / PAGE_BYTES) - self._synced_bytes // PAGE_BYTES
+        self._synced_bytes, self._synced_file_bytes = size_bytes, self._file_bytes
+        return pages * PAGE_BYTES
 
     def close(self) -> None:
         """Close the file."""
@@ -196,13 +208,12 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
     Raises:
         OSError: The file cannot be read.
     """
-    data = path.read_bytes()
+    data, damage = _read_pages(path)
     if len(data) < _HEAD.size:
         return JournalContent(
             [], 0, 0
         )  # no journal continues from checksum 0, so the next follows a gap
     magic, previous = _HEAD.unpack_from(data)
-    damage = []
     torn = not any(data[: _HEAD.size])
     if not torn and magic != MAGIC:
         damage.append("its first bytes are not those of a journal")
@@ -234,6 +245,23 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
         torn,
         follows_gap,
     )
+
+
+def _read_pages(path: Path) -> tuple[bytes, list[str]]:
+    """Return a file's content with zeros in place of unreadable pages, and a description of that damage."""
+    pages, unreadable = [], 0
+    with path.open("rb", buffering=0) as file:
+        for at in range(0, path.stat().st_size, PAGE_BYTES):
+            try:
+                pages.append(os.pread(file.fileno(), PAGE_BYTES, at))
+            except OSError as error:
+                if error.errno != errno.EIO:
+                    raise
+                pages.append(bytes(PAGE_BYTES))
+                unreadable += 1
+                if unreadable == UNREADABLE_PAGES_MAX:
+                    break
+    return b"".join(pages), [f"{unreadable} of its pages cannot be read"] if unreadable else []
 
 
 class _Record(NamedTuple):

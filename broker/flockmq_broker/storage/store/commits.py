@@ -293,6 +293,11 @@ class Commits:
         """All turns up to this number may be acknowledged."""
         return min(self.durable, self.unfinished_turn - 1) if self.unfinished_turn else self.durable
 
+    @property
+    def written_bytes(self) -> int:
+        """What the store has written to the disk since the start."""
+        return self._store.meter.total_bytes
+
     def find_damaged_files(self) -> None:
         """Update `damaged_files`. Listing the folder blocks while a change of it is stalled."""
         self.damaged_files = tuple(map(str, self._store.damaged))
@@ -371,6 +376,10 @@ class Commits:
         else:
             self.durable = self._sync_upto = self.turn
             self._complete_waiters()
+            try:
+                await in_thread(self._store.merge_tombstones)  # earlier releases read only buckets
+            except StoreFailed as error:
+                self._report(str(error))
         self._store.close()
 
     def _acknowledge_or_sync(self) -> None:

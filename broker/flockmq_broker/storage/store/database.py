@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.wire.skip import SkippedBundles
 from flockmq_broker.storage.store.tables.compacted_tombstones import (
     COMPACTED_SCHEMA,
+    count_waiting,
     load_compacted,
     load_returned,
+    merge_waiting,
     write_compacted,
     write_returned,
 )
@@ -54,6 +56,8 @@ class Database:
         self._relay_table = RelayTable()
         self._session_table = SessionTable()
         self._relay_log_on_disk = relay_log_on_disk
+        self.waiting_tombstones = 0
+        """The number of compacted tombstones that are not in their buckets yet."""
         # Like the journals, the file is readable by this user only. SQLite gives its other files the same mode.
         os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
         self.connection = sqlite3.connect(path, timeout=1.0, check_same_thread=False)
@@ -138,6 +142,17 @@ class Database:
         except Exception:
             self._relay_table.on_rollback()
             raise
+        self.waiting_tombstones += len(changes.graves)
+
+    def merge_tombstones(self) -> None:
+        """Move the waiting compacted tombstones into their buckets.
+
+        Raises:
+            sqlite3.Error: Nothing was written.
+        """
+        with self.connection as connection:
+            merge_waiting(connection)
+        self.waiting_tombstones = 0
 
     def boot(self) -> tuple[RestoredState, list[StoredSession]]:
         """Load everything, and store the number of a new incarnation."""
@@ -145,6 +160,7 @@ class Database:
         restored = self._mesh_table.load(connection)
         restored.skips = load_skips(connection)
         restored.compacted = load_compacted(connection)
+        self.waiting_tombstones = count_waiting(connection)
         restored.returned = load_returned(connection)
         if self._relay_log_on_disk:
             restored.relayed = self._relay_table.load(connection)

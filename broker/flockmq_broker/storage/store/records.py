@@ -2,8 +2,7 @@
 
 Release 0.1.0 does not support MQTT 5. If a retained value had properties, or a session an expiry, it would consider the
 journal corrupt and start without any state. So both are stored in extra fields, which earlier releases ignore. The
-database has tables for them, and the store checkpoints such records sooner, so the database lacks them only for the
-last seconds before a kill. The delivery log also uses extra fields.
+database has tables for them, which are complete after a clean stop. The delivery log also uses extra fields.
 
 Delivery-log entries repeat the messages in the turn's own bundles. They are therefore compressed with those bundles as
 the dictionary, so that each message takes space in the record only once.
@@ -48,8 +47,8 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[_Changes, SessionChanges | None])
 _decode_log: Final = msgspec.msgpack.Decoder(_Log).decode
 
 
-def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> tuple[bytes, bool]:
-    """Return the record for the changes of a turn, and whether earlier releases ignore some of it."""
+def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> bytes:
+    """Return the record for the changes of a turn."""
     known = expiries = log = None
     if sessions is not None:
         whole, binding, steps, log = sessions
@@ -68,7 +67,7 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> tupl
             changes.log = log.batches, log.values
     retained = changes.retained
     if not retained:
-        return _encode((changes, known)), bool(expiries or changes.graves)
+        return _encode((changes, known))
     values: dict[str, Any] = {}
     properties: dict[str, bytes] = {}
     for topic, entry in retained.items():
@@ -80,7 +79,7 @@ def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> tupl
         changes.properties = properties
     changes.retained = values  # swapped temporarily, which is faster than copying `changes`
     try:
-        return _encode((changes, known)), bool(properties or expiries or changes.graves)
+        return _encode((changes, known))
     finally:
         changes.retained = retained
 

@@ -13,6 +13,7 @@ from flockmq_broker.base.files.journal import JournalContent, read_journal
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.mesh.wire.bundle import decode_header
+from flockmq_broker.storage.store.compression import Decompressor
 from flockmq_broker.storage.store.records import decode_record
 from flockmq_broker.storage.store.session_changes import PendingSessions
 
@@ -50,10 +51,12 @@ def replay(paths: Iterable[Path]) -> ReplayResult:
             logger.info("%s ends with an incomplete record, as after a power cut", path)
         if content.follows_gap:
             logger.warning("the last records before %s are missing, as after a power cut", path)
+        decompressor = Decompressor(content.records)
         for number, record in enumerate(content.records):
             broken = broken or number >= content.unbroken
             try:
-                _merge(result, record, broken=broken)
+                if (turn := decompressor.turn_of(record)) is not None:
+                    _merge(result, turn, broken=broken)
             except ValueError as error:
                 result.damaged[path] = f"a record of it is invalid: {error}"
                 broken = True

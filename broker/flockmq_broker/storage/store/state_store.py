@@ -44,17 +44,21 @@ from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage
 from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
+from flockmq_broker.mesh.retained.quotas import is_record_topic
 from flockmq_broker.storage.delivery_log.clock import resume_clocks
 from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
 from flockmq_broker.storage.delivery_log.shutdown import shutdown_of
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
+from flockmq_broker.storage.store.compression import Compressor
 from flockmq_broker.storage.store.database import Database
 from flockmq_broker.storage.store.folder_lock import lock_folder
 from flockmq_broker.storage.store.records import encode_record
 from flockmq_broker.storage.store.replay import replay
 from flockmq_broker.storage.store.salvage import salvage
 from flockmq_broker.storage.store.session_changes import PendingSessions
+from flockmq_broker.storage.store.tables.compacted_tombstones import WAITING_TOMBSTONES_MAX
 from flockmq_broker.storage.store.tables.mesh import unstored_incarnation
+from flockmq_broker.storage.store.write_meter import WriteMeter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -67,9 +71,12 @@ logger = get_logger(__name__)
 
 FILE: Final = "mesh.sqlite"
 JOURNAL: Final = "mesh.journal."
-CHECKPOINT_S: Final = 60.0
-"""Age of the journal at which a checkpoint is due. A checkpoint writes 100 kB (measured), a sync 5 kB. Replaying a
-minute's journal at boot takes no longer than replaying a short burst of messages. The value is an estimate."""
+CHECKPOINT_S: Final = 600.0
+"""Age of the journal at which a checkpoint is due. A checkpoint writes at least 100 kB (measured), and up to two pages
+for each changed topic; a sync writes 5 kB. JOURNAL_BYTES_MIN limits the time that a replay takes at boot."""
+SESSIONS_CHECKPOINT_S: Final = 60.0
+"""The same age for a journal that has changes of sessions or of the delivery log, or relayed bundles. A damaged record
+costs all such changes after it (`replay.py`), so they must reach the database sooner. The value is an estimate."""
 JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
 """Size of the journal at which an early checkpoint is due. Its changes take about as much memory."""
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -101,6 +108,8 @@ class Store:
 
     crowded = False
     """Whether the journal is large enough for an early checkpoint."""
+    _compressor: Compressor
+    """Appends to the last journal."""
 
     def __init__(
         self,
@@ -116,6 +125,7 @@ class Store:
         """The delivery log that `boot` found."""
         self.unusable = ""
         """Why the disk has been unwritable since the start; empty if the store is usable."""
+        self.meter = WriteMeter()
         self._relay_log_on_disk = relay_log_on_disk
         self._shown = copy_of or directory
         self._path = directory / FILE
@@ -136,8 +146,7 @@ class Store:
         self._refused, self._retry_at_s = "", 0.0
         """Why a long record was not written, and when to retry unless a checkpoint ends first."""
         self._journal_began_s = 0.0
-        self._is_partly_ignored = False
-        """Whether the last journal has fields that earlier releases ignore."""
+        self._journal_age_max_s = CHECKPOINT_S
         self._failed_upto = 0
         """Number of the newest journal at the time of the last failed sync; 0 if no sync has failed."""
         self._syncing: list[tuple[Journal, int]] = []
@@ -330,7 +339,7 @@ class Store:
         if self._refused and time.monotonic() < self._retry_at_s:
             raise StoreFailed(self._refused)
         changes = changes or MeshChanges()
-        record, partly_ignored = encode_record(changes, sessions)
+        record = encode_record(changes, sessions)
         with self._commit_lock:
             journal = self._journals[-1]
             counted = 0
@@ -340,14 +349,18 @@ class Store:
                 cause = f"the disk is too slow, or {self._path} cannot be written"
                 raise self._refuse(record, f"{journal.path} is full: {cause}")
             try:
-                journal.append(record)
+                if changes.retained and any(map(is_record_topic, changes.retained)):
+                    self._compressor.append(record)
+                else:
+                    journal.append(record)
             except OSError as error:
                 raise self._refuse(
                     record, f"{journal.path} cannot be written: {error.strerror}"
                 ) from None
             if changes.is_linked:
                 self._sync_first_link(journal)
-            self._is_partly_ignored = self._is_partly_ignored or partly_ignored
+            if sessions is not None or changes.relayed:
+                self._journal_age_max_s = SESSIONS_CHECKPOINT_S
             self._pending.merge(changes)
             if sessions is not None:
                 self._pending_sessions.merge(sessions)
@@ -379,14 +392,32 @@ class Store:
         if (
             self.unusable
             or self._unfinished is not None
-            or self._is_partly_ignored
             or self.crowded
-            or time.monotonic() - self._journal_began_s > CHECKPOINT_S
+            or time.monotonic() - self._journal_began_s > self._journal_age_max_s
             or not self._has_disk_space()
         ):
             self.checkpoint()
         else:
             self.sync()
+        self.merge_tombstones(WAITING_TOMBSTONES_MAX)
+
+    def merge_tombstones(self, count_min: int = 1) -> None:
+        """Move the compacted tombstones that wait in the database into their buckets, if there are so many. Blocks.
+
+        Raises:
+            StoreFailed: The tombstones still wait.
+        """
+        with self._checkpoint_lock:
+            try:
+                if self._database is not None and self._database.waiting_tombstones >= count_min:
+                    with self.meter.checkpoint():
+                        self._database.merge_tombstones()
+            except sqlite3.Error as error:
+                raise self._not_written(error) from None
+
+    def _not_written(self, error: Exception) -> StoreFailed:
+        reason = describe_disk_error(error, self._path.parent)
+        return StoreFailed(f"{self._path} cannot be written: {reason}")
 
     def _has_disk_space(self) -> bool:
         """Return whether the disk has space for a checkpoint. If not, `save` tries one, to report the fault early."""
@@ -406,7 +437,7 @@ class Store:
             if not self._sync_failed:
                 try:
                     for journal in self._journals[:]:
-                        journal.sync()
+                        self.meter.journal_bytes += journal.sync()
                 except OSError as error:
                     raise self._not_synced(error) from None
                 return
@@ -442,7 +473,7 @@ class Store:
             if error is not None:
                 raise self._not_synced(error)
             for journal, size_bytes in self._syncing:
-                journal.end_sync(size_bytes)
+                self.meter.journal_bytes += journal.end_sync(size_bytes)
         finally:
             self._sync_lock.release()
 
@@ -461,7 +492,7 @@ class Store:
         Raises:
             StoreFailed: The commits may not be durable.
         """
-        with self._checkpoint_lock:
+        with self._checkpoint_lock, self.meter.checkpoint():
             if self.unusable:
                 self._open()  # the result is not needed: the mesh has the state, and will commit its changes
             if self._unfinished is not None:
@@ -489,8 +520,7 @@ class Store:
         try:
             self._database.write(changes, sessions, oldest.number)
         except (sqlite3.Error, OverflowError) as error:
-            reason = describe_disk_error(error, self._path.parent)
-            raise StoreFailed(f"{self._path} cannot be written: {reason}") from None
+            raise self._not_written(error) from None
         self._unfinished = None
         with self._commit_lock:
             self._journals = self._journals[1:]
@@ -510,7 +540,7 @@ class Store:
         """
         with self._sync_lock:
             try:
-                journal.sync()
+                self.meter.journal_bytes += journal.sync()
             except OSError as error:
                 self._not_synced(error)  # this checkpoint replaces the journal
         try:
@@ -538,7 +568,8 @@ class Store:
                 self._journals.append(journal)
                 earlier = self._pending, self._pending_sessions
                 self._pending, self._pending_sessions = MeshChanges(), PendingSessions()
-                self._journal_began_s, self._is_partly_ignored = time.monotonic(), False
+                self._compressor = Compressor(journal)
+                self._journal_began_s, self._journal_age_max_s = time.monotonic(), CHECKPOINT_S
                 self.crowded = False
         except OSError:
             journal.close()

@@ -167,8 +167,8 @@ def test_journal_is_applied_once_after_a_kill(tmp_path, in_database):
     [
         (MeshChanges(clock_bound=1), False),
         (MeshChanges(retained={"t": RetainedEntry(0, 1 << 16, "a", b"x", 1)}), False),
-        # Release 0.1.0 would miss the properties if they stayed in the journal.
-        (MeshChanges(retained={"t": RetainedEntry(0, 1 << 16, "a", b"x", 1, b"\1\1")}), True),
+        (MeshChanges(retained={"t": RetainedEntry(0, 1 << 16, "a", b"x", 1, b"\1\1")}), False),
+        (MeshChanges(graves=[(1, 2, 0)]), False),
         (MeshChanges(own=[OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))]), True),
     ],
 )
@@ -190,6 +190,18 @@ def test_save_only_syncs_the_journal_unless_a_checkpoint_is_due(
             store._journal_began_s -= CHECKPOINT_S
             store.save()
             assert not journal.exists()
+
+
+@pytest.mark.parametrize("sessions", [None, SessionChanges(False, True, [("open", ("c",))])])
+def test_changes_of_sessions_reach_the_database_within_a_minute(tmp_path, sessions):
+    """Unlike retained values, they are lost if they follow a damaged record."""
+    with closing(Store(tmp_path)) as store:
+        store.boot()
+        store.commit(MeshChanges(clock_bound=1), sessions)
+        (journal,) = journals(tmp_path)
+        store._journal_began_s -= 60
+        store.save()
+        assert journal.exists() is (sessions is None)
 
 
 def test_save_tries_a_checkpoint_on_a_full_disk_to_report_that(tmp_path, monkeypatch):
