@@ -10,7 +10,7 @@ import logging
 import os
 import time
 from contextlib import ExitStack, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import orjson
@@ -98,10 +98,11 @@ class FleetClient:
         self.world = World(site, node.device)
         self._halls = Halls(self.world)
         self.calls = Calls(inner, site)
-        self._changes = WorldChanges(self.world, inner.subscribe)
+        self._changes = WorldChanges(self.world, partial(inner.subscribe, takes_previews=True))
         self._here = LocalDevice(inner, site)
         self._records = RecordFeed(inner, self.world)
-        inner.subscribe(self._apply_batch)
+        inner.subscribe(self._apply_batch, takes_previews=True)
+        self.world.newest_event = inner.newest_event
         inner.migration.accepts_replicas = False
         inner.limit_history()
 

@@ -255,8 +255,13 @@ class Device(Startable):
                 import_module(f"flockmq_agent.{name}")
         # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
         node.subscribe(
-            parts.deliver, prefixes=parts.prefixes, waits_for_disk=False, takes_samples=True
+            parts.deliver,
+            prefixes=parts.prefixes,
+            waits_for_disk=False,
+            takes_samples=True,
+            takes_previews=True,
         )
+        self._world.newest_event = node.newest_event
         node.add_reader(parts.reads)
         node.show_current(self._current_values, self._world.newest_clock)
 
@@ -563,7 +568,10 @@ class Device(Startable):
         from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - only Python programs need it
 
         return self._close_with_device(
-            WorldChanges(self._world, partial(self.node.subscribe, prefixes=self._parts.prefixes))
+            WorldChanges(
+                self._world,
+                partial(self.node.subscribe, prefixes=self._parts.prefixes, takes_previews=True),
+            )
         )
 
     def _close_with_device(self, resource: ForPrograms) -> ForPrograms:

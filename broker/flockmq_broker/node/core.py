@@ -205,17 +205,29 @@ class NodeCore:
         prefixes: tuple[str, ...] = (),
         waits_for_disk: bool = True,
         takes_samples: bool = False,
+        takes_previews: bool = False,
     ) -> None:
         """Call back with every message that the mesh delivers, own ones included, in batches and in order.
 
         With `prefixes`, only messages whose topics begin with one of them are passed. The rest cost next to nothing.
         Without `waits_for_disk`, messages at QoS 1 are passed before their commit, and those at QoS 2 while it is
         stalled. They come again if the process is killed meanwhile. With `takes_samples`, topics may be downsampled
-        (see `add_reader`), and others' telemetry, tracked obstacles and counts may come up to a tick later.
+        (see `add_reader`), and others' telemetry, tracked obstacles and counts may come up to a tick later. With
+        `takes_previews`, the newest event of each obstacle is also passed ahead of a backlog, and out of order.
         """
         if not takes_samples:
             self.add_reader(lambda topic: topic.startswith(prefixes or ""))
-        self._turn.subscribe(callback, prefixes, waits_for_disk=waits_for_disk)
+        self._turn.subscribe(
+            callback, prefixes, waits_for_disk=waits_for_disk, takes_previews=takes_previews
+        )
+
+    def newest_event(self, origin: str, topic: str) -> tuple[bytes, int] | None:
+        """Return the last known event on an obstacle's topic, and when it was published; None if there is none.
+
+        Callbacks that take previews have had that event, or are about to get it.
+        """
+        bundle = self._mesh.newest_events.bundle_of(origin, topic)
+        return None if bundle is None else (bundle.events[topic].payload, bundle.made_ns)
 
     def watch_hidden(self, callback: Callable[[Delivered], None]) -> None:
         """Call back with each message that the site filter hides from the subscribers."""

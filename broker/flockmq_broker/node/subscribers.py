@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable
 from itertools import groupby
 from typing import TYPE_CHECKING, TypeAlias
 
+from msgspec.structs import replace
+
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.peer.traffic_classes import is_timely
 from flockmq_broker.mesh.write_barrier import HeldMessages
@@ -35,6 +37,8 @@ class Subscribers:
         self._callbacks: list[_Subscription] = []
         self._held: HeldMessages[tuple[int, Delivered]] = HeldMessages(barrier)
         """Each message with the number of its batch."""
+        self.preview_callbacks: list[Callable[[list[Delivered]], None]] = []
+        """The callbacks that also get previews."""
         self._batches = 0
         self._uncommitted: list[list[Delivered]] = []
         """The batches that were delivered ahead of this turn's commit."""
@@ -56,6 +60,7 @@ class Subscribers:
 
     def remove(self, callback: Callable[[list[Delivered]], None]) -> None:
         """See `Node.unsubscribe`."""
+        self.preview_callbacks = [each for each in self.preview_callbacks if each != callback]
         self._set_callbacks([each for each in self._callbacks if each[0] != callback])
 
     def _set_callbacks(self, callbacks: list[_Subscription]) -> None:
@@ -78,6 +83,13 @@ class Subscribers:
         """Pass on the messages of an event after `on_commit`."""
         batch = self._batch_for(site, event)
         self._call(batch, self._pass_barrier(batch))
+
+    def deliver_preview(self, event: DeliveryEvent, site: str) -> None:
+        """Pass the newest events of some obstacles to the callbacks that take previews."""
+        batch = [replace(each, is_preview=True) for each in self._batch_for(site, event)]
+        self._call(
+            batch, batch, [each for each in self._callbacks if each[0] in self.preview_callbacks]
+        )
 
     def on_commit(self) -> None:
         """Pass on what has waited for this commit or a stalled one, in its original batches."""
@@ -110,10 +122,12 @@ class Subscribers:
         self._batches += 1
         return [m for m in batch if not self._held.hold(m.topic, (self._batches, m))]
 
-    def _call(self, new: list[Delivered], free: list[Delivered]) -> bool:
+    def _call(
+        self, new: list[Delivered], free: list[Delivered], only: list[_Subscription] | None = None
+    ) -> bool:
         """Pass `free` to the callbacks that wait for the disk, and `new` to the others. Return whether one ran."""
         has_called = False
-        for callback, prefixes, waits_for_disk in self._callbacks:
+        for callback, prefixes, waits_for_disk in self._callbacks if only is None else only:
             batch = free if waits_for_disk else new
             if not batch:
                 continue

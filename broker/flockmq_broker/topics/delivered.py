@@ -35,6 +35,8 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
     has waited to be read by this device."""
     properties: bytes = b""
     """The message's MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
+    is_preview: bool = False
+    """Whether this is a copy of an obstacle's newest event, which comes ahead of its stream."""
 
     @property
     def qos(self) -> int:

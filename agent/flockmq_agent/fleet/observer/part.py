@@ -63,7 +63,7 @@ class ObserverPart(Part):
         return {name: partial(self._observer.request_drill, name) for name in self._observer.drills}
 
     def _on_obstacle(self, message: Delivered, _: object) -> None:
-        if message.origin == self._device:
+        if message.origin == self._device or message.is_preview:
             return
         try:
             event = decode("obstacle", message.payload)
