@@ -33,6 +33,8 @@ FETCH_OF_ABSENT_S: Final = 20.0
 
 async def check(fleet: Fleet, seed: int, name: str, kinds: Collection[str]) -> list[Finding]:
     """Return what stays wrong with these kinds of values, and count the limits that the fleet has met."""
+    if violations := [each for each in fleet.history.passing_findings if each.key.kind in kinds]:
+        return violations
     ledger, random = fleet.ledger, stream(seed, name)
     ledger.tell(f"{name}: the network heals, clocks are set, and all start that are not shelved")
     await fleet.set_clocks_right()

@@ -17,6 +17,7 @@ from sim.lives.view import SET_COUNTERS
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert
     from sim.lives.agents import SetOperation, SharedReport
+    from sim.lives.judge import Finding
     from sim.lives.view import Key, View
 
 __all__ = ["History", "Holdings", "Write"]
@@ -86,6 +87,8 @@ class History:
         self.settled_alerts: dict[Key, Alert] = {}
         """The alerts at the last check, unless a split or the loss of a disk has followed."""
         self.settled_s = 0.0
+        self.passing_findings: list[Finding] = []
+        """What was wrong for a moment during a step. The next check reports it, and no limit excuses it."""
 
     @property
     def has_obstacles(self) -> bool:

@@ -22,6 +22,7 @@ from flockmq_agent.fleet.readings.part import ReadingsPart
 from flockmq_agent.world import shared_obstacles
 from flockmq_agent.world.kinds import counters
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
+from flockmq_broker.mesh.repair import previews
 from flockmq_broker.mesh.retained.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.retained.old_values import OldValues
@@ -29,6 +30,7 @@ from flockmq_broker.mesh.retained.recall import Recall
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.retained.tombstone_exchange import TombstoneExchange
+from flockmq_broker.mesh.spread.newest_events import NewestEvents
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from sim.faults.plants import PlantedBug, returns
 
@@ -211,5 +213,13 @@ PLANTS: Final = {
     "obstacles-not-resumed": PlantedBug(
         "a restarted device does not take over its obstacles, so their removal has no effect",
         "report,report,restart,restart,withdraw,withdraw", ReportedObstacles, "resume", returns(None), seed=1,
+    ),
+    "no-previews": PlantedBug(
+        "a returning rover gets the newest event of each obstacle only after the older ones",
+        "outing", previews, "on_request", returns(None),
+    ),
+    "resting-obstacle-not-stored": PlantedBug(
+        "the moves of other obstacles push an obstacle's only event off the disk",
+        "traffic", NewestEvents, "store_own", returns(None),
     ),
 }  # fmt: skip

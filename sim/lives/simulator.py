@@ -10,6 +10,7 @@ from sim.lives.episodes import EPISODES
 from sim.lives.fleet import DAY_S
 from sim.lives.hazards import HAZARDS
 from sim.lives.limits import LIMITS
+from sim.lives.outings import OUTINGS
 from sim.lives.simulation import simulate
 from sim.lives.state_steps import STATE_OPERATIONS
 from sim.lives.steps import EVENTS, OPERATIONS, WRITES
@@ -28,7 +29,7 @@ SHRINK_RUNS_MAX: Final = 40
 """Enough to try each kind of step of a life, and then some single steps."""
 MUST_HAPPEN: Final = [
     kind
-    for kind in (*EPISODES, *WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS, *HAZARDS)
+    for kind in (*EPISODES, *WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS, *HAZARDS, *OUTINGS)
     if kind != "upgrade"
 ]
 """An upgrade needs several releases."""

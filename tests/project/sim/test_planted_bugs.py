@@ -45,6 +45,8 @@ FOUND_BY = {
     "set-adds-difference": "total-invented",
     "oldest-report-places": "object-misplaced",
     "obstacles-not-resumed": "obstacle-back",
+    "no-previews": "obstacle-ghost",
+    "resting-obstacle-not-stored": "obstacle-lost",
 }
 """By each bug of lives: a check that fails with it."""
 SLOW = {"compacted-not-loaded", "no-superseded-counts", "no-will-replicas", "no-document-repair"}
