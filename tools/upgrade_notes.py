@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["HEADING", "faults_of"]
+__all__ = ["HEADING", "faults_of", "is_said"]
 
 HEADING: Final = "| if you have | then | flockmq says | what to do |"
 WORDS_MIN: Final = 4
@@ -57,12 +57,12 @@ def _fault_of(line: str) -> str:
     pieces = [each.strip() for each in quoted[1].split("…")] if quoted else []
     if len(" ".join(pieces).split()) < WORDS_MIN:
         return f"must quote at least {WORDS_MIN} words of the warning, in double quotes"
-    if not _is_said(pieces):
+    if not is_said(pieces):
         return "quotes a warning that is not in the code"
     return ""
 
 
-def _is_said(pieces: list[str]) -> bool:
+def is_said(pieces: list[str]) -> bool:
     """Return whether one file has all these pieces in its texts. Docstrings and comments do not count."""
     words = re.findall(r"\w+", " ".join(pieces))
     for source in _sources():

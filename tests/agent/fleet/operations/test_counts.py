@@ -80,7 +80,7 @@ async def test_only_the_latest_ids_are_remembered():
         for number in range(OPERATION_IDS_MAX + 1):
             await send(fleet, "a", "count/rocks/add", {"amount": 1, "id": number})
         await fleet.restart("a")
-        assert len(fleet.device("a").node.stored_values.restored("")) == OPERATION_IDS_MAX
+        assert len(fleet.device("a").node.stored_values.restored("operation ")) == OPERATION_IDS_MAX
         for number in 1, 0:
             await send(fleet, "a", "count/rocks/add", {"amount": 1, "id": number})
         assert await merged(fleet, "a", "count/rocks") == OPERATION_IDS_MAX + 2
