@@ -71,7 +71,7 @@ class TopicTree:
         self.is_watched = watched
         self._node.unsubscribe(self._on_messages)
         if watched:
-            self._node.subscribe(self._on_messages, takes_samples=True)
+            self._node.subscribe(self._on_messages, takes_samples=True, takes_previews=True)
         self._clear()
 
     def below(self, prefix: str, rows_max: int) -> dict[str, Any]:
@@ -169,6 +169,8 @@ class TopicTree:
         now_ns, transient = self._clock(), self._transient
         for message in batch:
             topic, payload = message.topic, message.payload
+            if _OBSTACLE in topic and (newest := self._node.newest_event(message.origin, topic)):
+                payload = newest[0]  # the message may be part of a backlog
             value = _Value(payload, message.origin, now_ns, message.retained)
             if message.retained:
                 if not payload or self._is_dropped(topic):
