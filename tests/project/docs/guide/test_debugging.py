@@ -10,7 +10,7 @@ import pytest
 from flockmq_agent.apps.swarm.layout import AMQTT_PORT
 from tests.agent.apps.swarm.live import calm_swarm
 from tests.project.docs.pages import commands, section
-from tests.support.program import flockmq, poll_until
+from tests.support.program import output_of, poll_until
 from tools.upgrade_notes import is_said
 
 PAGE = "docs/guide/debugging.md"
@@ -61,7 +61,7 @@ def test_commands_work_as_printed(tmp_path):
 
     def output_with(text, words):
         if words[0] == "flockmq":
-            return poll_until(lambda: flockmq(*words[1:]).stdout, lambda shown: text in shown)
+            return poll_until(lambda: output_of(*words[1:]), lambda shown: text in shown)
         log = tmp_path / "printed"
         with log.open("w") as file, subprocess.Popen(words, stdout=file) as subscriber:
             try:
