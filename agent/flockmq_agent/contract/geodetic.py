@@ -52,16 +52,12 @@ class Origin(NamedTuple):
             )
         return round(east, 3), round(north, 3)
 
-    def check_same(self, metres: tuple[float, float], degrees: tuple[float, float]) -> None:
-        """Raise PlacementError if two forms of a position contradict each other. Without an origin they cannot."""
+    def contradiction_m(self, metres: tuple[float, float], degrees: tuple[float, float]) -> float:
+        """Return how far apart two forms of a position are; 0 if they agree, or if there is no origin."""
         if self.point is None:
-            return
-        apart_m = dist((*metres, 0.0), _east_north_up(self.point, *degrees))
-        if apart_m > SAME_PLACE_M + SAME_PLACE_SHARE * hypot(*metres):
-            raise PlacementError(
-                f"the report's x and y are {apart_m:,.0f} m from its lat and lon; "
-                "give one position, or rename the fields that describe something else"
-            )
+            return 0.0
+        apart_m = dist(metres, _east_north_up(self.point, *degrees)[:2])
+        return apart_m if apart_m > SAME_PLACE_M + SAME_PLACE_SHARE * hypot(*metres) else 0.0
 
 
 def _east_north_up(origin: GeoPoint, lat: float, lon: float) -> tuple[float, float, float]:

@@ -1,7 +1,7 @@
-"""The part that warns of this device's implausible obstacles: those beyond `extent_m`, and several under one id.
+"""The part that warns of this device's obstacles that are beyond `extent_m`, have two positions, or share an id.
 
 It reads the events, so it covers operations, Python's methods, sensors and raw events alike. It changes none of them:
-a distant obstacle may be meant, and refusing one of two people would hide that person as well.
+a distant obstacle may be meant, degrees may be the place of its observer, and a refusal would hide a real obstacle.
 
 One jump proves nothing, since trackers reuse ids and positions are noisy. But an id that stands for several objects
 keeps *returning* to the places that it has just left.
@@ -16,11 +16,13 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_agent.contract.geodetic import Origin
 from flockmq_agent.contract.limits import REPORTED_OBSTACLES_MAX
 from flockmq_agent.contract.messages import Obstacle, decode
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.kinds.obstacles import degrees_in
 from flockmq_agent.world.kinds.registry import PREFIX
 from flockmq_agent.world.outcomes import Outcome
 
@@ -67,6 +69,8 @@ class _Trail:
     """When the trail is forgotten."""
     is_on_map: bool = True
     """Whether `extent_m` applies. A sensor or a raw event may use a frame of its own, such as UTM."""
+    degrees: Point | None = None
+    """The latitude and longitude in its last report, if that is in the frame of `[floor]`."""
     left: tuple[_Place, ...] = ()
     """The places from which it has jumped, the latest first."""
     jumped_s: float = 0.0
@@ -96,6 +100,7 @@ class ObstacleChecks(Part):
     def __init__(self, context: PartContext) -> None:
         self._node, self._device = context.node, context.here.device
         self._floor = context.config.floor or FloorConfig()
+        self._origin = Origin(self._floor.origin, self._floor.extent_m)
         self._trails: dict[str, _Trail] = {}
         """By topic, the least recently reported first."""
 
@@ -107,7 +112,7 @@ class ObstacleChecks(Part):
         self._trails = {topic: each for topic, each in self._trails.items() if now_s < each.ends_s}
         trails = self._trails.values()
         # One mistake usually affects all ids of a program, so only the latest is named.
-        for check in self._beyond_extent, self._several_objects:
+        for check in self._beyond_extent, self._two_positions, self._several_objects:
             if finding := next(filter(None, map(check, reversed(trails))), None):
                 yield finding
 
@@ -126,6 +131,8 @@ class ObstacleChecks(Part):
         trail.move(place, now_s)
         trail.ends_s = (message.made_ns / 1e9 or now_s) + max(event.ttl_ms / 1000, SHOWN_S)
         trail.is_on_map = bool(event.reported_by) or event.frame in {"", self._floor.frame}
+        is_comparable = self._floor.origin and event.frame == self._floor.frame
+        trail.degrees = degrees_in(event.further_fields) if is_comparable else None
         self._trails[message.topic] = trail
         if len(self._trails) > REPORTED_OBSTACLES_MAX:
             del self._trails[next(iter(self._trails))]
@@ -137,6 +144,17 @@ class ObstacleChecks(Part):
         why, _, remedy = problem.partition("; ")
         what = f"the obstacle {trail.name} is beyond extent_m"
         return ProblemFinding("operation", what, f"it {why}", remedy, about="extent")
+
+    def _two_positions(self, trail: _Trail) -> ProblemFinding | None:
+        if trail.degrees is None:
+            return None
+        if not (apart_m := self._origin.contradiction_m(trail.place.position, trail.degrees)):
+            return None
+        return ProblemFinding(
+            "operation", f"the report of the obstacle {trail.name} contradicts itself",
+            f"it is placed at its x and y, which are {apart_m:,.0f} m from its lat and lon",
+            "give one position, or rename the fields that describe something else", about="positions",
+        )  # fmt: skip
 
     def _several_objects(self, trail: _Trail) -> ProblemFinding | None:
         if trail.returns < RETURNS_OF_CLIENTS or time.monotonic() - trail.jumped_s > SHOWN_S:

@@ -162,7 +162,7 @@ class ReportedObstacles(Writer):
                 )
 
     def _place(self, report: ReportObstacle) -> tuple[float, float, str]:
-        """Return x, y and the frame of a report. Raises OperationRefused if its lat and lon give none, or another."""
+        """Return x, y and the frame of a report. Raises OperationRefused if it has lat and lon that give none."""
         own, frame = self._frame, report.frame
         if frame in {"", own, f"/{own}"}:  # ROS 1 writes a slash before the name
             frame = own
@@ -171,8 +171,6 @@ class ReportedObstacles(Writer):
                 f'lat and lon give a position in "{own}", not in {frame!r}', "leave frame out"
             )
         try:
-            if report.also_at and frame == own:
-                self._origin.check_same(report.position, report.also_at)
             x_m, y_m = (
                 self._origin.place(*report.position) if report.is_geodetic else report.position
             )

@@ -35,8 +35,8 @@ _LON_KEYS: Final = ("lon", "lng", "longitude")
 _POSITION_KEYS: Final = ("x", "y", "x_m", "y_m", *_LAT_KEYS, *_LON_KEYS)
 _RECEIVER_FRAME: Final = re.compile(r"gps|gnss|navsat|wgs.?84|epsg.?4326|earth", re.IGNORECASE)
 """Beside degrees, such a frame names the antenna or the datum, as in ROS's `NavSatFix`, and not a map."""
-_SAME_DEG: Final = 1e-4
-"""By how much two spellings of a latitude or longitude may differ: 11 m, as if one were rounded."""
+_SPELLINGS: Final = (_LAT_KEYS, 1e-4), (_LON_KEYS, 1e-4), (("z_m", "z"), 0.06)
+"""The keys of one value, and by how much they may differ if one is rounded. The first that is given counts."""
 
 
 class ReportObstacle(NamedTuple):
@@ -53,8 +53,6 @@ class ReportObstacle(NamedTuple):
     """Whether the name means the same obstacle on all devices."""
     fields: Mapping[str, Any] = {}
     """The report's further fields."""
-    also_at: Point | None = None
-    """The latitude and longitude that the report gives besides x and y."""
 
 
 class _Report(msgspec.Struct):
@@ -87,10 +85,8 @@ def _read_report(text: str) -> ReportObstacle | WithWarning:
         field = describe_non_finite(text.encode(), *_POSITION_KEYS)
         raise ValueError(f"{field}, but {needs}" if field else needs)
     fields = {key: each for key, each in given.items() if key not in _Report.__struct_fields__}
-    read = ReportObstacle(
-        report.kind, (first, second), frame, round(report.ttl_s * 1000), is_geodetic, report.shared, fields,
-        _second_position(fields) if fields and not is_geodetic else None,
-    )  # fmt: skip
+    position, ttl_ms = (first, second), round(report.ttl_s * 1000)
+    read = ReportObstacle(report.kind, position, frame, ttl_ms, is_geodetic, report.shared, fields)
     return WithWarning(read, warning) if (warning := _warning_about(read, text)) else read
 
 
@@ -103,20 +99,16 @@ def _metres(axis: str, plain: float | None, metres: float | None) -> float | Non
 
 def _degrees(given: Mapping[str, Any], keys: tuple[str, ...], most: int) -> float | None:
     """Return a latitude or a longitude under the first of its keys. Raises PlacementError."""
-    key, *others = [each for each in keys if given.get(each) is not None] or keys[:1]
+    key = next((each for each in keys if given.get(each) is not None), keys[0])
     if (degrees := read_number(given, key)) is None:
         return None
     if abs(degrees) > most:
         raise PlacementError(f"{key} is {degrees:g}; give decimal degrees from -{most} to {most}")
-    for other in others:
-        value = given[other]
-        if isinstance(value, float) and abs(value) <= most and abs(value - degrees) > _SAME_DEG:
-            raise PlacementError(f"{key} is {degrees}, but {other} is {value}; give one")
     return degrees
 
 
-def _second_position(fields: Mapping[str, Any]) -> Point | None:
-    """Return the degrees beside x and y. Unreadable ones are the agent's own data, and 0, 0 means no GPS fix."""
+def degrees_in(fields: Mapping[str, Any]) -> Point | None:
+    """Return the latitude and longitude among further fields; None if they are unreadable, or 0, 0 for no GPS fix."""
     with suppress(PlacementError):
         lat, lon = _degrees(fields, _LAT_KEYS, 90), _degrees(fields, _LON_KEYS, 180)
         if lat is not None and lon is not None and (lat or lon):
@@ -134,6 +126,14 @@ def _warning_about(report: ReportObstacle, text: str) -> InputWarning | None:
             f"{ignored} is ignored, so the obstacle lasts {report.ttl_ms / 1000:g} s",
             "give one lifetime of up to an hour, as ttl_s",
         )
+    for keys, tolerance in _SPELLINGS if fields else ():
+        given = [key for key in keys if isinstance(fields.get(key), int | float)]
+        for other in given[1:]:
+            if abs(fields[other] - fields[given[0]]) > tolerance:
+                return InputWarning(
+                    f"{given[0]} is {fields[given[0]]}, but {other} is {fields[other]} and is ignored",
+                    "give each coordinate once, or rename the field that describes something else",
+                )
     if not fields or report.is_geodetic:
         return None
     is_relative = fields.get("relative") is True

@@ -260,6 +260,10 @@ class ValuePath(NamedTuple):
 
         A default or a 0 would otherwise hide a misspelt field.
         """
+        # A name may have a star, so such a path cannot be refused.
+        has_star = "*" in self.name and self.kind in {"table", *_TYPED}
+        if has_star and (self.is_unwritten(world) or not any(self.argument.find(world, 0))):
+            return f"nothing is named {self.name}, and * is not a wildcard; write + for any key, reading or counter"
         if not self.function or not self.field:
             return ""
         if self.kind == "table":

@@ -192,6 +192,10 @@ async def test_new_board_takes_nothing_for_unwritten_before_it_has_caught_up(
         ("min(sensor/+/battery/unit, 100)", "unit of a/battery is no number"),
         ("count(sensor/+/battery/percnt)", "a/battery has no percnt; it has percent, unit"),
         ("sum(table/t/+/kgs)", "no record of the table t has a number as kgs"),
+        (
+            "min(table/t/*/kg, 0)",
+            "nothing is named t/*, and * is not a wildcard; write + for any key, reading or counter",
+        ),
         ("min(sensor/+/battery/percent, 100)", ""),
         ("min(sensor/+/absent/percent, 100)", ""),
         ("count(table/t/+/claimed)", ""),

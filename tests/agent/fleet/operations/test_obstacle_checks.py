@@ -46,15 +46,18 @@ async def test_raw_event_is_checked_against_the_extent_of_its_map(floor, frame, 
 
 
 @pytest.mark.slow
-async def test_metres_and_degrees_must_name_the_same_place():
+async def test_report_whose_metres_and_degrees_differ_is_named():
     async with swarm("a", floor={"origin": [53.54, 9.98]}) as fleet:
         device = fleet.device("a")
         await device.report_obstacle("near", "buoy", 41, 32, lat=53.5403, lon=9.9806)
         await device.report_obstacle("no-fix", "buoy", 3, 1, lat=0, lon=0)
-        for lat, lon in (53.5403, 9.9806), (9.98, 53.54):
-            with pytest.raises(ValueError, match="m from its lat and lon; give one"):
-                await device.report_obstacle("apart", "buoy", 3, 1, lat=lat, lon=lon)
-        assert set(device.world.snapshot().obstacles) == {("a", "near"), ("a", "no-fix")}
+        await device.report_obstacle("degrees", "buoy", lat=53.5403, lng="9.9806")
+        await asyncio.sleep(2)
+        assert not problems(fleet, "a")
+        await device.report_obstacle("apart", "buoy", 3, 1, lat=53.5403, lon=9.9806)
+        await asyncio.sleep(2)
+        assert "49 m from its lat and lon" in problems(fleet, "a")[0]
+        assert device.world.snapshot().obstacles["a", "apart"].event.x_m == 3
 
 
 @pytest.mark.parametrize(

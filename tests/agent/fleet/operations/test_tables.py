@@ -36,7 +36,8 @@ async def test_record_is_put_replaced_and_removed_at_any_device():
 async def test_newest_write_wins_after_a_partition_and_a_clear_spares_what_it_has_not_seen():
     async with swarm("a", "b") as fleet:
         a, b = fleet.device("a"), fleet.device("b")
-        await a.put_record("cells", "seen", 0)
+        for key in "seen", "rewritten before", "rewritten after":
+            await a.put_record("cells", key, 0)
         await a.put_record("other", "k", 0)
         await fleet.agreed()
         fleet.cut("b")
@@ -44,14 +45,17 @@ async def test_newest_write_wins_after_a_partition_and_a_clear_spares_what_it_ha
             lambda: b.put_record("cells", "unseen", 1),
             lambda: b.put_record("cells", "replaced", 1),
             lambda: b.put_record("cells", "removed", 1),
+            lambda: b.put_record("cells", "rewritten before", 1),
             lambda: a.clear_table("cells"),
+            lambda: b.put_record("cells", "rewritten after", 1),
             lambda: a.put_record("cells", "replaced", 2),
             lambda: a.remove_record("cells", "removed"),
         ):
             await step()
             await asyncio.sleep(0.1)
         await fleet.heal()
-        assert await records(fleet, "a", "b") == [{"replaced": 2, "unseen": 1}] * 2
+        left = {"replaced": 2, "rewritten after": 1, "unseen": 1}
+        assert await records(fleet, "a", "b") == [left] * 2
         assert b.records("other") == {"k": 0}
 
 

@@ -125,6 +125,8 @@ def test_record_that_resembles_json_stays_text_with_a_warning(text):
             for more, reason in [
                 (b'"ttl_s": Infinity', "lasts 60 s"),
                 (b'"ttl_s": 2, "ttl_ms": 500', "lasts 2 s"),
+                (b'"lon": 1, "lng": 2.5', "but lng is 2.5"),
+                (b'"z": 1, "z_m": 2', "but z is 1"),
                 (b'"units": "mm"', "units is ignored"),
                 (b'"relative": true', "relative is ignored"),
             ]
@@ -171,7 +173,6 @@ def test_field_without_the_effect_that_it_suggests_gets_a_warning(topic, payload
         ("obstacle/a/report", b'{"kind": "r", "z": NaN, "lat": 1, "lon": -Infinity}', "lon is -Infinity", "lat"),
         ("obstacle/a/report", b'{"kind": NaN, "x": 3, "y": 1}', "kind is NaN", "kind"),
         ("obstacle/a/report", b'{"kind": "r", "lat": "53 N", "lon": 1}', "lat is '53 N'", "lat"),
-        ("obstacle/a/report", b'{"kind": "r", "lat": 1, "lon": 1, "lng": 2.5}', "but lng is 2.5", "lat"),
         ("table/cells/a/put", b"{'a': 1}", "single quotes", "JSON"),
         ("table/cells/clear", b"OFF", "no payload", "an empty message"),
         ("agent/a/goodbye", b"online", "verb heartbeat", "an empty message"),
