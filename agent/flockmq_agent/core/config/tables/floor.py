@@ -115,7 +115,8 @@ class FloorConfig(ConfigTable, frozen=True):
     )
     """By kind: how much its velocity usually changes in a second. Default: 0.5, as for people who walk."""
     extent_m: Annotated[float, Meta(ge=1, le=1e8)] = 1_000.0
-    """How far from the origin a position may be. One that is further away is refused: it is probably not in metres."""
+    """How far from the origin a position may be. One that is further away is probably not in metres, and is refused.
+    An obstacle that is reported with x and y is kept, and the status warns of it."""
     observers: Annotated[dict[str, ObserverConfig], Meta(max_length=SENSORS_MAX)] = msgspec.field(
         default_factory=dict
     )
