@@ -119,7 +119,7 @@ def near_miss(fields: Mapping[str, Any], key: str) -> str:
 
 
 def read_struct(given: object, text: str, kind: type[StructT]) -> StructT:
-    """Convert the result of `read_free_form(text)`. A field without a value counts as absent. Raises ValueError."""
+    """Convert the JSON that was parsed from `text`. A field without a value counts as absent. Raises ValueError."""
     if isinstance(given, dict):
         given = {key: value for key, value in given.items() if value is not None}
     try:

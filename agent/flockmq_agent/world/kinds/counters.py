@@ -26,8 +26,15 @@ from msgspec.structs import replace
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import AMOUNT_MAX, COUNT_MAX, REPLICAS_MAX
 from flockmq_agent.contract.messages import Count, SupersededCount
-from flockmq_agent.contract.operations import Form, read_free_form, read_number, read_struct
+from flockmq_agent.contract.operations import (
+    Form,
+    read_free_form,
+    read_number,
+    read_struct,
+    read_typed,
+)
 from flockmq_agent.contract.payloads.counted import CountReset
+from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import unless_id
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap
@@ -238,7 +245,9 @@ def _read_addition(text: str) -> tuple[int, str]:
     """Return the amount, and the idempotency key by which the device recognises a repetition; it may be empty."""
     if not text.startswith("{"):
         return _whole(text, read_number(text), -AMOUNT_MAX, AMOUNT_MAX), ""
-    addition = read_struct(read_free_form(text), text, _Addition)
+    # Unlike `read_free_form`, this does not round an id such as `uuid4().int`.
+    given = read_typed(with_nulls(text.encode()).decode(), dict)
+    addition = read_struct(given, text, _Addition)
     return _whole(text, addition.amount, -AMOUNT_MAX, AMOUNT_MAX), str(addition.id)
 
 

@@ -31,6 +31,7 @@ ROCK = ReportObstacle("rock", (3.0, 1.0), "", 60_000)
         ("count/a/add", b"-3.0", ("a", (-3, ""))),
         ("count/a/add", b'{"amount": 1, "id": 17}', ("a", (1, "17"))),
         ("count/a/add", b'{"amount": 1, "id": NaN}', ("a", (1, ""))),
+        ("count/a/add", b'{"amount": 1, "id": %d}' % 3**80, ("a", (1, str(3**80)))),
         ("count/a/set", b"-3", ("a", -3)),
         ("count/a/set", b'{"amount": 12}', ("a", 12)),
         ("count/a/set", b"0012", ("a", 12)),
