@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import reduce
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -10,7 +11,16 @@ if TYPE_CHECKING:
 
 
 def _moved(path: str) -> property:
-    return property(attrgetter(path), doc=f"The earlier name of `{path}`.")
+    """Return an alias that can also be assigned and deleted, as `unittest.mock` does."""
+    *parents, name = path.split(".")
+
+    def assign(node: object, value: object) -> None:
+        setattr(reduce(getattr, parents, node), name, value)
+
+    def delete(node: object) -> None:
+        delattr(reduce(getattr, parents, node), name)
+
+    return property(attrgetter(path), assign, delete, f"The earlier name of `{path}`.")
 
 
 class MovedMembers:

@@ -1,0 +1,26 @@
+"""Serves both released forms of `Floor.knows_nearest`. flockmq itself uses neither."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class FlagOrMethod(int):
+    """A truth value for the present, as in release 0.9.0, that can also be called with a time, as in 0.10.0."""
+
+    _at: Callable[[int], bool]
+
+    @classmethod
+    def of(cls, at: Callable[[int], bool]) -> FlagOrMethod:
+        """Wrap a method that takes a monotonic time."""
+        flag = cls(at(time.monotonic_ns()))
+        flag._at = at
+        return flag
+
+    def __call__(self, now_ns: int) -> bool:
+        """Return the value at a monotonic time."""
+        return self._at(now_ns)
