@@ -98,6 +98,11 @@ PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
     _PartSpec("input warnings", "fleet.operations.input_warnings:InputWarnings"),
+    _PartSpec(
+        "earlier topics",
+        "fleet.readings.earlier_topics:EarlierTopicsPart",
+        lambda context: context.node.predates_0_10 and context.config.broker.not_readings is None,
+    ),
     _PartSpec("operations", "fleet.operations:OperationsPart"),
     _PartSpec("counters", "fleet.operations.counters:FleetCounters"),
     _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),

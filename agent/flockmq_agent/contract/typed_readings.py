@@ -35,7 +35,7 @@ def typed_reading(topic: str) -> TypedReading | None:
 
 
 def with_name(payload: bytes, name: str) -> bytes:
-    """Return a reading with its name as the first field. What is no JSON object stays, for the world to judge."""
+    """Return a reading with its name as the first field. Anything but a JSON object is returned unchanged."""
     text = payload.lstrip()
     if not text.startswith(b"{"):
         return payload

@@ -80,7 +80,7 @@ class ReadingsPart(Part):
         self._here, self._world, config = context.here, context.world, context.config
         self._emit = context.parts.emit
         self._replica = ReadingsReplica(context.world, time.monotonic_ns())
-        self._typed = TypedReadings(context.here, context.world)
+        self._typed = TypedReadings(context.here, context.world, config.broker.not_readings or ())
         self._file = ReadingsFile(Path(config.state), context.here, self._replica)
         self._trusts_copies = config.tls is None or config.tls.tags != "signed"
         self._exchange = ReadingsExchange(
@@ -113,6 +113,7 @@ class ReadingsPart(Part):
         await self._file.save_all()
 
     def resources(self, resources: Resources) -> Resources:
+        self._typed.review()
         self._review_devices()
         self._exchange.has_recovered = False
         before = quiet_before(self._here.node.incarnation, resources.at_ms)

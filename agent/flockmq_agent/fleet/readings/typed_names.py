@@ -6,11 +6,13 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from flockmq_agent.contract.messages import PayloadInvalid, decode
+from flockmq_agent.contract.typed_names import id_for, read_name
 from flockmq_agent.contract.typed_readings import typed_reading, with_name, without_name
 from flockmq_broker.api.errors import Refused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
@@ -18,25 +20,57 @@ if TYPE_CHECKING:
 
 
 class TypedReadings:
-    """The readings with typed names, as the programs of one device publish and subscribe to them."""
+    """The readings with typed names, as the programs of one device publish and subscribe to them.
 
-    def __init__(self, here: LocalDevice, world: World) -> None:
+    Messages under the `excluded` names, and those whose payload cannot be a reading, stay plain MQTT.
+    """
+
+    def __init__(self, here: LocalDevice, world: World, excluded: Iterable[str]) -> None:
         self._here, self._world = here, world
         self.prefix = f"flock/v1/{here.site}/sensor/{here.device}/"
+        self._excluded = {self.prefix + id_for(read_name(each)) for each in excluded}
+        """The topics that their copies would have."""
+        self._copied: set[str] = set()
+        """The topics of the copies since the last `review`, which the world may not have yet."""
 
     def on_other(self, message: Delivered, _: object) -> None:
         """Handle a message outside the contract. Only a new one that was published at this device is a reading."""
         here, topic = self._here, message.topic
         is_own = message.origin == here.device and not (message.rebuild or message.via)
-        if is_own and topic.startswith(self.prefix) and (typed := typed_reading(topic)):
+        typed = typed_reading(topic) if is_own and topic.startswith(self.prefix) else None
+        if typed is None or typed.topic in self._excluded:
+            return
+        copy = with_name(message.payload, typed.name)
+        # An empty message deletes the reading, if there is one.
+        if _is_reading(copy) if copy else self._exists(typed.topic):
+            self._copied.add(typed.topic)
             with suppress(Refused):  # as for any reading while the mesh is full
                 here.node.publish_nowait(
-                    typed.topic, with_name(message.payload, typed.name), qos=message.qos,
-                    properties=message.properties, since_ns=message.made_ns,
+                    typed.topic, copy, qos=message.qos, properties=message.properties, since_ns=message.made_ns
                 )  # fmt: skip
+
+    def review(self) -> None:
+        """Delete the readings from before their exclusion. Call this regularly, since neighbours restore readings."""
+        self._copied.clear()
+        for topic in sorted(self._excluded):
+            if self._exists(topic):
+                with suppress(Refused):
+                    self._here.node.publish_nowait(topic, b"", qos=1)
+
+    def _exists(self, topic: str) -> bool:
+        """Return whether there is a reading on a copy's topic, or one is on its way to the world."""
+        return topic in self._copied or any(self._world.newest(topic, time.monotonic_ns()))
 
     def current(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield the newest reading for a new subscriber of its typed topic, unless it gets a retained one."""
         if (typed := typed_reading(topic)) and not self._here.node.retained_value(topic):
             for _, payload, qos in self._world.newest(typed.topic, time.monotonic_ns()):
                 yield topic, without_name(payload, typed.name), qos
+
+
+def _is_reading(payload: bytes) -> bool:
+    try:
+        decode("sensor", payload)
+    except PayloadInvalid:
+        return False
+    return True
