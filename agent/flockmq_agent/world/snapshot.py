@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from flockmq_agent.contract.catch_up import CAUGHT_UP
 from flockmq_agent.contract.messages import (
     Alert,
     Hourly,
@@ -100,6 +101,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """By (device, frame): the zones and the fixed place that the device has configured."""
     floors: Mapping[str, Floor] = {}
     """By frame: the objects, observers and zones on a map."""
+
+    catch_up: str = CAUGHT_UP
+    """Whether the device is `catching_up`, has `caught_up` with a neighbour, or is `alone`."""
 
     @property
     def objects(self) -> Mapping[str, FloorObject]:
