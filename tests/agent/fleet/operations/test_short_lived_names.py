@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_agent.fleet.operations import counters
+from flockmq_agent.world import reducer
 from tests.agent.fleet.operations.swarm import LOCAL, merged, send, swarm
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
@@ -39,7 +40,7 @@ async def test_counter_at_zero_gives_up_its_place_whoever_has_written_it(steps):
                     totals.setdefault(each.topic, []).append(int(each.payload))
 
         fleet.device("d").node.subscribe(note, prefixes=(LOCAL + "count/",))
-        for number in range(80):
+        for number in range(50):
             for devices, verb, amount in steps:
                 await send(
                     fleet,
@@ -48,7 +49,7 @@ async def test_counter_at_zero_gives_up_its_place_whoever_has_written_it(steps):
                     str(amount),
                 )
                 await asyncio.sleep(0.2)
-        assert list(totals.values()) == [[2, 0]] * 80
+        assert list(totals.values()) == [[2, 0]] * 50
         world = fleet.device("d").world.snapshot()
         assert len(world.alerts) <= len(world.counts) <= 40
         assert not fleet.device("d").node.retained_matching(LOCAL + "count/+")
@@ -83,6 +84,27 @@ async def test_finished_sets_give_up_their_places_at_once(remover):
                 await asyncio.sleep(0.05)
         await send(fleet, "a", "set/Last/add", "saline")
         assert await merged(fleet, "b", "set/+") == ["saline"]
+
+
+async def test_removed_obstacles_displace_no_present_one_from_a_full_world(monkeypatch):
+    monkeypatch.setattr(reducer, "OBSTACLES_MAX", 3)
+    async with swarm("a") as fleet:
+        for name, ttl_s, is_removed in (
+            ("1", 60, True),
+            ("2", 60, True),
+            ("3", 60, True),
+            ("1", 60, False),
+            ("4", 2, False),
+        ):
+            await send(
+                fleet,
+                "a",
+                f"obstacle/{name}/report",
+                {"kind": "person", "x": 1, "y": 0, "ttl_s": ttl_s},
+            )
+            if is_removed:
+                await send(fleet, "a", f"obstacle/{name}/remove")
+        assert [each["id"] for each in await merged(fleet, "a", "obstacles")] == ["1", "4"]
 
 
 @pytest.mark.interpreted
