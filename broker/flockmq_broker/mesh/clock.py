@@ -19,7 +19,8 @@ current time.
 The stamps of large retained values end in `LARGE_MARK`, so that a device can recognise such a value from its stamp
 alone (`retained/missing_values.py`). Any other stamp ends in this mark only by chance, which costs a few useless
 requests. The stamps of wills have the bit `WILL_MARK` set, and are only just later than the value that the will
-replaces: see `will_stamp`.
+replaces: see `will_stamp`. Those of transient retained values have `TRANSIENT_MARK`
+(`retained/compacted_tombstones.py`).
 
 `now_ns` is monotonic; the driver reports the wall clock and whether it is synchronised.
 
@@ -46,6 +47,9 @@ LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
 """The logical part of the stamps of large retained values."""
 WILL_MARK: Final = 1 << (LOGICAL_BITS - 1)
 """The bit in the logical part that marks the stamp of a will. No device issues 32,768 stamps in a millisecond."""
+TRANSIENT_MARK: Final = 1 << (LOGICAL_BITS - 2) | 1
+"""The two bits that mark the stamp of a transient value. Earlier releases do not count up to the high one. It stays set
+for the rest of the millisecond, so the low one tells transient values from others."""
 
 
 def wall_ms_of(clock: int) -> int:
@@ -67,6 +71,11 @@ def will_stamp(before: int, number: int) -> int:
 def is_will(stamp: int) -> bool:
     """Return whether a stamp belongs to a will."""
     return stamp & WILL_MARK != 0 and stamp & LARGE_MARK != LARGE_MARK
+
+
+def is_transient(stamp: int) -> bool:
+    """Return whether the stamp of a retained value or tombstone marks it as transient."""
+    return stamp & (WILL_MARK | TRANSIENT_MARK) == TRANSIENT_MARK
 
 
 class ClockOffset(NamedTuple):
@@ -251,7 +260,17 @@ class HybridClock:
 
     def mark_large(self, stamp: int) -> int:
         """Add `LARGE_MARK` to a stamp that was just issued. The result is up to a millisecond later."""
-        marked = stamp | LARGE_MARK
+        return self._reissue(stamp, stamp | LARGE_MARK)
+
+    def mark_transient(self, stamp: int) -> int:
+        """Add `TRANSIENT_MARK` to a stamp that was just issued, unless its logical part is already beyond that."""
+        return stamp if stamp & WILL_MARK else self._reissue(stamp, stamp | TRANSIENT_MARK)
+
+    def mark_lasting(self, stamp: int) -> int:
+        """Make sure that a stamp that was just issued lacks `TRANSIENT_MARK`."""
+        return self._reissue(stamp, stamp + 1) if is_transient(stamp) else stamp
+
+    def _reissue(self, stamp: int, marked: int) -> int:
         if stamp == self._last:
             self._last = marked
         return marked

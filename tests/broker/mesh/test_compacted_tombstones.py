@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clock import LOGICAL_BITS, TRANSIENT_MARK
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.mesh.limits import (
     MS,
@@ -134,3 +134,40 @@ def test_tombstones_are_fetched_from_one_neighbour_at_a_time():
     mesh._reconciler.on_tombstones(b, Tombstones([]), graph.now_ns + pause_ns)
     assert not is_asked(c, 2 * pause_ns - 1)
     assert is_asked(c, 2 * pause_ns)
+
+
+def in_one_bucket(days, mark=0):
+    return [(day * DAY | mark, day * TOMBSTONE_BUCKETS, 0) for day in days]
+
+
+@pytest.mark.parametrize(("deleted", "kept"), [(1, 1), (416, 416), (500, 416)])
+def test_expiries_take_only_the_room_that_deletions_leave_in_any_order(deleted, kept):
+    # A deletion in the same millisecond as a transient value has half of the mark.
+    deletions = in_one_bucket(range(1, deleted + 1), TRANSIENT_MARK + 1)
+    expiries = in_one_bucket(range(600, 1_100), TRANSIENT_MARK)
+    both, newest = deletions + expiries, expiries[kept - TOMBSTONES_PER_BUCKET :]
+    for compacted in map(compacted_of, (both, Random(1).sample(both, len(both)))):
+        assert compacted.of_days(0, set(compacted.sums)) == deletions[-kept:] + newest
+        assert compacted.fingerprint == CompactedTombstones(compacted._buckets).fingerprint
+        assert compacted.complete_since(0) == newest[0][0]
+
+
+def test_old_expiries_reserve_no_room():
+    deletions = in_one_bucket(range(100, 100 + TOMBSTONES_PER_BUCKET))
+    compacted = compacted_of(in_one_bucket(range(1, 99), TRANSIENT_MARK) + deletions)
+    assert compacted.of_days(0, set(compacted.sums)) == deletions
+
+
+def test_waiting_tombstones_are_counted_across_kills_and_merged_when_many(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq_broker.storage.store.state_store.WAITING_TOMBSTONES_MAX", 400)
+    tombstones = in_one_bucket(range(1, 301)) + in_one_bucket(range(301, 751), TRANSIENT_MARK)
+    batches = []
+    for at in range(0, 750, 150):
+        with closing(Store(tmp_path)) as store:
+            assert store.boot().compacted == compacted_of(tombstones[:at])._buckets
+            store.commit(MeshChanges(graves=tombstones[at : at + 150]))
+            store.checkpoint()
+            store.save()
+            query = "SELECT count(*) FROM waiting_tombstones"
+            batches += store._database.connection.execute(query).fetchone()
+    assert batches == [1, 2, 0, 1, 2]

@@ -9,6 +9,11 @@ Compacted tombstones are kept in buckets by topic hash. A bucket is one byte str
 oldest tombstone when it is full. Objects in a dictionary would take five times the memory. The store keeps the same
 byte strings, and changes them with the same function.
 
+A value that expires leaves a tombstone too, and short-lived keys can leave a million a day. So a writer marks a value's
+stamp as *transient* if the value expires and, as far as the writer knows, replaces nothing that would have lasted
+longer. Its tombstone still covers older values, but a full bucket evicts it before those of real deletions. The mark is
+in the stamp so that all devices agree on it, and so that earlier releases store and relay it.
+
 Two tombstones of a topic merge into the greater stamp and the greater rank, so devices that exchange them converge
 (`tombstone_exchange.py`). Devices compare one checksum for each day, because an absent device misses whole days.
 """
@@ -19,7 +24,7 @@ import struct
 from bisect import bisect_left
 from typing import Final
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clock import LOGICAL_BITS, is_transient
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     TOMBSTONE_BUCKETS,
@@ -32,9 +37,16 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK
 CompactedTombstone = tuple[int, int, int]
 """(clock, topic hash, rank)."""
 
+TRANSIENT_RESERVE: Final = 16
+"""Transient tombstones that a full bucket evicts only by age, like any other. Without them, a bucket full of old
+deletions would forget each expiry at once. Deletions keep 416 places, over three standard deviations above a year's."""
+
 _ROW: Final = struct.Struct(">QQQ")
 TOMBSTONE_BYTES: Final = 24
+_LOGICAL_AT: Final = 6
 _KEY_AT: Final = 8
+_MAY_BE_TRANSIENT: Final = bytes([is_transient(high << 8 | 1) for high in range(256)])
+"""By the high byte of a stamp's logical part: 1 if the lowest bit then makes the stamp transient."""
 _DAY: Final = (24 * 3600 * 1000) << LOGICAL_BITS
 _SUM_MASK: Final = (1 << 32) - 1
 
@@ -51,7 +63,11 @@ def bucket_of(key: int) -> int:
 
 
 def with_tombstone(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
-    """Return a bucket with a tombstone merged into it. If the bucket was full, its oldest tombstone is evicted."""
+    """Return a bucket with a tombstone merged into it. If the bucket was full, one tombstone is evicted."""
+    return _evict(_insert(bucket, tombstone))[0]
+
+
+def _insert(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
     clock, key, rank = tombstone
     if (at := _offset_of(bucket, key)) >= 0:
         known_clock, _, known_rank = _ROW.unpack_from(bucket, at)
@@ -61,7 +77,24 @@ def with_tombstone(bucket: bytes, tombstone: CompactedTombstone) -> bytes:
     at = TOMBSTONE_BYTES * bisect_left(
         offsets, row, key=lambda each: bucket[each : each + TOMBSTONE_BYTES]
     )
-    return b"".join((bucket[:at], row, bucket[at:]))[-TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES :]
+    return b"".join((bucket[:at], row, bucket[at:]))
+
+
+def _evict(bucket: bytes) -> tuple[bytes, bytes]:
+    """Return a bucket without the tombstone that exceeds its size, and that tombstone's bytes, if there is one."""
+    if len(bucket) <= TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES:
+        return bucket, b""
+    at = _first_to_evict(bucket, TRANSIENT_RESERVE + 1)
+    return bucket[:at] + bucket[at + TOMBSTONE_BYTES :], bucket[at : at + TOMBSTONE_BYTES]
+
+
+def _first_to_evict(bucket: bytes, transient_min: int) -> int:
+    """Return the offset of the oldest transient tombstone if there are so many of these, or else of the oldest."""
+    # This applies `is_transient` to whole columns of bytes, since a loop over the rows would slow each eviction.
+    high = bucket[_LOGICAL_AT::TOMBSTONE_BYTES].translate(_MAY_BE_TRANSIENT)
+    low = bucket[_LOGICAL_AT + 1 :: TOMBSTONE_BYTES]
+    flags = (int.from_bytes(high, "big") & int.from_bytes(low, "big")).to_bytes(len(low), "big")
+    return flags.find(1) * TOMBSTONE_BYTES if flags.count(1) >= transient_min else 0
 
 
 def _offset_of(bucket: bytes, key: int) -> int:
@@ -118,19 +151,20 @@ class CompactedTombstones:
     def complete_since(self, key: int) -> int:
         """Return the stamp before which a topic's tombstone may have been evicted; 0 if its bucket is not full."""
         bucket = self._buckets.get(bucket_of(key), b"")
-        is_full = len(bucket) >= TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES
-        return int(_ROW.unpack_from(bucket)[0]) if is_full else 0
+        if len(bucket) < TOMBSTONES_PER_BUCKET * TOMBSTONE_BYTES:
+            return 0
+        return int(_ROW.unpack_from(bucket, _first_to_evict(bucket, TRANSIENT_RESERVE))[0])
 
     def add(self, tombstone: CompactedTombstone) -> None:
         """Remember a deletion."""
         key = tombstone[1]
         before = self._buckets.get(bucket_of(key), b"")
-        after = with_tombstone(before, tombstone)
+        after, evicted = _evict(_insert(before, tombstone))
         if after == before:
             return
         if len(after) == len(before):
-            # It has replaced the topic's earlier tombstone, or the oldest one.
-            self._count(self.get(key) or _ROW.unpack_from(before), -1)
+            # It has replaced the topic's earlier tombstone, or evicted another.
+            self._count(self.get(key) or _ROW.unpack(evicted), -1)
         self._buckets[bucket_of(key)] = after
         self._count(_ROW.unpack_from(after, _offset_of(after, key)), 1)
         self.unstored.append(tombstone)

@@ -20,7 +20,7 @@ import heapq
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_broker.mesh.clock import LARGE_MARK
+from flockmq_broker.mesh.clock import LARGE_MARK, is_transient
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     MS,
@@ -451,6 +451,16 @@ class RetainedMap:
         """Return a stamp that a new value must exceed: the later of `clock` and the topic's compacted tombstone."""
         tombstone = self.compacted.get(text_hash(topic)) if self.compacted.reaches(clock) else None
         return clock if tombstone is None else max(clock, tombstone[0] | LARGE_MARK)
+
+    def would_be_transient(self, topic: str, properties: bytes, now_ns: int) -> bool:
+        """Return whether a new value expires, and all earlier values of its topic would have expired by then, too."""
+        if not (lifetime_ms := expiry_ms(properties)):
+            return False
+        if (held := self._entries.get(topic)) is None:
+            tombstone = self.compacted.get(text_hash(topic))
+            return tombstone is None or is_transient(tombstone[0])
+        held_ends_ns = self._expiring.get(topic, now_ns)
+        return is_transient(held.clock) and held_ends_ns <= now_ns + lifetime_ms * MS
 
     def _compact(self, topic: str, entry: RetainedEntry) -> None:
         if self._keeps_compacted:
