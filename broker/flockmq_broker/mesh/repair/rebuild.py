@@ -67,13 +67,25 @@ class HistoryFetcher:
         """Return the history that this neighbour holds and that was not requested yet."""
         rows: list[BundleRange] = []
         for stream in self._wanted:
-            position, after = peer.progress.entries.get(stream, (START, START))
-            low_water = self._log.low_water_marks.get(stream, START)
-            upto = min(position, low_water, self._streams[stream].rebuild_upto)
+            after, upto = self._offered(stream, peer)
             if after < upto:
                 gaps = self._gaps(stream, peer, after, upto, now_ns)
                 rows += [(*stream, *gap_after, *gap_upto) for gap_after, gap_upto in gaps]
         return rows
+
+    def awaits(self, stream: Stream, peer: Peer) -> bool:
+        """Return whether a neighbour holds history of a stream that has yet to arrive."""
+        request = self._requests.get(stream)
+        if stream not in self._wanted or (request and request.times >= REBUILD_REQUESTS_MAX):
+            return False
+        after, upto = self._offered(stream, peer)
+        return after < upto and bool(self._log.gaps(stream, after, upto))
+
+    def _offered(self, stream: Stream, peer: Peer) -> tuple[Position, Position]:
+        """Return the range of a stream's history that a neighbour holds, and that this device may lack."""
+        position, after = peer.progress.entries.get(stream, (START, START))
+        low_water = self._log.low_water_marks.get(stream, START)
+        return after, min(position, low_water, self._streams[stream].rebuild_upto)
 
     def _gaps(
         self, stream: Stream, peer: Peer, after: Position, upto: Position, now_ns: int

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from flockmq_broker.mesh.limits import (
     MS,
     RANGES_MAX,
+    RECALL_WAIT_MS,
     RECONCILE_DUE_MAX,
     RECONCILE_LATE_MS,
     RECONCILE_PAUSE_MAX_MS,
@@ -64,6 +65,7 @@ class MapExchange:
     __slots__ = (
         "_differs_since_ns",
         "_lacking",
+        "_linked_ns",
         "_offered",
         "_pause_ms",
         "_quiet_until_ns",
@@ -75,6 +77,8 @@ class MapExchange:
         "difference",
         "differences",
         "entries_due",
+        "has_compared_all",
+        "has_converged",
         "horizon",
         "is_direct",
         "newer",
@@ -101,7 +105,11 @@ class MapExchange:
         self.recall_wait = RecallWait(now_ns)
         self.difference = 0
         """The hash of the neighbour's map minus the hash of this device's map, at the last comparison."""
-        self._differs_since_ns = self._steady_since_ns = now_ns
+        self.has_compared_all = False
+        """Whether either side has started a reconciliation on this link."""
+        self.has_converged = False
+        """Whether this device has got the values that the neighbour had when the link came up."""
+        self._linked_ns = self._differs_since_ns = self._steady_since_ns = now_ns
         self.recheck_ns: int | None = None
         """When to compare again, by sending a digest."""
         self._recheck_after_ms = RECONCILE_SOON_MS
@@ -136,6 +144,18 @@ class MapExchange:
         self.difference = difference
         self.differences.on_compared(now_ns, are_equal=difference == 0)
 
+    def check_convergence(self, rtt_ns: int, now_ns: int) -> None:
+        """Update `has_converged` after a comparison.
+
+        In a busy fleet the hashes may never be equal, since some write is always in transit. So it is also enough that
+        a reconciliation has fallen silent, at a time when the neighbour no longer holds values back for its recall.
+        """
+        recalled_ns = self._linked_ns + (RECALL_WAIT_MS + RECONCILE_PAUSE_MS) * MS
+        is_silent = now_ns >= max(self._quiet_until_ns, recalled_ns) + rtt_ns
+        is_asking = self.is_next_without_values()
+        if not self.difference or (self.has_compared_all and is_silent and not is_asking):
+            self.has_converged = True
+
     def schedule_recheck(self, now_ns: int) -> None:
         """Schedule another comparison. The delay doubles each time."""
         if self.recheck_ns is None:
@@ -155,6 +175,7 @@ class MapExchange:
         self._pause_ms = min(2 * self._pause_ms, RECONCILE_PAUSE_MAX_MS)
         self._started_difference = self.difference
         self.ranges_due[_EVERYTHING] = None
+        self.has_compared_all = True
         self.postpone(now_ns)
         return True
 

@@ -129,6 +129,7 @@ class Reconciler:
         exchange.horizon = digest.floor
         before = exchange.difference
         exchange.update_difference((digest.retained_hash - state.retained.hash) & HASH_MASK, now_ns)
+        exchange.check_convergence(peer.rtt_ns or 0, now_ns)
         self._compare_compacted(peer, digest.graves, now_ns)
         if exchange.difference == 0:
             if before:
@@ -196,6 +197,7 @@ class Reconciler:
             case Ranges(floor=horizon, sums=sums, lists=lists):
                 _check_horizon(horizon)
                 exchange.work.charge(len(sums) + len(lists), _WORK, now_ns)
+                exchange.has_compared_all = True
                 for digits, prefix, packed in sums:
                     self._compare_sums(peer, (digits, prefix), packed, now_ns)
                 for digits, prefix, rows in lists:
