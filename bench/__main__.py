@@ -29,6 +29,7 @@ NAMES: Final = (
     "heal",
     "memory",
     "writers",
+    "names",
     "durability",
     "broker",
     "path",

@@ -234,7 +234,8 @@ def _whole(text: str, number: float | None, least: int, most: int) -> int:
     if is_fraction:  # `1.000` may be one or a thousand
         raise OperationRefused(
             f"{text!r:.60} is refused: a counter takes whole numbers, without a point or a comma",
-            "count in a smaller unit, such as Wh for kWh, or publish a reading and use sum(sensor/+/NAME/FIELD)",
+            "count in a smaller unit, such as Wh for kWh, or publish a reading and use sum(sensor/+/NAME/FIELD), "
+            "with state_age_max_ms above the reading's interval",
         )
     if number is None or not least <= number <= most:
         raise ValueError(f"it is not a whole number from {least} to {most}")

@@ -32,7 +32,7 @@ class CommandConfig(ConfigTable, frozen=True):
 
     topic: Annotated[str, Meta(max_length=256)]
     """The topic. It may contain `{rule}`, `{device}` and `{name}`, but not in the first level. It may not begin with
-    `flock/`, `mesh/`, `local/` or `$`."""
+    `flock/`, `mesh/`, `local/` or `$`. The `{name}` of a record is `TABLE-KEY`."""
     on: Scalar | None = None
     """The payload to send when the condition becomes true; by default nothing is sent. It may contain the topic's
     placeholders, and `{value}`, `{state}` and `{id}`."""
@@ -75,7 +75,8 @@ class RuleConfig(ConfigTable, frozen=True):
     name: Id
     """The rule's name. Its alerts are published on `flock/v1/{site}/alert/{name}/#`."""
     when: Annotated[str, Meta(max_length=256)]
-    """Path of the values: the topic below `flock/v1/{site}/`, then a field. `+` stands for any device or name."""
+    """Path of the values: the topic below `flock/v1/{site}/`, then a field. `+` stands for any device or name.
+    For the key of a record, it does so only within a function, so a rule has no alert per record."""
     above: Number | None = None
     """True for numbers above this. Each rule has one of `above`, `below`, `equals` and `silent_s`."""
     below: Number | None = None
@@ -102,7 +103,7 @@ class RuleConfig(ConfigTable, frozen=True):
     pause_s: Annotated[float, Meta(ge=0, le=1e6)] = 10.0
     """Minimum time between two alerts about the same value. The end of an alert is never delayed."""
     state_age_max_ms: Annotated[int, Meta(ge=1, le=1_000_000_000)] = STATE_AGE_MAX_MS
-    """The age beyond which a function such as `min` leaves a reading out."""
+    """The age beyond which a function such as `min` leaves a reading out, which the status reports."""
 
 
 def rules_problem(rules: Sequence[RuleConfig], device: str) -> str:
