@@ -96,6 +96,7 @@ def _may_read_results(context: PartContext) -> bool:
 
 PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
+    _PartSpec("catching up", "fleet.catch_up:CatchUpPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
     _PartSpec("input warnings", "fleet.operations.input_warnings:InputWarnings"),
     _PartSpec(

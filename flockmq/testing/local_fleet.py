@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import shutil
 import tempfile
 from dataclasses import dataclass, field
@@ -21,7 +22,9 @@ from flockmq.node import Node
 from flockmq.testing.network import LATENCY_S, Network
 from flockmq.testing.virtual_time import VirtualLoop
 from flockmq.testing.waiting import until
+from flockmq_agent.contract.catch_up import CATCHING_UP
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC
 from flockmq_agent.core.config.device_config import Config, DiscoveryConfig, TopologyConfig, load
 from flockmq_agent.core.program_api.arguments import check_name
 from flockmq_broker.api.errors import NotStarted, StoreFailed
@@ -240,7 +243,14 @@ class LocalFleet(Startable):
             )
 
         await until(has_agreed, "a fleet whose devices are linked and have the same messages")
+        await until(self._has_caught_up, "a fleet whose devices have caught up")
         await asyncio.sleep(2 * LATENCY_S)
+
+    def _has_caught_up(self) -> bool:
+        """Return whether no linked device says that it is catching up."""
+        linked = {name for pair in self._pairs() for name in pair}
+        entries = (self._network.nodes[name].retained_entry(CATCH_UP_TOPIC) for name in linked)
+        return all(json.loads(each.payload)["state"] != CATCHING_UP for each in entries if each)
 
     def _add_node(self, name: str, will: Will | None) -> _Member:
         site = self._site

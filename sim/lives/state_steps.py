@@ -4,10 +4,14 @@ A `clear` removes the records that its device has seen, and a `set` replaces the
 history takes each as a deletion of all that the device shows when it reads the operation, and the judge needs no rule
 of its own for them. A `set` also writes the key `total`: its number, which stands in the digits above those of all
 additions. A total of 0 is that key's deletion.
+
+A device that is catching up would apply these operations later. So the agents here wait for the end of that before they
+undo anything, and `shifts.py` has one that does not.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import unicodedata
 from math import inf
@@ -36,7 +40,7 @@ if TYPE_CHECKING:
     from sim.lives.history import Write
     from sim.lives.view import View
 
-__all__ = ["STATE_OPERATIONS", "StateStep", "with_state_operations"]
+__all__ = ["STATE_OPERATIONS", "StateStep", "keys_in", "with_state_operations"]
 
 STATE_OPERATIONS: Final = {
     "put": 5,
@@ -62,6 +66,9 @@ ZERO_SHARE: Final = 0.25
 """The share of the sets whose total is 0."""
 PREPARED_SHARE: Final = 0.5
 """The share of the contests whose subject is written before the split. In the others it may be new."""
+CATCH_UP_S: Final = 30.0
+"""A life fails if a device is catching up for this long."""
+POLL_S: Final = 0.05
 
 
 def with_state_operations(steps: list[str], seed: int) -> list[str]:
@@ -114,7 +121,7 @@ class StateStep(Step):
             board,
             f"table/{table}/clear",
             None,
-            lambda shown: self._delete_all(board, _keys_in(shown, "record", table)),
+            lambda shown: self._delete_all(board, keys_in(shown, "record", table)),
         )
 
     # Counters.
@@ -136,7 +143,7 @@ class StateStep(Step):
 
         def writes(shown: View) -> list[Write]:
             total = self._record(board, Key("total", f"{name}/set"), number)
-            return [total, *self._delete_all(board, _keys_in(shown, "count", name))]
+            return [total, *self._delete_all(board, keys_in(shown, "count", name))]
 
         await self._send(board, f"count/{name}/set", (number or 0) * SET_UNIT, writes)
 
@@ -171,7 +178,7 @@ class StateStep(Step):
         own = [
             (each, key)
             for each in ([board] if board else self._fleet.running)
-            for key in _keys_in(each.read(written_values), "obstacle", each.name)
+            for key in keys_in(each.read(written_values), "obstacle", each.name)
             if each.release.has_shared_state
         ]
         if own:
@@ -231,6 +238,10 @@ class StateStep(Step):
         typed = unicodedata.normalize(self._choices.choice(["NFC", "NFD"]), topic)
         payload = b"" if value is None else json.dumps(value).encode()
         client = await board.connect_held_agent((typed, payload))
+        if topic.startswith(("table/", "count/")) and not topic.endswith(("/put", "/add")):
+            async with asyncio.timeout(CATCH_UP_S):
+                while board.read(lambda device: device.world.catch_up) == "catching_up":  # noqa: ASYNC110 - the device is another process
+                    await asyncio.sleep(POLL_S)
         self._tell(f"{topic} at {board.name}")
         written = writes(board.read(written_values))
         client.release()
@@ -240,6 +251,6 @@ class StateStep(Step):
         return [self._record(board, each, None) for each in keys]
 
 
-def _keys_in(view: View, kind: str, origin: str) -> list[Key]:
+def keys_in(view: View, kind: str, origin: str) -> list[Key]:
     """Return the records of a table, the additions to a counter, or the obstacles of a device."""
     return sorted(each for each in view if each.kind == kind and each.origin == origin)

@@ -6,6 +6,7 @@ from flockmq_broker.api.topics import RELEASE_TOPIC, SCAN_TOPIC
 
 __all__ = [
     "AGENTS_TOPIC",
+    "CATCH_UP_TOPIC",
     "EXPLAINED_TOPIC",
     "EXPLAIN_TOPIC",
     "FLOOR_TOPIC",
@@ -59,6 +60,8 @@ OBSTACLES_TOPIC: Final = "local/flockmq/obstacles"
 """The obstacles of all devices. Built only while a client subscribes."""
 AGENTS_TOPIC: Final = "local/flockmq/agents"
 """The state of each agent in the fleet, retained."""
+CATCH_UP_TOPIC: Final = "local/flockmq/catch-up"
+"""Whether the device is catching up, has caught up with a neighbour, or is alone; retained."""
 LABELS_TOPIC: Final = "local/flockmq/labels"
 """The labels that the device knows, and who taught them. Built only for a client that subscribes to exactly this topic.
 """

@@ -68,6 +68,13 @@ class Operation(NamedTuple):
     """Whether its sender waits for an acknowledgement."""
     topic: str = ""
     warning: InputWarning | None = None
+    undoes: bool = False
+    """See `Form.undoes`."""
+
+    @property
+    def subject(self) -> str:
+        """The kind and the name of what it changes, such as `table/jobs`."""
+        return f"{self.kind}/{self.arguments[0]}"
 
 
 def _read_nothing(text: str) -> None:
@@ -84,6 +91,8 @@ class Form(NamedTuple):
     """Completes the remedy "publish … on TOPIC"."""
     names: str = "NAME"
     """The levels between the kind and the verb."""
+    undoes: bool = False
+    """Whether it undoes the writes of other devices, so that it must wait while its device catches up."""
 
 
 def read_typed(text: str, kind: type[T]) -> T:

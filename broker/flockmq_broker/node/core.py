@@ -14,7 +14,6 @@ import asyncio
 import time
 from typing import TYPE_CHECKING
 
-from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.runtime.tasks import loop_defects, start_task
 from flockmq_broker.base.runtime.wall_clock import keep_wall_clock
 from flockmq_broker.base.values.payload import payload_bytes
@@ -237,7 +236,7 @@ class NodeCore:
         """Call `apply` with each operation of an agent, during its publish.
 
         What it publishes is stored before the operation is acknowledged. If it raises `Refused` or `Rejected`, so does
-        the publish. If it returns a future, the acknowledgement waits for that, too.
+        the publish. If it returns a `PendingOperation`, the acknowledgement waits for that, too.
         """
         self._publisher.operations.agent = apply
 
@@ -389,10 +388,9 @@ class NodeCore:
         clock = self.publish_nowait(
             topic, payload, qos=qos, retained=retained, deadline_ms=deadline_ms
         )
-        if operates and (unfinished := self._publisher.operations.unfinished) is not None:
-            await asyncio.wait([unfinished])
-            if unfinished.cancelled():
-                raise StoreFailed("the device has stopped before the operation has ended")
+        unfinished = self._publisher.operations.unfinished if operates else None
+        if unfinished is not None and (qos or not unfinished.is_held):
+            await unfinished.wait()
         if (
             self._commits.uses_thread
             and not self.has_stopped
@@ -453,6 +451,15 @@ class NodeCore:
         """Return whether this node is known to have a neighbour's retained values. If not, request a new digest."""
         self.request_flush()
         return self._mesh.has_values_of(neighbour, time.monotonic_ns())
+
+    def caught_up_with(self, neighbours: list[str]) -> list[str]:
+        """Return the neighbours whose retained values and obstacle events have arrived. A call may request a digest."""
+        self.request_flush()
+        return self._mesh.caught_up_with(neighbours, time.monotonic_ns())
+
+    async def delivered(self) -> None:
+        """Return when the messages that have arrived so far have reached the subscribers that wait for no disk."""
+        await self._turn.ended()
 
     def is_replicated(self) -> bool:
         """Return whether a neighbour has all that this device has published. If unknown, query the neighbours."""

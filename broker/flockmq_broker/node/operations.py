@@ -12,6 +12,7 @@ example, changes nothing if one at QoS 0 had its id.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
@@ -20,13 +21,13 @@ from flockmq_broker.base.errors import Refused, Rejected
 from flockmq_broker.topics.device_topics import REFUSED_TOPIC
 
 if TYPE_CHECKING:
-    from asyncio import Future
     from collections.abc import Callable
 
+    from flockmq_broker.base.pending_operation import PendingOperation
     from flockmq_broker.node.problems import NodeProblems
 
-ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], Future[None] | None]"
-"""Takes topic, payload, and whether it is acknowledged. Returns a future if the operation goes on in later turns."""
+ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], PendingOperation | None]"
+"""Takes topic, payload, and whether it is acknowledged. Returns None if the operation has ended."""
 
 ECHOED_MAX: Final = 1_024
 """Maximum length of the topic and of the payload in a refusal. Usual operations come back whole."""
@@ -48,8 +49,8 @@ class Operations:
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
         """See `Node.serve_operations`."""
-        self.unfinished: Future[None] | None = None
-        """The end of the last operation, if that goes on in later turns."""
+        self.unfinished: PendingOperation | None = None
+        """The last operation, if it ends in a later turn."""
         self._request_sync = request_sync
         self._has_unsynced = False
 
@@ -76,10 +77,23 @@ class Operations:
         except Rejected as rejection:
             self.report(topic, payload, rejection)
             raise
-        if is_awaited:
+        if self.unfinished is not None:  # this listener precedes that of the acknowledgement
+            self.unfinished.listeners.append(
+                partial(self._on_end, self.unfinished, topic, payload, is_awaited=is_awaited)
+            )
+        elif is_awaited:
             self.secure()
-            if self.unfinished is not None:  # this callback precedes that of the acknowledgement
-                self.unfinished.add_done_callback(lambda _: self.secure())
+
+    def _on_end(
+        self, operation: PendingOperation, topic: str, payload: bytes, *, is_awaited: bool
+    ) -> None:
+        error = operation.error
+        if isinstance(error, Rejected):
+            self.report(topic, payload, error)
+        elif is_awaited:
+            self.secure()
+        elif isinstance(error, Refused):
+            self.report(topic, payload, Rejected(str(error), "send it again, at QoS 1"))
 
     def report(self, topic: str, payload: bytes, rejection: Rejected) -> None:
         """Publish that an operation was refused."""

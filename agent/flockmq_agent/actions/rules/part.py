@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.actions.rules.engine import RuleAction, RuleEngine
-from flockmq_agent.actions.rules.first_sync import FirstSync
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, ValuesChangedEvent
+from flockmq_agent.core.parts.protocols import CatchesUp
 from flockmq_agent.core.problems.left_out_readings import LeftOutReadings
 from flockmq_agent.core.reports.fields import RuleStatus
 from flockmq_agent.world.values.fleet_values import FLEET_PATHS
@@ -90,7 +90,7 @@ class RulesPart(Part):
         self._woken = asyncio.Event()
         self._budget = TokenBucket(CHECKS_PER_S, CHECKS_PER_S)
         self._is_flooded = False
-        self._first_sync = FirstSync(context)
+        self._catch_up = context.parts.require(CatchesUp)
         rules = self._rules.values()
         self._kinds = {rule.path.kind for rule in rules if not rule.is_looked_up} - {"floor"}
         """The topic classes whose messages carry the values of rules."""
@@ -305,7 +305,7 @@ class RulesPart(Part):
         now_ns = time.monotonic_ns()
         if self._watches_floor:
             self._world.expire_until(now_ns)
-        self._engine.has_caught_up = self._first_sync.is_done()
+        self._engine.has_caught_up = not self._catch_up.awaits_first_state()
         clock, world = self._here.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)

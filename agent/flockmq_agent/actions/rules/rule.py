@@ -20,6 +20,7 @@ from flockmq_agent.contract.text.written_values import (
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
 from flockmq_agent.world.values.fields import value_at
+from flockmq_agent.world.values.fleet_values import CATCH_UP_PATHS
 from flockmq_agent.world.values.floor_values import FAR_M
 from flockmq_agent.world.values.paths import DEVICE, parse_path
 from flockmq_broker.api.mqtt import AlertMark
@@ -70,7 +71,8 @@ class Rule:
         self.name = config.name
         self.path = path = parse_path(config.when, device)
         self.floor_field = field = path.floor_field
-        self.is_relative = DEVICE in config.when or (field is not None and not field.zone)
+        is_own = DEVICE in config.when or path.kind == CATCH_UP_PATHS.level
+        self.is_relative = is_own or (field is not None and not field.zone)
         """Whether the value is relative to the device, so that each device with the rule acts for itself."""
         is_foreign = self.is_relative and field is None and path.device != device
         self.is_looked_up = path.is_fleet_value or is_foreign

@@ -67,6 +67,14 @@ class AnswersFloorQueries(Protocol):
         """Yield the ground that clients subscribe to."""
 
 
+class CatchesUp(Protocol):
+    """The part that knows whether the device has caught up with a neighbour."""
+
+    @abstractmethod
+    def awaits_first_state(self) -> bool:
+        """Return whether this is a new board that has never caught up, so that a value may only seem unwritten."""
+
+
 class OverridesConfig(Protocol):
     """The part that applies the fleet's settings."""
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
+from flockmq_agent.contract.catch_up import CATCH_UP_S
+from flockmq_agent.contract.payloads.problem import CATCH_UP, PROBLEMS_SENT_MAX, Problem
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.overload import blame_cpu, overload_problems
 from flockmq_agent.core.problems.own_problems import own_problems
@@ -61,7 +62,9 @@ class DeviceProblems:
     def to_publish(self) -> tuple[Problem, ...]:
         """Return the problems that other devices cannot detect, for this device's resources message."""
         own = (each for each in self.now if (each.kind, each.device, each.about) in self._own)
-        return tuple(own)[:PROBLEMS_SENT_MAX]
+        # Others would show an ordinary catch-up for seconds after its end.
+        lasting = (each for each in own if each.kind != CATCH_UP or each.for_s > CATCH_UP_S)
+        return tuple(lasting)[:PROBLEMS_SENT_MAX]
 
 
 def _blame_path(finding: ProblemFinding, black_holes: list[str]) -> ProblemFinding:

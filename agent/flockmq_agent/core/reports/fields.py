@@ -404,6 +404,8 @@ class DeviceReport(NodeReport, frozen=True):
     datagrams: DatagramStatus = DatagramStatus()
     sampled_topics: int = 0
     """The topics of distant devices of which only samples arrive."""
+    catch_up: str = ""
+    """One of `CATCH_UP_STATES`; empty for a broker without an agent, and for releases up to 0.10.0."""
     peers: dict[str, bool] = {}
     obstacles: int = 0
     sensor: SensorState | None = None

@@ -2,7 +2,8 @@
 
 The node calls it while it publishes the agent's message, so the effect is part of the same turn and the same commit.
 The acknowledgement follows that commit, and at QoS 2 the session's record of the message is in it, too. While the mesh
-is full, the node holds the client back as for any other message.
+is full, the node holds the client back as for any other message. While the device catches up, some operations wait
+(`held.py`).
 
 An invalid operation changes nothing, and raises `OperationRefused`. The node passes that on to the client, and
 publishes it on `REFUSED_TOPIC`. Since a client may ignore both, the latest of these messages are problems, too.
@@ -19,16 +20,20 @@ from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import msgspec
 
+from flockmq_agent.contract.catch_up import ALONE, CAUGHT_UP
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.operations import OperationMessage
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.fleet.catch_up.part import CatchUpPart
+from flockmq_agent.fleet.operations.held import HeldOperations
 from flockmq_agent.fleet.operations.input_warnings import InputWarnings
 from flockmq_agent.fleet.operations.older_devices import older_device_problems
 from flockmq_agent.world.kinds.registry import read_operation
-from flockmq_broker.api.errors import Refused, StoreFailed
-from flockmq_broker.api.node import seconds_to_tick
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import PendingOperation, seconds_to_tick
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import OPERATION_SERVICE, REFUSED_TOPIC
 
@@ -50,8 +55,8 @@ RETRY_S: Final = 0.05
 """The pause before a program's operation is tried again, while the mesh is full."""
 REFUSALS_MAX: Final = 8
 """Maximum topics whose refused operations are listed as problems; the latest stay. An estimate."""
-Unfinished: TypeAlias = asyncio.Future[None] | None
-"""A future if an operation goes on in later turns."""
+Unfinished: TypeAlias = PendingOperation | None
+"""None if an operation has ended."""
 
 
 class HarmlessRefusal(OperationRefused):
@@ -100,6 +105,10 @@ class OperationsPart(Part):
         """By topic, the latest last."""
         self._refused = 0
         self._warnings = context.parts.require(InputWarnings)
+        self._catch_up = context.parts.require(CatchUpPart)
+        self._held = HeldOperations(self._apply, self._catch_up.is_worth_waiting)
+        self._partitioned: ProblemFinding | None = None
+        """The latest operation that has undone writes before the device had caught up."""
         self._node.serve_operations(self._on_message)
         context.calls.serve(OPERATION_SERVICE, self._on_call)
 
@@ -121,7 +130,7 @@ class OperationsPart(Part):
             await self._node.committed()
         while True:
             try:
-                unfinished = self._apply(operation)
+                unfinished = self._accept(operation, message.payload)
                 break
             except HarmlessRefusal as refusal:
                 self._note_refusal(_Refusal(message.topic, refusal.reason, refusal.remedy))
@@ -131,9 +140,7 @@ class OperationsPart(Part):
                     raise
             await asyncio.sleep(RETRY_S)
         if unfinished is not None:
-            await asyncio.wait([unfinished])
-            if unfinished.cancelled():
-                raise StoreFailed("the device has stopped before the operation has ended")
+            await unfinished.wait()
         await self._node.effects_stored()
 
     def listens(self) -> Listeners:
@@ -142,19 +149,39 @@ class OperationsPart(Part):
     def runs(self) -> PartTasks:
         return {"operations": self._keep_checking}
 
+    async def stop(self) -> None:
+        self._held.close()
+
     def problems(self) -> Iterator[ProblemFinding]:
         yield from self._refusals.values()
+        if self._partitioned is not None:
+            yield self._partitioned
         yield from older_device_problems(self._world)
 
-    def _apply(self, operation: Operation) -> Unfinished:
+    def _accept(self, operation: Operation, payload: bytes) -> Unfinished:
         if not self._node.has_restored:
             raise Refused("the device is loading its state; publish when it has started")
         if operation.warning is not None:
             self._warnings.warn(operation.topic, operation.warning)
-        return self.writers[operation.kind].apply(operation)
+        if self._held.must_hold(operation):
+            return self._held.hold(operation, len(payload))
+        return self._apply(operation)
+
+    def _apply(self, operation: Operation) -> Unfinished:
+        unfinished = self.writers[operation.kind].apply(operation)
+        if operation.undoes and self._world.catch_up != CAUGHT_UP and self._catch_up.has_fleet():
+            state = "alone" if self._world.catch_up == ALONE else "still catching up"
+            self._partitioned = ProblemFinding(
+                "partition", f"`{operation.verb}` on {operation.subject} has acted as in a partition",
+                f"the device was {state}, so what others had written meanwhile may remain",
+                "check the value once the device has caught up, and repeat the operation if needed", NOTE,
+                times=self._partitioned.times + 1 if self._partitioned else 1,
+            )  # fmt: skip
+        return unfinished
 
     def _on_message(self, topic: str, payload: bytes, is_awaited: bool, /) -> Unfinished:  # noqa: FBT001 - the node passes it by position
-        return self._apply(read_operation(topic, payload, self._node.device, is_awaited=is_awaited))
+        operation = read_operation(topic, payload, self._node.device, is_awaited=is_awaited)
+        return self._accept(operation, payload)
 
     async def _on_call(self, request: Request) -> object:
         """Serve a program that uses `flockmq.connect`. Without identities, the name of its node proves nothing."""

@@ -18,11 +18,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.core.parts.events import RecordsChangedEvent
+from flockmq_agent.fleet.operations.held import STOPPED
 from flockmq_agent.fleet.operations.part import Writer
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.world.kinds.tables import KIND
-from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.node import RETAINED_RECORDS_BYTES_MAX, RETAINED_RECORDS_MAX, with_expiry
+from flockmq_broker.api.errors import Refused, StoreFailed
+from flockmq_broker.api.node import (
+    RETAINED_RECORDS_BYTES_MAX,
+    RETAINED_RECORDS_MAX,
+    PendingOperation,
+    with_expiry,
+)
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
@@ -42,7 +48,7 @@ class _Clearing(NamedTuple):
     table: str
     left: dict[str, StoredRecord]
     """The records that are still to be removed, as they were at the start."""
-    done: asyncio.Future[None]
+    done: PendingOperation
 
 
 class SharedTables(Writer):
@@ -80,11 +86,11 @@ class SharedTables(Writer):
         """Remove a record."""
         self._write(self._topic(table, key), b"")
 
-    def clear(self, table: str) -> asyncio.Future[None] | None:
-        """Remove the known records of a table. Return a future if that takes further turns."""
+    def clear(self, table: str) -> PendingOperation | None:
+        """Remove the known records of a table. Return None unless that takes further turns."""
         if len(self._clearings) >= CLEARINGS_MAX:
             raise Refused(f"{CLEARINGS_MAX} tables are being cleared")
-        done = asyncio.get_running_loop().create_future()
+        done = PendingOperation(is_held=False)
         clearing = _Clearing(table, dict(self._tables.records(table)), done)
         self._clear_slice(clearing)
         if not clearing.left:
@@ -100,13 +106,13 @@ class SharedTables(Writer):
                 await asyncio.sleep(SLICE_PAUSE_S)
                 self._clear_slice(self._clearings[0])
                 if not self._clearings[0].left:
-                    self._clearings.popleft().done.set_result(None)
+                    self._clearings.popleft().done.end()
                 if not self._clearings:
                     self._has_clearings.clear()
         finally:
             self._has_clearings.clear()
             while self._clearings:
-                self._clearings.pop().done.cancel()
+                self._clearings.pop().done.end(StoreFailed(STOPPED))
 
     def _clear_slice(self, clearing: _Clearing) -> None:
         with suppress(Refused):  # the next slice tries again

@@ -263,7 +263,7 @@ KIND: Final = Kind(
     "count",
     {
         "add": Form(_read_addition, 'a number such as 1 or -3, or {"amount": 1, "id": "rock-17"},'),
-        "set": Form(_read_total, 'a number such as 12, or {"amount": 12},'),
+        "set": Form(_read_total, 'a number such as 12, or {"amount": 12},', undoes=True),
     },
     field="counts",
     classes=("count", "outdone-count"),

@@ -62,7 +62,7 @@ def read_operation(
         ) from None
     value, warning = value if isinstance(value, WithWarning) else (value, None)
     arguments = (*names,) if value is None else (*names, value)
-    return Operation(kind, verb, arguments, by, is_awaited, topic, warning)
+    return Operation(kind, verb, arguments, by, is_awaited, topic, warning, form.undoes)
 
 
 def _read_payload(form: Form, text: str) -> object:

@@ -128,7 +128,7 @@ _PATHS: Final = Paths(
 _ELEMENT: Final = Form(_read_element, "one element as text, such as dig")
 KIND: Final = Kind(
     "set",
-    {"add": _ELEMENT, "remove": _ELEMENT},
+    {"add": _ELEMENT, "remove": _ELEMENT._replace(undoes=True)},
     field="tasks",
     classes=("task",),
     merge=Sets,

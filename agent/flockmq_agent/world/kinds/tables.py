@@ -106,8 +106,8 @@ KIND: Final = Kind(
     "table",
     {
         "put": Form(_read_record, _EXAMPLE, "NAME/KEY"),
-        "remove": Form(names="NAME/KEY"),
-        "clear": Form(),
+        "remove": Form(names="NAME/KEY", undoes=True),
+        "clear": Form(undoes=True),
     },
     field="tables",
     paths=Paths("table", _FORMS, _split_path, _find),

@@ -2,6 +2,7 @@
 
     setting/limits/max              a field of a setting; `setting/speed` is the whole value
     retained/swarm/goal#x           a field of the value that is retained on `swarm/goal`; without `#`, the whole value
+    catch-up/state                  how current this device's copy of them is; `catch-up/alone` asks for one state
 
 No topic has a `#`, so it can separate a topic of any depth from the field. Each kind of shared state brings its own
 paths (`world/kinds/`). This module does no I/O and keeps no state.
@@ -9,6 +10,7 @@ paths (`world/kinds/`). This module does no I/O and keeps no state.
 
 from typing import Final
 
+from flockmq_agent.contract.catch_up import CATCH_UP_STATES
 from flockmq_agent.world.kinds.base import Paths
 from flockmq_agent.world.kinds.registry import KINDS
 from flockmq_agent.world.values.fields import split_field, value_at
@@ -33,8 +35,13 @@ _RETAINED: Final = Paths(
     "retained", "retained/TOPIC or retained/TOPIC#FIELD, without wildcards", _split_retained,
     lambda world, topic, field, _: value_at(world.retained.get(topic), field),
 )  # fmt: skip
+CATCH_UP_PATHS: Final = Paths(
+    "catch-up", "catch-up/ and then state, caught_up, catching_up or alone",
+    lambda rest: (rest, "") if rest in {"state", *CATCH_UP_STATES} else None,
+    lambda world, name, *_: world.catch_up if name == "state" else world.catch_up == name,
+)  # fmt: skip
 FLEET_PATHS: Final = {
     paths.level: paths
-    for paths in (*(kind.paths for kind in KINDS.values()), _SETTING, _RETAINED)
+    for paths in (*(kind.paths for kind in KINDS.values()), _SETTING, _RETAINED, CATCH_UP_PATHS)
     if paths
 }

@@ -67,10 +67,11 @@ class OneDevice:
             publish_effect=self._publish,
         )
         self.parts = {}
+        caught_up = SimpleNamespace(is_worth_waiting=lambda: False)
         context = SimpleNamespace(
             here=here, world=self.world, node=self.node, config=SimpleNamespace(floor=None),
             tls=object() if is_secured else None,
-            parts=SimpleNamespace(emit=self._emit, require=self.parts.get),
+            parts=SimpleNamespace(emit=self._emit, require=lambda kind: self.parts.get(kind, caught_up)),
             calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),
         )  # fmt: skip
         for spec in PARTS:

@@ -1,0 +1,1 @@
+"""Whether the device has caught up with a neighbour."""
