@@ -22,7 +22,7 @@ __all__ = ["OUTINGS", "Outing", "with_outings"]
 
 OUTINGS: Final = {"outing": 0.85, "traffic": 0.15}
 """The kinds of steps with their weights. Each is a method of `Outing`, and a life has one."""
-CARTS: Final = 3
+CARTS: Final = 2
 MOVE_S: Final = 0.2
 AWAY_S: Final = 8, 8, 14, 25
 """Longer than the time-out of a link, and shorter than the lifetime of an event."""
@@ -59,7 +59,7 @@ class Outing(StateStep):
         await self._drive(1, "dog")
         await self._leave(rovers)
         await self._place("hole", RESTING_TTL_S)
-        await self._drive(away_s / 2, "dog", "walker")
+        await self._drive(away_s / 2, "dog", "walker", "van")
         await self._take_away("dog", "walker")
         await self._drive(away_s / 2)
 
@@ -72,7 +72,7 @@ class Outing(StateStep):
         if all(each.release.name == PRESENT for each in fleet.running):
             for judge in judges:
                 judge.close()
-        await self._take_away(*(f"cart-{number}" for number in range(CARTS)))
+        await self._take_away("van", *(f"cart-{number}" for number in range(CARTS)))
 
     async def _traffic(self) -> None:
         """An obstacle rests while another moves very often. Then all boards restart together."""

@@ -218,6 +218,10 @@ PLANTS: Final = {
         "a returning rover gets the newest event of each obstacle only after the older ones",
         "outing", previews, "on_request", returns(None),
     ),
+    "previews-not-shown": PlantedBug(
+        "a returning rover skips the older events, but shows the newest one only at the end of the backlog",
+        "outing", previews, "_show", returns(None),
+    ),
     "resting-obstacle-not-stored": PlantedBug(
         "the moves of other obstacles push an obstacle's only event off the disk",
         "traffic", NewestEvents, "store_own", returns(None),

@@ -46,6 +46,7 @@ FOUND_BY = {
     "oldest-report-places": "object-misplaced",
     "obstacles-not-resumed": "obstacle-back",
     "no-previews": "obstacle-ghost",
+    "previews-not-shown": "obstacle-withheld",
     "resting-obstacle-not-stored": "obstacle-lost",
 }
 """By each bug of lives: a check that fails with it."""

@@ -93,6 +93,12 @@ def test_only_the_obstacles_of_devices_are_forgotten(node):
     assert names(topics.below("", 10)) == [("garage/obstacle/1", None)]
 
 
+def test_missed_event_does_not_replace_the_newest_one_of_its_obstacle(node, topics):
+    node.newest_event = lambda *_: (b"gone", 0)
+    node.send(topic := "flock/v1/town/obstacle/a/1", b"present")
+    assert topics.value(topic)["text"] == "gone"
+
+
 def test_deleted_values_disappear(node, topics):
     node.send("home/lamp", b"on", retained=True)
     assert topics.value("home/lamp")["text"] == "on"
