@@ -13,6 +13,7 @@ from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.fleet.agreement.part import AgreementPart
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
 from flockmq_agent.fleet.operations.counters import FleetCounters
+from flockmq_agent.fleet.operations.held import HeldOperations
 from flockmq_agent.fleet.operations.obstacles import ReportedObstacles
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.operations.sets import SharedSets
@@ -213,6 +214,10 @@ PLANTS: Final = {
     "obstacles-not-resumed": PlantedBug(
         "a restarted device does not take over its obstacles, so their removal has no effect",
         "report,report,restart,restart,withdraw,withdraw", ReportedObstacles, "resume", returns(None), seed=1,
+    ),
+    "reset-before-catching-up": PlantedBug(
+        "a set, a clear or a removal acts before its device has caught up",
+        "shift", HeldOperations, "must_hold", returns(value=False),
     ),
     "no-previews": PlantedBug(
         "a returning rover gets the newest event of each obstacle only after the older ones",

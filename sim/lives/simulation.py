@@ -17,6 +17,7 @@ from sim.lives.fleet import DAY_S, Fleet, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard, with_hazards
 from sim.lives.outings import OUTINGS, Outing, with_outings
 from sim.lives.plants import PLANTS
+from sim.lives.shifts import SHIFT, Shift, with_shift
 from sim.lives.small_tables import small_tables
 from sim.lives.state_steps import STATE_OPERATIONS, StateStep, with_state_operations
 from sim.lives.steps import CHECK, EVENTS, LEAF_SHARE, OPERATIONS, WRITES, draw_steps
@@ -100,8 +101,10 @@ def steps_of(options: Options) -> list[str]:
             steps = with_hazards(steps, options.seed)
         # The first check follows the episode at once, since later writes would hide what it has shown.
         steps = [steps[0], f"{CHECK}.0", *with_state_operations(steps[1:], options.seed)]
-        return with_outings(steps, options.seed) if options.releases == PRESENT else steps
-    operations = *OPERATIONS, *STATE_OPERATIONS
+        if options.releases != PRESENT:
+            return steps
+        return with_shift(with_outings(steps, options.seed), options.seed)
+    operations = *OPERATIONS, *STATE_OPERATIONS, SHIFT
     known = [*EPISODES, *MIXED_EPISODES, *WRITES, *operations, *EVENTS, *HAZARDS, *OUTINGS, CHECK]
     named = chosen(options.faults, known, "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
@@ -127,6 +130,8 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
             await Hazard(fleet, seed, name).run()
         elif name.startswith(tuple(OUTINGS)):
             await Outing(fleet, seed, name).run()
+        elif name.startswith(SHIFT):
+            await Shift(fleet, seed, name).run()
         elif not name.startswith(CHECK):
             await StateStep(fleet, seed, name).run()
         elif findings := await check(fleet, seed, name, kinds):

@@ -11,6 +11,7 @@ from sim.lives.fleet import DAY_S
 from sim.lives.hazards import HAZARDS
 from sim.lives.limits import LIMITS
 from sim.lives.outings import OUTINGS
+from sim.lives.shifts import SHIFT
 from sim.lives.simulation import simulate
 from sim.lives.state_steps import STATE_OPERATIONS
 from sim.lives.steps import EVENTS, OPERATIONS, WRITES
@@ -31,7 +32,7 @@ MUST_HAPPEN: Final = [
     kind
     for kind in (*EPISODES, *WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS, *HAZARDS, *OUTINGS)
     if kind != "upgrade"
-]
+] + [SHIFT]
 """An upgrade needs several releases."""
 
 

@@ -45,6 +45,7 @@ FOUND_BY = {
     "set-adds-difference": "total-invented",
     "oldest-report-places": "object-misplaced",
     "obstacles-not-resumed": "obstacle-back",
+    "reset-before-catching-up": "count-back",
     "no-previews": "obstacle-ghost",
     "previews-not-shown": "obstacle-withheld",
     "resting-obstacle-not-stored": "obstacle-lost",
