@@ -56,6 +56,8 @@ class RuleConfig(ConfigTable, frozen=True):
     - `set/tasks/size` is the number of elements in a set, and `set/tasks/has.dig` says whether `dig` is one.
     - `alive/devices/size` and `alive/agents/size` count those that are up, this device included.
       `alive/devices/has.r2` and `alive/agents/has.r2/driver` ask for one of them.
+    - `catch-up/state` is `catching_up`, `caught_up` or `alone`, and `catch-up/alone` asks for one of these. Each device
+      acts on its own state.
     - `setting/speed` is the value of a setting, and `setting/limits/max` a field of one.
     - `retained/swarm/speed` is the retained value on the topic `swarm/speed`, and `retained/swarm/goal#x` the field `x`
       of that on `swarm/goal`.
