@@ -24,9 +24,9 @@ DICTIONARY_BYTES: Final = 4096
 """About eight turns. zlib indexes the dictionary for each record, so a longer one costs time."""
 COPY_DISTANCE_BYTES: Final = 32 * 1024
 """Distance between copies of the dictionary. It is twice a large page of flash memory, so no bad page has two."""
-COMPRESSED_BYTES_MAX: Final = 512 * 1024
+COMPRESSED_BYTES_MAX: Final = 256 * 1024
 """Longer records stay uncompressed, since they would hold up the event loop for over 10 ms. This admits a turn that
-renews a thousand records. The value is an estimate."""
+renews several hundred records. The value is an estimate."""
 
 _START: Final = b"\xc1"
 _TURN: Final = b"\1"
@@ -35,8 +35,6 @@ _DICTIONARY: Final = b"\3"
 _WINDOW_BITS: Final = -13
 """Raw deflate with a window of 8 kB. With zlib's default sizes, preparing the tables takes longer than compressing."""
 _MEMORY_LEVEL: Final = 5
-_LEVEL: Final = 4
-"""The fastest level that looks for a longer match before it accepts one."""
 
 
 class Compressor:
@@ -49,8 +47,8 @@ class Compressor:
         self._next_copy_bytes = 0
         """The size of the journal at which the next copy of the dictionary is due."""
 
-    def append(self, record: bytes) -> None:
-        """Write a turn's record, after a copy of the dictionary if one is due.
+    def append(self, record: bytes) -> int:
+        """Write a turn's record, after a copy of the dictionary if one is due. Return the bytes saved.
 
         Raises:
             OSError: The record was not written.
@@ -69,7 +67,7 @@ class Compressor:
         else:
             stored = _deflate(record, _TURN_WITH_DICTIONARY, self._dictionary)
         journal.append(stored)
-        journal.saved_bytes += len(record) - len(stored)
+        return len(record) - len(stored)
 
 
 class Decompressor:
@@ -104,7 +102,7 @@ def _kind_of(record: bytes) -> bytes:
 
 
 def _deflate(data: bytes, kind: bytes, dictionary: bytes = b"") -> bytes:
-    stream = zlib.compressobj(_LEVEL, wbits=_WINDOW_BITS, memLevel=_MEMORY_LEVEL, zdict=dictionary)
+    stream = zlib.compressobj(wbits=_WINDOW_BITS, memLevel=_MEMORY_LEVEL, zdict=dictionary)
     return b"".join((_START, stream.compress(data), stream.flush(), kind))
 
 

@@ -82,6 +82,9 @@ JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size that the journals can reach while checkpoints fail or lag; beyond it commits fail. Full snapshots of the MQTT
 sessions are exempt: each follows a failed commit, and would make the next commit fail too. The value is an estimate."""
+RECORD_REPETITION: Final = 4
+"""Of the bytes that compressing tables saves, only one in so many counts towards these sizes. In memory, a record's
+topic is not repeated, and its value is shared with the retained map. Messages of sessions count in full."""
 LONG_RECORD_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 0.2
 """Time between attempts to write a record longer than LONG_RECORD_BYTES. Encoding it in each turn would take a
@@ -353,7 +356,8 @@ class Store:
                 raise self._refuse(record, f"{journal.path} is full: {cause}")
             try:
                 if changes.retained and any(map(is_record_topic, changes.retained)):
-                    self._compressor.append(record)
+                    saved = self._compressor.append(record)
+                    journal.saved_bytes += saved if sessions else saved // RECORD_REPETITION
                 else:
                     journal.append(record)
             except OSError as error:

@@ -65,7 +65,7 @@ def merge_waiting(database: sqlite3.Connection) -> None:
     query = "SELECT number, bucket FROM graves WHERE number IN (SELECT value FROM json_each(?))"
     buckets = _intact(database.execute(query, (numbers,)))
     _merge_into(buckets, tombstones)
-    insert_rows(database, "INSERT OR REPLACE INTO graves VALUES (?, ?)", list(buckets.items()))
+    insert_rows(database, "INSERT OR REPLACE INTO graves VALUES (?, ?)", sorted(buckets.items()))
     database.execute("DELETE FROM waiting_tombstones")
 
 

@@ -43,6 +43,7 @@ from flockmq_broker.mesh.wire.bundle import (
     lane_of,
 )
 from flockmq_broker.mesh.wire.narrow import is_narrow
+from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 
 if TYPE_CHECKING:
     import sqlite3
@@ -59,6 +60,8 @@ RANDOM_INCARNATION_MAX: Final = 1 << 24
 TIMED_INCARNATION_MAX: Final = 1 << 30
 """The highest incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
 
+_TOPICS_AT_ONCE: Final = 256
+"""Retained values that share their statements. Their pages fit into SQLite's cache of 2 MB."""
 _URGENT_LANE: Final = lane_of(URGENT_PRIORITY, kept=True)
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
@@ -160,6 +163,29 @@ def _write_by_stream(
         f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)",  # noqa: S608 - constant names
         [(*stream, _encode(value)) for stream, value in values.items() if value],
     )
+
+
+def _write_entries(
+    database: sqlite3.Connection,
+    entries: list[tuple[str, RetainedEntry | None]],
+    expiries: Mapping[str, int],
+) -> None:
+    """Replace or delete entries of the retained map, and delete their large values and proofs."""
+    delete = "DELETE FROM {} WHERE topic IN (SELECT value FROM json_each(?))"
+    changed = msgspec.json.encode([topic for topic, _ in entries]).decode()
+    for table in ("retained_mqtt5", "retained_expiry", "retained_large", "proof"):
+        database.execute(delete.format(table), (changed,))
+    dropped = msgspec.json.encode([topic for topic, entry in entries if entry is None]).decode()
+    database.execute(delete.format("retained"), (dropped,))
+    kept = [(topic, entry) for topic, entry in entries if entry is not None]
+    values = [(topic, *entry[:-1]) for topic, entry in kept]
+    insert_rows(database, "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", values)
+    # Properties have a table of their own, so that release 0.1.0 can still open the database. The clock shows whether
+    # that release has replaced the value.
+    properties = [(topic, each.clock, each.properties) for topic, each in kept if each.properties]
+    insert_rows(database, "INSERT OR REPLACE INTO retained_mqtt5 VALUES (?, ?, ?)", properties)
+    ends = [(topic, each.clock, expiries[topic]) for topic, each in kept if topic in expiries]
+    insert_rows(database, "INSERT OR REPLACE INTO retained_expiry VALUES (?, ?, ?)", ends)
 
 
 class MeshTable:
@@ -456,30 +482,12 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 "UPDATE retained_expiry SET expires = min(expires + ?, ?)",
                 (changes.postponed, CLOCK_MAX),
             )
-        for topic, entry in changes.retained.items():
-            if entry is None:
-                database.execute("DELETE FROM retained WHERE topic = ?", (topic,))
-            else:
-                *fields, _ = entry
-                database.execute(
-                    "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", (topic, *fields)
-                )
-            # Properties have a table of their own, so that release 0.1.0 can still open the database. The clock shows
-            # whether that release has replaced the value.
-            database.execute("DELETE FROM retained_mqtt5 WHERE topic = ?", (topic,))
-            if entry is not None and entry.properties:
-                database.execute(
-                    "INSERT INTO retained_mqtt5 VALUES (?, ?, ?)",
-                    (topic, entry.clock, entry.properties),
-                )
-            database.execute("DELETE FROM retained_expiry WHERE topic = ?", (topic,))
-            if entry is not None and topic in changes.retained_expiries:
-                database.execute(
-                    "INSERT INTO retained_expiry VALUES (?, ?, ?)",
-                    (topic, entry.clock, changes.retained_expiries[topic]),
-                )
-            database.execute("DELETE FROM retained_large WHERE topic = ?", (topic,))
-            database.execute("DELETE FROM proof WHERE topic = ?", (topic,))
+        # In the order of the tables, each page is written once, even if SQLite's cache cannot hold them all.
+        entries = sorted(changes.retained.items())
+        for start in range(0, len(entries), _TOPICS_AT_ONCE):
+            _write_entries(
+                database, entries[start : start + _TOPICS_AT_ONCE], changes.retained_expiries
+            )
         database.executemany(
             "INSERT INTO retained_large VALUES (?, ?, ?, ?, ?)",
             [
