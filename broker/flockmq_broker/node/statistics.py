@@ -87,6 +87,8 @@ class NodeStatistics:
     syncs: int
     """Disk syncs that acknowledgements waited for; each covers all turns before it."""
     syncs_failed: int
+    store_written_bytes: int
+    """What the store has written to the disk, without the file system's overhead."""
     store_problem: str
     """Why nothing can be stored at present; empty if the store works."""
     damaged_files: tuple[str, ...]

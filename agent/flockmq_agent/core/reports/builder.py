@@ -87,6 +87,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
             "commits_failed": statistics.commits_failed,
             "syncs": statistics.syncs,
             "syncs_failed": statistics.syncs_failed,
+            "store_written_bytes": statistics.store_written_bytes,
             "lost_for_good": statistics.lost.messages,
             **clients,
         },

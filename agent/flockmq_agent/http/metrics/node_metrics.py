@@ -140,6 +140,11 @@ def _mesh(node: NodeStatistics) -> Families:
         node.retained.not_retained,
     )
     yield gauge("store_failing", "1 if nothing can be stored", bool(node.store_problem))
+    yield count(
+        "store_written_bytes",
+        "Bytes that the store has written to the disk, without the file system's overhead",
+        node.store_written_bytes,
+    )
     failures = {"commit": node.commits_failed, "sync": node.syncs_failed}
     yield counts("store_failures", "Failed writes, by kind", "operation", failures)
 

@@ -36,10 +36,12 @@ SOURCES: Final = {"configured": "configuration", "seed": "a seed", "mdns": "mDNS
 ROUTINE: Final = frozenset({
     "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
     "log_bytes", "optimised", "prunes", "rebuilt", "reconciled", "reconciliations", "restamped", "resumed",
-    "retained_too_old", "superseded", "syncs", "tags_waiting", "unicast_acked", "unicast_duplicates",
-    "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
+    "retained_too_old", "store_written_bytes", "superseded", "syncs", "tags_waiting", "unicast_acked",
+    "unicast_duplicates", "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
 })  # fmt: skip
 """Counters of the mesh's normal operation. They appear only in `--json` and in the metrics."""
+DISK_RATE_AFTER_S: Final = 120
+"""The uptime from which the daily writes are shown. Before that, those of the start would dominate."""
 DROPPED: Final = {
     "delayed": "too old when they arrived",
     "invalid": "invalid",
@@ -116,11 +118,22 @@ def render(report: DeviceReport, console: Console) -> None:
         console.print(_history_line(report.history))
     if report.site is not None:
         _render_agent(report, console)
+    _render_disk(report, console)
     _render_counters(report, console)
     if report.last_problem:
         ago_s = report.last_problem_ago_s
         ago = "" if ago_s is None else f" ({duration(ago_s)} ago)"
         console.print(f"last event of links or disk: {escaped(report.last_problem)}{ago}")
+
+
+def _render_disk(report: DeviceReport, console: Console) -> None:
+    """Print how much the store has written. Releases up to 0.10.0 do not report that."""
+    if (written_bytes := report.counters.get("store_written_bytes")) is None:
+        return
+    line = f"disk: the store has written {written_bytes / 1e6:,.1f} MB since the start"
+    if report.uptime_s >= DISK_RATE_AFTER_S:
+        line += f", which is {written_bytes / report.uptime_s * 86_400 / 1e9:,.2f} GB a day"
+    console.print(line)
 
 
 def _render_counters(report: DeviceReport, console: Console) -> None:
