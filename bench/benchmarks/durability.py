@@ -4,13 +4,17 @@ The first of two devices publishes obstacle updates of about 120 bytes with QoS 
 second and at full speed, and records how long each acknowledgement takes. Both devices report how much they had written
 (`write_bytes` of /proc/self/io, which counts a page each time it becomes dirty, without file system metadata). Windows
 alternate. Put the directory for temporary files on the disk that you want to measure.
+
+Further rows show what tables and rovers write in a day (`bench/wear/`). They mount an ext4 image, which needs root.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import AsyncExitStack
+from multiprocessing import get_context
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +25,7 @@ from bench.common.processes import Processes
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.systems.publisher_and_reducer import BATCH, WINDOW
+from bench.wear.rows import WORKLOADS, measure
 from flockmq_broker.node.node import Node
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.commits import Durability
@@ -128,7 +133,7 @@ class _Pair:
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure each setting, or those in `only`."""
+    """Measure each setting and workload, or those in `only`."""
     result = BenchResult("durability")
     pairs: dict[str, _Pair] = {}
     async with AsyncExitStack() as stack:
@@ -145,6 +150,11 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
                     await pair.window(rate, max(count, 1))
     for name, pair in pairs.items():
         result.add(name, **{figure: median(values) for figure, values in pair.figures.items()})
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        for name in WORKLOADS:
+            if not only or name in only:
+                figures = await asyncio.wrap_future(pool.submit(measure, name, quick=quick))
+                result.add(name, **figures)
     return result
 
 
