@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 WARM_S: Final = 20
 SECONDS: Final = 120
-"""Long enough for two of the checkpoints that a store makes each minute."""
+"""Long enough for the checkpoint that follows a start. Later ones are rarer, so the figure is slightly too high."""
 
 
 class _PassersBy:
