@@ -172,7 +172,7 @@ class _AliasFinder:
     """
 
     def __init__(self) -> None:
-        self.roots = {"flockmq"}
+        self.roots = {"flockmq", "flockmq_agent"}
         """Top-level names under which aliases are offered."""
 
     def find_spec(

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
-from flockmq_agent.core.config.device_config import Config, load
+from flockmq_agent.core.config.device_config import Config, load, require_features
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
@@ -32,6 +32,7 @@ from flockmq_agent.fleet.operations.part import OperationsPart
 from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
+from flockmq_agent.optional_table import FEATURES, in_order
 from flockmq_agent.sensors.capabilities import SeesBoxes
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
@@ -94,7 +95,7 @@ def _may_read_results(context: PartContext) -> bool:
     )
 
 
-PARTS: Final = (
+_CORE_PARTS: Final = (
     _PartSpec("network", "fleet.network:NetworkPart"),
     _PartSpec("catching up", "fleet.catch_up:CatchUpPart"),
     _PartSpec("readings", "fleet.readings:ReadingsPart"),
@@ -145,9 +146,6 @@ PARTS: Final = (
     _PartSpec("refit", "inference.learning.refit:RefitPart", lambda context: context.config.refits),
     _PartSpec("sites", "fleet.sites:SitesPart"),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
-    _PartSpec(
-        "hourly", "fleet.hourly_counts:HourlyCountsPart", lambda context: context.config.hourly
-    ),
     _PartSpec("pictures", "sensors.images:ImagesPart", lambda context: images_of(context.sensors)),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
     _PartSpec(
@@ -170,6 +168,19 @@ PARTS: Final = (
         lambda context: any(isinstance(each, SeesBoxes) for each in context.sensors.values()),
     ),
 )
+
+
+def _all_parts() -> list[_PartSpec]:
+    """Return the parts of the core and of the installed features, in start order."""
+    specs = {spec.name: spec for spec in _CORE_PARTS}
+    order = in_order(specs, {part.name: part.after for each in FEATURES for part in each.parts})
+    for feature in FEATURES:
+        for name, path, _, is_needed in feature.parts if feature.is_installed else ():
+            specs[name] = _PartSpec(name, f"optional.{feature.folder}.{path}", is_needed)
+    return [specs[name] for name in order if name in specs]
+
+
+PARTS: Final = _all_parts()
 """All parts in start order. A part may use the parts above it."""
 
 PRELOADED: Final = (
@@ -208,7 +219,9 @@ class Device(Startable):
         *,
         sensor: Sensor | None = None,
     ) -> None:
-        if not isinstance(config, Config):
+        if isinstance(config, Config):
+            require_features(config)
+        else:
             config = load(config)
         config, self._port_problem = with_free_ports(config)
         self._config = config

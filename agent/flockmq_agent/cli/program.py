@@ -1,7 +1,8 @@
 """The command tree of the program `flockmq`, imported lazily.
 
 Each command or group in `--help` has the folder of its name in `commands/`. There, `app.py` defines names and options,
-and the other modules implement them. Only the modules of the invoked command are imported.
+and the other modules implement them. Only the modules of the invoked command are imported. Optional features add
+their commands through `optional_table.py`.
 
 The modules that define options do not postpone annotations (`from __future__ import annotations`): typer would evaluate
 each several times, which costs 80 ms of CPU time at each start (measured).
@@ -14,6 +15,8 @@ from typing import Annotated, Final
 import typer
 from typer.main import get_command_name
 from typer.models import CommandInfo
+
+from flockmq_agent.optional_table import FEATURES, in_order
 
 _COMMANDS: Final = ("run", "broker", "doctor", "demo", "sub", "pub", "trace", "status", "stops", "release")  # fmt: skip
 _GROUPS: Final = ("messages", "fleet", "hall", "model", "setting", "user")
@@ -32,6 +35,9 @@ _ALIASES: Final = {
     "world": ("status", "world"),
 }
 """The spellings of earlier releases, which `--help` hides: the folder and the command of each, or "" for a group."""
+_OPTIONAL: Final = {
+    (each.parent, each.name): (feature, each) for feature in FEATURES for each in feature.commands
+}
 
 
 def _show_version(wanted: bool) -> None:  # noqa: FBT001 - as typer calls it
@@ -69,28 +75,57 @@ def program(name: str = "", subcommand: str = "") -> typer.Typer:
         },  # except in commands where `-h` is --host
         help="An MQTT broker mesh for edge AI: every device runs its own broker, and all share one view of the world.",
     )
-    places = {each: (each, each) for each in _COMMANDS} | {each: (each, "") for each in _GROUPS}
-    places |= _ALIASES
-    if name in places:
-        _add(app, name, *places[name], subcommand)
+    names = [*_with_optional("", [*_COMMANDS, *_GROUPS], name), *_ALIASES]
+    if name in names:
+        _add(app, name, subcommand)
     else:
-        for each, place in places.items():
-            _add(app, each, *place)
+        for each in names:
+            if _is_installed(*_ALIASES.get(each, ("", each))):
+                _add(app, each)
     return app
 
 
-def _add(app: typer.Typer, name: str, folder: str, command: str, subcommand: str = "") -> None:
-    """Add one command of a folder under `name`, or the whole folder as a group if `command` is empty."""
-    declared: typer.Typer = import_module(f"flockmq_agent.cli.commands.{folder}.app").app
-    if not command:
-        group = copy(declared)
-        called = [each for each in declared.registered_commands if _name(each) == subcommand]
-        group.registered_commands = called or declared.registered_commands
-        app.add_typer(group, name=name, hidden=name in _ALIASES)
+def _add(app: typer.Typer, name: str, subcommand: str = "") -> None:
+    """Add the command or group of this name."""
+    is_group = _OPTIONAL["", name][1].is_group if ("", name) in _OPTIONAL else name in _GROUPS
+    folder, command = _ALIASES.get(name, (name, "" if is_group else name))
+    if command:
+        added = copy(_command(folder, command))
+        added.name, added.hidden = name, name in _ALIASES
+        app.registered_commands.append(added)
         return
-    added = copy(next(each for each in declared.registered_commands if _name(each) == command))
-    added.name, added.hidden = name, name in _ALIASES
-    app.registered_commands.append(added)
+    group = copy(_declared(folder))
+    names = _with_optional(folder, [_name(each) for each in group.registered_commands], subcommand)
+    called = [subcommand] if subcommand in names else names
+    group.registered_commands = [_command(folder, each) for each in called]
+    app.add_typer(group, name=name, hidden=name in _ALIASES)
+
+
+def _with_optional(parent: str, names: list[str], called: str) -> list[str]:
+    """Add the commands of the installed features. The called one is added anyway, so that it says what is missing."""
+    after = {each.name: each.after for _, each in _OPTIONAL.values() if each.parent == parent}
+    return [
+        each for each in in_order(names, after) if each == called or _is_installed(parent, each)
+    ]
+
+
+def _is_installed(parent: str, name: str) -> bool:
+    return (parent, name) not in _OPTIONAL or _OPTIONAL[parent, name][0].is_installed
+
+
+def _declared(folder: str, command: str = "") -> typer.Typer:
+    """Import the app that declares a command or group. Raises `ConfigError` if its feature is not installed."""
+    module = f"flockmq_agent.cli.commands.{folder}.app"
+    if found := _OPTIONAL.get((folder, command)) or _OPTIONAL.get(("", folder)):
+        feature, optional = found
+        feature.require(f"the command `{optional.name}`")
+        module = feature.full_name(optional.module)
+    app: typer.Typer = import_module(module).app
+    return app
+
+
+def _command(folder: str, name: str) -> CommandInfo:
+    return next(each for each in _declared(folder, name).registered_commands if _name(each) == name)
 
 
 def _name(command: CommandInfo) -> str:

@@ -92,7 +92,8 @@ from flockmq_agent.device import PARTS, Device
 device = Device({config!r})
 assert device._inference is None
 for name, path, is_needed in PARTS:
-    if not is_needed(device._context) and f"flockmq_agent.{{path.split(':')[0]}}.part" in sys.modules:
+    package = path.split(":")[0].removesuffix(".part")
+    if not is_needed(device._context) and f"flockmq_agent.{{package}}.part" in sys.modules:
         print(name)
 """
 

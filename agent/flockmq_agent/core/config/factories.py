@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from flockmq.earlier_names import current_name
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.optional_table import FEATURES
 from flockmq_broker.api.runtime import hide_secrets, reason_of
 
 if TYPE_CHECKING:
@@ -77,6 +78,9 @@ def _resolve(factory: str) -> Callable[..., Any]:
     try:
         module = _import(module_name)
     except (ModuleNotFoundError, TypeError) as error:  # TypeError: its name begins with a point
+        for feature in FEATURES:
+            if current_name(module_name).startswith(feature.full_name("")):
+                feature.require(f"factory {factory}")
         if (meant := _module_meant(module_name)) != module_name:
             raise ConfigError(
                 f"factory {factory} names a file; write the module: {meant}:{name}"

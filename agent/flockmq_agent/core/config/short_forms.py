@@ -16,10 +16,14 @@ from typing import Any, Final
 from flockmq.earlier_names import current_name
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.tables.sensors import SensorConfig
+from flockmq_agent.optional_table import FEATURES
 
 MQTT_FACTORY: Final = "flockmq_agent.sensors.mqtt.sensor:make"
 SHORT_FORMS: Final = {
     "sensor": {
+        **{
+            key: each.full_name(name) for each in FEATURES for key, name in each.sensor_keys.items()
+        },
         "source": "flockmq_agent.sensors.camera.sensor:make",
         "readings": MQTT_FACTORY,
         "scan": MQTT_FACTORY,

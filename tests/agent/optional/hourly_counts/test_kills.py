@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.agent.fleet.hourly_counts.kills import sent_values
+from tests.agent.optional.hourly_counts.kills import sent_values
 from tests.support.paths import ROOT
 
 
@@ -15,7 +15,7 @@ def test_no_hour_has_two_values(tmp_path, kills):
     command = [
         sys.executable,
         "-m",
-        "tests.agent.fleet.hourly_counts.kills",
+        "tests.agent.optional.hourly_counts.kills",
         str(tmp_path),
         str(kills),
     ]

@@ -5,8 +5,8 @@ import json
 from types import SimpleNamespace
 
 from flockmq_agent.contract.messages import decode, encode
-from flockmq_agent.core.config.tables.hourly import HourlyConfig
-from flockmq_agent.fleet.hourly_counts.part import HOUR_MS, HourlyCountsPart
+from flockmq_agent.core.optional_names.hourly import HourlyConfig
+from flockmq_agent.optional.hourly_counts.part import HOUR_MS, HourlyCountsPart
 from flockmq_broker.topics.delivered import Delivered
 
 START = 500_000

@@ -11,7 +11,7 @@ from flockmq_agent.core.config.device_config import (
     HistoryConfig,
     HomeAssistantConfig,
 )
-from flockmq_agent.core.config.tables.hourly import HourlyConfig
+from flockmq_agent.core.optional_names.hourly import HourlyConfig
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
@@ -25,7 +25,7 @@ PATH = "hourly/shop/visitors/count"
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.fleet.hourly_counts.part.HOUR_MS", 1_000)
+    monkeypatch.setattr("flockmq_agent.optional.hourly_counts.part.HOUR_MS", 1_000)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0.1)
     monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 0.02)
 

@@ -24,13 +24,13 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.core.reports.fields import HourlyStatus
-from flockmq_agent.fleet.hourly_counts.increments import (
+from flockmq_agent.optional.hourly_counts.increments import (
     InvalidCountError,
     checked_increase,
     numbers_of,
     total_increase,
 )
-from flockmq_agent.fleet.hourly_counts.ledger import FILE, HourlyLedger
+from flockmq_agent.optional.hourly_counts.ledger import FILE, HourlyLedger
 from flockmq_agent.world.values.fields import value_at
 from flockmq_agent.world.values.paths import missing_field_text, parse_path
 from flockmq_broker.api.node import CLOCK_SET_MS

@@ -8,13 +8,13 @@ from random import Random
 import numpy as np
 import pytest
 
-from flockmq_agent.core.config.tables.hourly import HourlyConfig
+from flockmq_agent.core.optional_names.hourly import HourlyConfig
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.core.privacy_noise import noise
-from flockmq_agent.fleet.hourly_counts import part as hourly_counts
+from flockmq_agent.optional.hourly_counts import part as hourly_counts
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files import state_file
-from tests.agent.fleet.hourly_counts.here import START, VISITORS, Here
+from tests.agent.optional.hourly_counts.here import START, VISITORS, Here
 
 
 @pytest.fixture

@@ -20,8 +20,8 @@ from unittest import mock
 from flockmq_agent.cli.start import main
 from flockmq_agent.contract.messages import Hourly, encode
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.fleet.hourly_counts import ledger
-from flockmq_agent.fleet.hourly_counts import part as hourly_counts
+from flockmq_agent.optional.hourly_counts import ledger
+from flockmq_agent.optional.hourly_counts import part as hourly_counts
 from flockmq_broker.base.files import state_file
 from tests.support.waiting import DEADLINE_S
 

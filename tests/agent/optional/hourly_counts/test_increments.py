@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from flockmq_agent.fleet.hourly_counts.increments import (
+from flockmq_agent.optional.hourly_counts.increments import (
     InvalidCountError,
     checked_increase,
     numbers_of,

@@ -1,7 +1,7 @@
 """What is remembered of sensors between their readings."""
 
-from flockmq_agent.fleet.hourly_counts import ledger
-from flockmq_agent.fleet.hourly_counts.ledger import HourlyLedger
+from flockmq_agent.optional.hourly_counts import ledger
+from flockmq_agent.optional.hourly_counts.ledger import HourlyLedger
 
 
 def test_reading_that_is_used_stays_when_there_are_too_many(tmp_path, monkeypatch):

@@ -1,0 +1,118 @@
+"""`FEATURES`: the one table through which the features in `optional/` attach to the core.
+
+The core never imports a feature. It asks this table, which imports a module only when it is needed. The table itself is
+outside `optional/`, so that it can name a feature whose folder has been deleted. All layers read it, so it cannot
+import the types of `Config` and `PartContext`.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_agent.contract.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+
+class OptionalPart(NamedTuple):
+    """A part that starts right after the part named in `after`, if its condition holds for the `PartContext`."""
+
+    name: str
+    import_path: str
+    after: str
+    is_needed: Callable[[Any], object] = lambda _: True
+
+
+class OptionalCommand(NamedTuple):
+    """A command of the typer `app` in `module`, or that whole app as a group. `--help` lists it below `after`."""
+
+    name: str
+    module: str
+    after: str
+    parent: str = ""
+    """The core's group that has the command, such as `model`."""
+    is_group: bool = False
+
+
+class OptionalFeature(NamedTuple):
+    """A row of `FEATURES`. Its modules are named relative to its folder."""
+
+    folder: str
+    keys: Mapping[str, Callable[[Any], object]] = {}
+    """The tables and keys of device.toml that need the feature, each with its condition on the `Config`."""
+    parts: tuple[OptionalPart, ...] = ()
+    commands: tuple[OptionalCommand, ...] = ()
+    hooks: Mapping[str, str] = {}
+    """`module:name` of each object that the core asks for with `load_hook` or `load_hooks`."""
+    factories: Mapping[str, tuple[str, ...]] = {}
+    """The factories of sensors and model inputs, each with those of its options that are paths."""
+    sensor_keys: Mapping[str, str] = {}
+    """The keys of `[sensor]` that select one of these factories."""
+
+    @property
+    def path(self) -> Path:
+        """The feature's folder."""
+        return Path(__file__).parent / "optional" / self.folder
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether this installation has the feature."""
+        return (self.path / "__init__.py").exists()
+
+    def full_name(self, name: str) -> str:
+        """Return the absolute form of `module` or `module:name`."""
+        return f"flockmq_agent.optional.{self.folder}.{name}"
+
+    def require(self, asked_by: str) -> None:
+        """Raise a `ConfigError` that begins with `asked_by` if the feature is not installed."""
+        if not self.is_installed:
+            raise ConfigError(
+                f"{asked_by} needs the optional feature flockmq_agent/optional/{self.folder}, which is missing from "
+                "this installation; install the complete flockmq package to use it"
+            )
+
+    def load(self, name: str) -> Any:
+        """Import `module:name`."""
+        module, _, attribute = self.full_name(name).partition(":")
+        return getattr(import_module(module), attribute)
+
+
+FEATURES: Final = (
+    OptionalFeature(
+        "hourly_counts",
+        keys={"[[hourly]]": lambda config: config.hourly},
+        parts=(
+            OptionalPart(
+                "hourly", "part:HourlyCountsPart", "rules", lambda context: context.config.hourly
+            ),
+        ),
+    ),
+)
+
+
+def load_hook(name: str, asked_by: str = "") -> Any:
+    """Import the object that one feature offers under this name.
+
+    Raises:
+        ConfigError: The feature is not installed. The message begins with `asked_by`, or else with the hook's name.
+    """
+    (feature,) = (each for each in FEATURES if name in each.hooks)
+    feature.require(asked_by or name)
+    return feature.load(feature.hooks[name])
+
+
+def load_hooks(name: str) -> list[Any]:
+    """Import the objects that the installed features offer under this name."""
+    offering = (each for each in FEATURES if name in each.hooks and each.is_installed)
+    return [each.load(each.hooks[name]) for each in offering]
+
+
+def in_order(names: Iterable[str], after: Mapping[str, str]) -> list[str]:
+    """Return the core's names, with each key of `after` inserted behind the name that it maps to."""
+    ordered = []
+    for name in names:
+        ordered += [name, *in_order((each for each in after if after[each] == name), after)]
+    return ordered
