@@ -116,12 +116,6 @@ _CORE_PARTS: Final = (
     _PartSpec("tables", "fleet.operations.tables:SharedTables"),
     _PartSpec("power", "fleet.power:PowerPart"),
     _PartSpec("reports", "fleet.status:StatusPart"),
-    _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
-    _PartSpec(
-        "home assistant",
-        "actions.home_assistant:HomeAssistantPart",
-        lambda context: context.config.home_assistant,
-    ),
     _PartSpec(
         "observer", "fleet.observer:ObserverPart", lambda context: context.observer is not None
     ),

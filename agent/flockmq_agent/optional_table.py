@@ -82,6 +82,19 @@ class OptionalFeature(NamedTuple):
 
 FEATURES: Final = (
     OptionalFeature(
+        "home_assistant",
+        keys={"[home_assistant]": lambda config: config.home_assistant},
+        parts=(
+            OptionalPart("former home assistant", "stale_topics:StaleTopicCleaner", "reports"),
+            OptionalPart(
+                "home assistant",
+                "part:HomeAssistantPart",
+                "former home assistant",
+                lambda context: context.config.home_assistant,
+            ),
+        ),
+    ),
+    OptionalFeature(
         "hourly_counts",
         keys={"[[hourly]]": lambda config: config.hourly},
         parts=(

@@ -49,7 +49,7 @@ def test_unknown_command_is_compared_with_all(call):
         ),  # 12 MB, which devices without a model save, and time
         (
             "flockmq_agent.device, flockmq_agent.fleet.network.part, flockmq_agent.fleet.telemetry.part",
-            "flockmq_broker.security.trust flockmq_agent.sensors.runner flockmq_agent.actions.home_assistant.part",
+            "flockmq_broker.security.trust flockmq_agent.sensors.runner flockmq_agent.optional.home_assistant.part",
         ),  # 0.7 MB, which devices without an identity and a sensor save
         (
             "flockmq_agent.device, flockmq_agent.inference.part",

@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.actions.home_assistant.topics.names import home_assistant_topics
 from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
+from flockmq_agent.core.optional_names.home_assistant import home_assistant_topics
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:

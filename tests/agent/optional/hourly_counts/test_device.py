@@ -15,7 +15,7 @@ from flockmq_agent.core.optional_names.hourly import HourlyConfig
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
-from tests.agent.actions.home_assistant.home_assistant import HomeAssistant
+from tests.agent.optional.home_assistant.home_assistant import HomeAssistant
 from tests.support.program import output_of
 from tests.support.waiting import until
 
@@ -27,7 +27,7 @@ PATH = "hourly/shop/visitors/count"
 def quick(monkeypatch):
     monkeypatch.setattr("flockmq_agent.optional.hourly_counts.part.HOUR_MS", 1_000)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0.1)
-    monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 0.02)
+    monkeypatch.setattr("flockmq_agent.optional.home_assistant.part.INTERVAL_S", 0.02)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The part that deletes Home Assistant topics left over from an earlier configuration."""
+"""The part that deletes Home Assistant topics left over from an earlier configuration. Every device has it."""
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
 
@@ -8,7 +8,7 @@ import asyncio
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.actions.home_assistant.topics.names import home_assistant_topics, topics_below
+from flockmq_agent.core.optional_names.home_assistant import home_assistant_topics, topics_below
 from flockmq_agent.core.parts.base import Part
 
 if TYPE_CHECKING:

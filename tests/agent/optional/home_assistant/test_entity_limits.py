@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.actions.home_assistant import entities as home_assistant_entities
-from flockmq_agent.actions.home_assistant.entities import DeviceEntities
+from flockmq_agent.optional.home_assistant import entities as home_assistant_entities
+from flockmq_agent.optional.home_assistant.entities import DeviceEntities
 from flockmq_agent.world.values.units import unit_of
-from tests.agent.actions.home_assistant.home_assistant import rendered
+from tests.agent.optional.home_assistant.home_assistant import rendered
 
 MINUTE = 60_000_000_000
 

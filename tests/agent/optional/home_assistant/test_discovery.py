@@ -10,15 +10,6 @@ import aiomqtt
 import msgspec
 import pytest
 
-from flockmq_agent.actions.home_assistant import part as home_assistant
-from flockmq_agent.actions.home_assistant.topics.part import StaleTopicCleaner
-from flockmq_agent.actions.home_assistant.values import (
-    KindTracker,
-    MeasuredValue,
-    _kind_of,
-    _text,
-    entity_of,
-)
 from flockmq_agent.cli.commands.fleet.remove import remove
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import ConfigError, SensorError
@@ -36,8 +27,17 @@ from flockmq_agent.core.config.device_config import (
 from flockmq_agent.core.config.tables.rules import RuleConfig
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
+from flockmq_agent.optional.home_assistant import part as home_assistant
+from flockmq_agent.optional.home_assistant.stale_topics import StaleTopicCleaner
+from flockmq_agent.optional.home_assistant.values import (
+    KindTracker,
+    MeasuredValue,
+    _kind_of,
+    _text,
+    entity_of,
+)
 from flockmq_agent.sensors.part import SensorsPart
-from tests.agent.actions.home_assistant.home_assistant import HomeAssistant, rendered
+from tests.agent.optional.home_assistant.home_assistant import HomeAssistant, rendered
 from tests.support.program import device, device_toml
 from tests.support.waiting import DEADLINE_S, until
 
@@ -49,8 +49,8 @@ OBSTACLE = {
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 0.02)
-    monkeypatch.setattr("flockmq_agent.actions.home_assistant.topics.part.AGAIN_S", 0.02)
+    monkeypatch.setattr("flockmq_agent.optional.home_assistant.part.INTERVAL_S", 0.02)
+    monkeypatch.setattr("flockmq_agent.optional.home_assistant.stale_topics.AGAIN_S", 0.02)
 
 
 def config(directory, name="lot-1", prefix="homeassistant", **options):
@@ -154,7 +154,7 @@ async def test_rule_is_on_as_long_as_one_of_its_alerts(tmp_path):
 @pytest.mark.slow
 async def test_no_obstacle_is_only_claimed_while_the_sensors_work(tmp_path):
     shown = HomeAssistant()
-    camera = SensorConfig(factory="tests.agent.actions.home_assistant.test_discovery:Blind")
+    camera = SensorConfig(factory="tests.agent.optional.home_assistant.test_discovery:Blind")
     device = Device(config(tmp_path, sensor=camera))
     async with device as lot, shown.connected(lot.node.port) as client:
         for entity in ("obstacle", "obstacles"):
@@ -183,7 +183,7 @@ class Boards:
 @pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 5.0)
+    monkeypatch.setattr("flockmq_agent.optional.home_assistant.part.INTERVAL_S", 5.0)
     boards, shown = Boards(), HomeAssistant()
 
     async with Device(config(tmp_path), sensor=boards) as lot:
@@ -466,7 +466,7 @@ async def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
 
 
 async def test_removed_device_disappears_until_it_is_back(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.REPEAT_S", 0)
+    monkeypatch.setattr("flockmq_agent.optional.home_assistant.part.REPEAT_S", 0)
 
     shown = HomeAssistant()
     async with (

@@ -22,14 +22,14 @@ import msgspec
 import orjson
 
 from flockmq.version import version
-from flockmq_agent.actions.home_assistant.entities import DeviceEntities
-from flockmq_agent.actions.home_assistant.topics.names import device_id, topics_below
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES, silent_sensors
+from flockmq_agent.core.optional_names.home_assistant import device_id, topics_below
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
+from flockmq_agent.optional.home_assistant.entities import DeviceEntities
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.topics import topic_names
 

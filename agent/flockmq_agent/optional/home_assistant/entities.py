@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.actions.home_assistant.values import (
+from flockmq_agent.optional.home_assistant.values import (
     VALUES_MAX,
     KindTracker,
     MeasuredValue,
