@@ -142,11 +142,6 @@ _CORE_PARTS: Final = (
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
     _PartSpec("pictures", "sensors.images:ImagesPart", lambda context: images_of(context.sensors)),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
-    _PartSpec(
-        "open inference",
-        "http.kserve:KServePart",
-        lambda context: context.config.http and context.config.uses_offloading,
-    ),
     _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),
     _PartSpec("floor", "sensors.floor:FloorPart"),
     _PartSpec("interest", "fleet.interest:InterestPart"),

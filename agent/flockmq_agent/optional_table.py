@@ -103,6 +103,20 @@ FEATURES: Final = (
             ),
         ),
     ),
+    OptionalFeature(
+        "inference_server",
+        keys={
+            "grpc_port in [http]": lambda config: config.http and config.http.grpc_port is not None
+        },
+        parts=(
+            OptionalPart(
+                "open inference",
+                "part:KServePart",
+                "http",
+                lambda context: context.config.http and context.config.uses_offloading,
+            ),
+        ),
+    ),
 )
 
 

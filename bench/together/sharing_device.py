@@ -119,8 +119,8 @@ class SharingDevice(BenchRole):
         await self._device.start()
         ports, parts = {"mqtt": self._device.node.port}, self._device._parts
         if config.http is not None:
-            from flockmq_agent.http.kserve.part import KServePart  # noqa: PLC0415 - other devices lack this part
             from flockmq_agent.http.part import HttpPart  # noqa: PLC0415 - as above
+            from flockmq_agent.optional.inference_server.part import KServePart  # noqa: PLC0415 - other devices lack this part
 
             ports["http"] = parts.require(HttpPart).port
             ports["grpc"] = parts.require(KServePart).grpc_port

@@ -12,7 +12,7 @@ from flockmq_agent.device import Device
 async def create():
     Device(Config(device="j-1-1", state=sys.argv[1], model=ModelConfig()))
 asyncio.run(create())
-optional = ("flockmq_agent.inference.offload", "flockmq_agent.http.kserve", "aiohttp")
+optional = ("flockmq_agent.inference.offload", "flockmq_agent.optional.inference_server", "aiohttp")
 print(*(name for name in sys.modules if name.startswith(optional)))
 """
 

@@ -9,10 +9,6 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import NoAnswer
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX, NUMBERS_MAX, TEXT_MAX
-from flockmq_agent.http.kserve.service import OpenInference
-from flockmq_agent.http.kserve.tensors import RequestTensor
 from flockmq_agent.inference.engine.usage import AS_DECLARED
 from flockmq_agent.inference.models.manifest import Tensor
 from flockmq_agent.inference.offload.fleet_models import SharedModels
@@ -20,6 +16,15 @@ from flockmq_agent.inference.offload.runner import JobResult
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.messages import StageReport
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.limits import (
+    DEADLINE_S,
+    DEADLINE_S_MAX,
+    NUMBERS_MAX,
+    TEXT_MAX,
+)
+from flockmq_agent.optional.inference_server.service import OpenInference
+from flockmq_agent.optional.inference_server.tensors import RequestTensor
 
 TENSOR = Tensor(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
 MANIFEST = SimpleNamespace(

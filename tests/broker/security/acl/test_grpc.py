@@ -15,8 +15,8 @@ from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 
 pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.grpc_access import MemberAccess, ProgramAccess
 
 MEMBERS = {
     "till-1": (Role.DEVICE, "south", ClientKind.PROGRAM),

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.http.kserve.service import InferenceResponse
+from flockmq_agent.optional.inference_server.service import InferenceResponse
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
@@ -22,10 +22,10 @@ from tests.support.waiting import DEADLINE_S, until
 
 grpc = pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError  # noqa: E402 - needs grpcio
-from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: E402 - as above
-from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: E402 - as above
-from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: E402 - as above
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError  # noqa: E402 - needs grpcio
+from flockmq_agent.optional.inference_server.grpc_access import MemberAccess, ProgramAccess  # noqa: E402 - as above
+from flockmq_agent.optional.inference_server.grpc_messages import SERVICE, message  # noqa: E402 - as above
+from flockmq_agent.optional.inference_server.grpc_server import GrpcServer  # noqa: E402 - as above
 from tests.broker.security.identity.fleet import FleetIdentities  # noqa: E402 - as above
 
 

@@ -11,11 +11,16 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 
 from flockmq_agent.core.config.addresses import Address
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.http.kserve.grpc_messages import SERVICE, message, read_message
-from flockmq_agent.http.kserve.limits import CALLS_MAX, DIMENSIONS_MAX, MESSAGE_BYTES_MAX, STOP_S
-from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_agent.http.port_opener import PortOpener
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.grpc_messages import SERVICE, message, read_message
+from flockmq_agent.optional.inference_server.limits import (
+    CALLS_MAX,
+    DIMENSIONS_MAX,
+    MESSAGE_BYTES_MAX,
+    STOP_S,
+)
+from flockmq_agent.optional.inference_server.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_broker.api.node import listen_on
 from flockmq_broker.api.runtime import get_logger, start_task
 
@@ -23,8 +28,8 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Awaitable, Callable
 
-    from flockmq_agent.http.kserve.grpc_access import GrpcAccess
-    from flockmq_agent.http.kserve.service import OpenInference
+    from flockmq_agent.optional.inference_server.grpc_access import GrpcAccess
+    from flockmq_agent.optional.inference_server.service import OpenInference
 
 logger = get_logger(__name__)
 

@@ -13,15 +13,15 @@ import msgspec
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.http.kserve.http_routes import InferenceRoutes
-from flockmq_agent.http.kserve.service import OpenInference
 from flockmq_agent.inference.part import InferencePart
+from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
+from flockmq_agent.optional.inference_server.service import OpenInference
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.reports.fields import HttpStatus
-    from flockmq_agent.http.kserve.grpc_server import GrpcServer
+    from flockmq_agent.optional.inference_server.grpc_server import GrpcServer
 
 
 class KServePart(Part):
@@ -74,8 +74,8 @@ def _grpc_server(context: PartContext, service: OpenInference) -> GrpcServer | N
     # Without this setting, gRPC logs a line for each process that the device starts.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "False")
     try:
-        from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: PLC0415 - gRPC takes 24 MB
-        from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: PLC0415 - gRPC takes 24 MB
+        from flockmq_agent.optional.inference_server.grpc_access import MemberAccess, ProgramAccess  # noqa: PLC0415 - gRPC takes 24 MB
+        from flockmq_agent.optional.inference_server.grpc_server import GrpcServer  # noqa: PLC0415 - gRPC takes 24 MB
     except ImportError as error:
         raise ConfigError(
             f"grpc_port in [http] needs gRPC, which is not installed ({error}); pip install grpcio protobuf"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from flockmq_agent.http.kserve.limits import TEXT_MAX
+from flockmq_agent.optional.inference_server.limits import TEXT_MAX
 
 
 class InferenceErrorCode(Enum):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import grpc
 
 from flockmq_agent.http.client import HttpClient, name_and_password
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_broker.api.errors import NotAdmitted
 from flockmq_broker.api.runtime import read_secret
 from flockmq_broker.api.security import (

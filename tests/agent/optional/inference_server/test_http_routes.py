@@ -13,10 +13,14 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
-from flockmq_agent.http.kserve.http_routes import InferenceRoutes
-from flockmq_agent.http.kserve.limits import BODY_BYTES_MAX, JSON_BYTES_MAX, NUMBERS_MAX
-from flockmq_agent.http.kserve.service import InferenceResponse
 from flockmq_agent.http.part import HttpPart
+from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
+from flockmq_agent.optional.inference_server.limits import (
+    BODY_BYTES_MAX,
+    JSON_BYTES_MAX,
+    NUMBERS_MAX,
+)
+from flockmq_agent.optional.inference_server.service import InferenceResponse
 from tests.agent.http.servers import ask as http
 from tests.agent.http.servers import serving
 from tests.agent.inference.models.follow import good, payload

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.http.kserve.limits import NUMBER_CHARACTERS_MAX, NUMBERS_MAX
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import array_for
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.limits import NUMBER_CHARACTERS_MAX, NUMBERS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -6,15 +6,15 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
-from flockmq_agent.http.kserve.part import KServePart
 from flockmq_agent.http.part import HttpPart
+from flockmq_agent.optional.inference_server.part import KServePart
 from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.offload.fleet import MODEL, devices, offered
 from tests.support.waiting import DEADLINE_S
 
 grpc = pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
-from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: E402 - needs grpcio
+from flockmq_agent.optional.inference_server.grpc_messages import SERVICE, message  # noqa: E402 - needs grpcio
 
 
 async def over_grpc(device, method_name, /, **fields):

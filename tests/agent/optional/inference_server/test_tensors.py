@@ -8,14 +8,14 @@ import pytest
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.http.kserve.part import KServePart
-from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.part import KServePart
+from flockmq_agent.optional.inference_server.tensors import RequestTensor, as_bytes, datatype_of
 from tests.agent.inference.models.follow import payload
 from tests.agent.inference.offload.fleet import MODEL, devices, runner
 from tests.support.waiting import until
@@ -78,7 +78,7 @@ async def test_classifier_answers_with_all_outputs(tmp_path):
 @pytest.mark.slow
 async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
     grpc = pytest.importorskip("grpc")
-    from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: PLC0415 - it needs protobuf
+    from flockmq_agent.optional.inference_server.grpc_messages import SERVICE, message  # noqa: PLC0415 - it needs protobuf
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     described = VersionDescription("occupancy", "1", "a test", RolloutPolicy(), 0.0, 7.0, 1, None)

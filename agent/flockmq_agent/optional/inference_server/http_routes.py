@@ -20,15 +20,19 @@ from msgspec import Meta
 
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.bodies import body_of
-from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.http.kserve.limits import BODY_BYTES_MAX, JSON_BYTES_MAX, NUMBERS_MAX
-from flockmq_agent.http.kserve.tensors import (
+from flockmq_agent.inference.engine.limits import TENSORS_MAX
+from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.optional.inference_server.limits import (
+    BODY_BYTES_MAX,
+    JSON_BYTES_MAX,
+    NUMBERS_MAX,
+)
+from flockmq_agent.optional.inference_server.tensors import (
     AS_BYTES,
     RequestTensor,
     as_bytes,
     datatype_of,
 )
-from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_broker.api.errors import TextFileError
 from flockmq_broker.api.runtime import decode_characters
 
@@ -36,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.http.kserve.service import InferenceResponse, OpenInference
+    from flockmq_agent.optional.inference_server.service import InferenceResponse, OpenInference
 
 _GZIP: Final = b"\x1f\x8b"
 """The magic number of gzip."""
