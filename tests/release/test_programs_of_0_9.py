@@ -133,14 +133,14 @@ async def test_what_cannot_be_a_reading_stays_a_plain_message():
 
 
 @pytest.mark.virtual_time
-async def test_knows_nearest_is_both_a_flag_and_a_method():
-    async with swarm("a", floor={"pose": [0, 0, 0]}) as fleet:
-        device = fleet.device("a")
-        for is_known in False, True:
-            floor = device.world.snapshot().floor()
-            assert floor.knows_nearest == floor.knows_nearest(time.monotonic_ns()) == is_known
-            await device.report_obstacle("a", "rock", 3, 1)
-            await asyncio.sleep(2)
+@pytest.mark.parametrize("needs_scans", [False, True])
+async def test_knows_nearest_is_both_a_flag_and_a_method(needs_scans):
+    async with swarm("a", floor={"pose": [0, 0, 0], "needs_scans": needs_scans}) as fleet:
+        await fleet.device("a").report_obstacle("a", "rock", 3, 1)
+        await asyncio.sleep(2)
+        floor, now_ns = fleet.device("a").world.snapshot().floor(), time.monotonic_ns()
+        assert bool(floor.knows_nearest) == floor.knows_nearest(now_ns) != needs_scans
+        assert not floor.knows_nearest(now_ns + 60 * 10**9)
 
 
 @pytest.mark.virtual_time

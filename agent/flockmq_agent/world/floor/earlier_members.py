@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -10,14 +9,14 @@ if TYPE_CHECKING:
 
 
 class FlagOrMethod(int):
-    """A truth value for the present, as in release 0.9.0, that can also be called with a time, as in 0.10.0."""
+    """A truth value, as in release 0.9.0, that can also be called with a time, as in 0.10.0."""
 
     _at: Callable[[int], bool]
 
     @classmethod
-    def of(cls, at: Callable[[int], bool]) -> FlagOrMethod:
-        """Wrap a method that takes a monotonic time."""
-        flag = cls(at(time.monotonic_ns()))
+    def of(cls, at: Callable[[int], bool], *, value: bool) -> FlagOrMethod:
+        """Combine a method that takes a monotonic time with the value of the flag."""
+        flag = cls(value)
         flag._at = at
         return flag
 
