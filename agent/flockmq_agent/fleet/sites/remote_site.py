@@ -105,6 +105,10 @@ class RemoteSiteView:
         """Remove a callback, if it is registered."""
         self._deliver = [each for each in self._deliver if each != deliver]
 
+    def newest_event(self, _origin: str, _topic: str) -> tuple[bytes, int] | None:
+        """Return None, since no event of a remote site arrives ahead of the others."""
+        return None
+
     def retained_matching(self, topic_filter: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of retained values and obstacles; `#` means the whole site."""
         whole = f"{PREFIX}{self.name}/#"

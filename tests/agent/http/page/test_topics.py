@@ -2,6 +2,7 @@
 
 import pytest
 
+from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
 from flockmq_agent.http.page import topics as module
 from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.topics.delivered import Delivered
@@ -97,6 +98,14 @@ def test_missed_event_does_not_replace_the_newest_one_of_its_obstacle(node, topi
     node.newest_event = lambda *_: (b"gone", 0)
     node.send(topic := "flock/v1/town/obstacle/a/1", b"present")
     assert topics.value(topic)["text"] == "gone"
+
+
+def test_obstacle_of_a_remote_site_is_shown():
+    site = RemoteSiteView("north", lambda _: [], lambda: 1, lambda: 1)
+    topics = TopicTree(site, lambda: 10**12)
+    topics.watch(True)
+    site.receive([(topic := "flock/v1/north/obstacle/a/1", b"present", 1)])
+    assert topics.value(topic)["text"] == "present"
 
 
 def test_deleted_values_disappear(node, topics):
