@@ -57,13 +57,13 @@ _ALIASES: Final = {
     "broker.trust": "flockmq_broker.security.trust",
     "broker.users": "flockmq_broker.security.users.users_file",
     # Factories that device.toml may name.
-    "agent.forecast": "flockmq_agent.apps.traffic.forecast",
+    "agent.forecast": "flockmq_agent.optional.junctions.forecast",
     "agent.infer.fields": "flockmq_agent.inference.local.field_inputs",
-    "agent.junctions.trace": "flockmq_agent.apps.traffic.sensor",
+    "agent.junctions.trace": "flockmq_agent.optional.junctions.sensor",
     "agent.sensors.camera": "flockmq_agent.sensors.camera.sensor",
     "agent.sensors.mqtt": "flockmq_agent.sensors.mqtt.sensor",
-    "agent.sensors.trace": "flockmq_agent.apps.traffic.sensor",
-    "agent.traffic.trace": "flockmq_agent.apps.traffic.sensor",
+    "agent.sensors.trace": "flockmq_agent.optional.junctions.sensor",
+    "agent.traffic.trace": "flockmq_agent.optional.junctions.sensor",
     "examples.occupancy_features": "flockmq.examples.occupancy_features",
     "examples.parking_sensor": "flockmq.examples.parking_sensor",
     # Modules that defined a public name, which editors import from there.
@@ -83,10 +83,11 @@ _ALIASES: Final = {
 _FOLDERS: Final = {
     "agent.crdt": "flockmq_agent.world.crdt",
     "agent.infer.runtimes": "flockmq_agent.inference.engine.runtimes",
-    "agent.junctions": "flockmq_agent.apps.traffic",
+    "agent.junctions": "flockmq_agent.optional.junctions",
     "agent.payloads": "flockmq_agent.contract.payloads",
-    "agent.traffic": "flockmq_agent.apps.traffic",
+    "agent.traffic": "flockmq_agent.optional.junctions",
     "broker.mesh": "flockmq_broker.mesh",
+    "flockmq_agent.apps.traffic": "flockmq_agent.optional.junctions",
 }
 """Packages that moved as a whole: their modules keep their file names, unless `_ALIASES` says otherwise."""
 

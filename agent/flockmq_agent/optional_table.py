@@ -117,6 +117,11 @@ FEATURES: Final = (
             ),
         ),
     ),
+    OptionalFeature(
+        "junctions",
+        hooks={"flockmq demo city": "demo.command:demo"},
+        factories={"sensor:make": ("directory",), "forecast:make": ("network",)},
+    ),
 )
 
 

@@ -30,7 +30,7 @@ from bench.common.processes import Processes
 from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.fleet.identities import identity_of
-from flockmq_agent.apps.demo.measure.procfs import cpu_s, rss_mb
+from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, rss_mb
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -21,7 +21,7 @@ from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.detector_file import detector_file
-from flockmq_agent.apps.demo.measure.procfs import family
+from flockmq_agent.optional.junctions.demo.measure.procfs import family
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from bench.city.junction import traces
-from flockmq_agent.apps.traffic import forecast
-from flockmq_agent.apps.traffic.features import INPUT_SHAPE
-from flockmq_agent.apps.traffic.sensor import shipped_traces
 from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from flockmq_agent.inference.engine.tensors.outputs import published_outputs
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.optional.junctions import forecast
+from flockmq_agent.optional.junctions.features import INPUT_SHAPE
+from flockmq_agent.optional.junctions.sensor import shipped_traces
 from flockmq_agent.world.snapshot import Heard
 
 if TYPE_CHECKING:

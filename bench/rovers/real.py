@@ -17,7 +17,7 @@ from bench.rovers.traffic import totals
 from bench.rovers.workload import name_of
 from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
-from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
+from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess

@@ -262,7 +262,7 @@ async def student(processes: Processes, result: BenchResult, *, count: int) -> N
         at="helper",
         model=STUDENT,
         ask=asks,
-        features="flockmq_agent.apps.traffic.forecast:make",
+        features="flockmq_agent.optional.junctions.forecast:make",
     )
     await fleet.publish(_shipped())
     await fleet.publish(_shipped(STUDENT, "1"), through=caller)

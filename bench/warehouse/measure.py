@@ -24,7 +24,7 @@ from bench.warehouse.fleet import Fleet
 from bench.warehouse.hall import CAMERA, FRAME, PROBE, ROBOT, Hall
 from bench.warehouse.motor import Motor
 from bench.warehouse.rows import Row
-from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
+from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
 from flockmq_broker.mqtt.properties import encode_variable
 
 WARM_S: Final = 8

@@ -19,7 +19,7 @@ import agent.device, agent.messages, broker.errors, flockmq
 from agent.traffic import trace
 import flockmq.agent.device, flockmq.agent.interfaces.sensor, flockmq.broker.errors, flockmq.messages
 from flockmq.agent.crdt import orset
-import flockmq_agent.apps.traffic.sensor, flockmq_agent.world.crdt.orset
+import flockmq_agent.optional.junctions.sensor, flockmq_agent.world.crdt.orset
 assert agent.device is flockmq.agent.device is flockmq_agent.device
 assert broker.errors is flockmq.broker.errors
 assert flockmq.agent.interfaces.sensor.Sensor is flockmq.Sensor
@@ -28,7 +28,7 @@ assert orset is flockmq_agent.world.crdt.orset
 assert agent.device.Device is flockmq.Device
 assert agent.messages.__name__ == "flockmq_agent.contract.messages"
 assert agent.messages.__spec__.name == "flockmq_agent.contract.messages"
-assert trace is flockmq_agent.apps.traffic.sensor
+assert trace is flockmq_agent.optional.junctions.sensor
 assert broker.errors.Refused is flockmq.Refused
 """
 

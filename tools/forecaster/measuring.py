@@ -9,7 +9,8 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import numpy.typing as npt
 
-from flockmq_agent.apps.traffic.features import (
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.optional.junctions.features import (
     APPROACHES,
     BLOCK_CHANNELS,
     HISTORY_S,
@@ -18,7 +19,6 @@ from flockmq_agent.apps.traffic.features import (
     PHASES,
     VEHICLES_SCALE,
 )
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from tools.forecaster.cities import City
 from tools.forecaster.network import alone_rows
 

@@ -9,12 +9,12 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as types
 
-from flockmq_agent.apps.traffic.sensor import TraceOptions
 from flockmq_agent.cli.connection.defaults import ConnectionDefaults
 from flockmq_agent.contract.payloads.hall import HallPlan
 from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.core.config.tables import inputs
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
+from flockmq_agent.optional.junctions.sensor import TraceOptions
 from flockmq_agent.sensors.camera.options import Options as CameraOptions
 from flockmq_agent.sensors.mqtt.positions.options import MappingOptions
 from flockmq_agent.sensors.mqtt.sensor import ReadingMapping

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from flockmq_agent.apps.demo.plan import DEVICES
+from flockmq_agent.optional.junctions.demo.plan import DEVICES
 from tests.support.paths import ROOT
 
 DEADLINE_S = 120.0

@@ -10,7 +10,7 @@ import urllib.request
 import pytest
 
 from flockmq.version import source_version
-from flockmq_agent.apps.demo.plan import DEVICES
+from flockmq_agent.optional.junctions.demo.plan import DEVICES
 from tests.release.docker.fleet import (
     DEADLINE_S,
     ROOT,

@@ -3,7 +3,7 @@
 After the story, a live demo prints its summary, and runs on while somebody watches (`apps/demo/audience.py`). A
 headless demo, or one that nobody watches, repeats the opening with robots that are on their own, to compare the close
 calls. The exit status is 0 only if every step has happened, and no command has violated an invariant. Ctrl-C ends a
-live demo with 0; other signals end it as they end the city (`apps/demo/command.py`).
+live demo with 0; other signals end it as they end the city (`optional/junctions/demo/command.py`).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 After the story, a live demo runs on while somebody watches (`apps/demo/audience.py`). The exit status is 0 only if
 every step has happened. Ctrl-C ends a live demo with 0; other signals end it as they end the city
-(`apps/demo/command.py`).
+(`optional/junctions/demo/command.py`).
 """
 
 from __future__ import annotations

@@ -20,10 +20,10 @@ from flockmq_agent.contract.text.typed_values import (
     find_nan,
     whole_numbers,
 )
-from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.addresses import AddressError, asks_for_tls, parse_address
 from flockmq_agent.core.config.short_forms import MQTT_FACTORY, SHORT_FORMS, expand_short_form
 from flockmq_agent.core.config.tables import amqtt
+from flockmq_agent.core.optional_names import default_application
 from flockmq_agent.optional_table import FEATURES
 
 if TYPE_CHECKING:
@@ -39,7 +39,6 @@ _PATHS: Final = frozenset(
 """Keys with the path of a file or folder, besides those that end in `_file`."""
 _PATH_OPTIONS: Final = {
     **{each.full_name(name): paths for each in FEATURES for name, paths in each.factories.items()},
-    **default_application.PATH_OPTIONS,
     "flockmq_agent.sensors.camera.sensor:make": (
         "source",
         "model",

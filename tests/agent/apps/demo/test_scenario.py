@@ -2,8 +2,8 @@
 
 import pytest
 
-from flockmq_agent.apps.demo.plan import CUT_OFF, DEVICES, KILLED, LINKS, WATCHED
 from flockmq_agent.apps.demo.scenario import ScenarioAction, ScenarioStep, timeline
+from flockmq_agent.optional.junctions.demo.plan import CUT_OFF, DEVICES, KILLED, LINKS, WATCHED
 
 
 def test_steps_of_a_run_of_30_s():

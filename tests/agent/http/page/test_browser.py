@@ -13,8 +13,8 @@ import sys
 
 import pytest
 
-from flockmq_agent.apps.demo.plan import DEVICES, KILLED, LINKS
 from flockmq_agent.apps.demo.ports import HTTP_PORT_OFFSET, TLS_PORT_OFFSET
+from flockmq_agent.optional.junctions.demo.plan import DEVICES, KILLED, LINKS
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import poll_until, started

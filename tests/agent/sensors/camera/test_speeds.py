@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from flockmq_agent.apps.traffic.features import INPUT_SHAPE
-from flockmq_agent.apps.traffic.forecast import make
 from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.optional.junctions.features import INPUT_SHAPE
+from flockmq_agent.optional.junctions.forecast import make
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.junction_reading import FREE_MPS
 from flockmq_agent.sensors.camera.options import Options

@@ -8,6 +8,7 @@ import typer
 from flockmq_agent.cli.arguments import (
     number_option,
 )
+from flockmq_agent.optional_table import load_hook
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -91,8 +92,7 @@ def demo(
         from flockmq_agent.apps.swarm.command import demo as run_swarm
 
         raise typer.Exit(run_swarm(SwarmOptions(headless, seconds, json, calm, port)))
-    from flockmq_agent.apps.demo.command import demo as run_city
-
+    run_city = load_hook("flockmq demo city")
     raise typer.Exit(
         run_city(
             headless=headless,

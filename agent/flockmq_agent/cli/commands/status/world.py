@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from rich.table import Table
 
-from flockmq_agent.apps.traffic.summary import summarise_junction
 from flockmq_agent.cli.commands.status.objects import render_objects
 from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.cli.connection.connect import WAIT_S, decoded, first_payload
@@ -19,6 +18,7 @@ from flockmq_agent.cli.output.text import hour_text, print_line
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.core.interfaces.sensor import silent_sensors
+from flockmq_agent.core.optional_names.junctions import summarise_junction
 
 if TYPE_CHECKING:
     from rich.console import Console

@@ -6,11 +6,11 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
-from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.short_forms import SHORT_FORMS
 from flockmq_agent.core.config.tables.inputs import is_picture_table
 from flockmq_agent.core.config.tables.sensors import Factory
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
+from flockmq_agent.core.optional_names import default_application
 
 EDGE_TPU_PATTERN: Final = r"^(auto|off|usb(:\d+)?|pci(:\d+)?|:\d+)\Z"
 

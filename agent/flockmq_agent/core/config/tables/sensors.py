@@ -8,8 +8,8 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import SENSORS_MAX
-from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.tables.types import ConfigTable
+from flockmq_agent.core.optional_names import default_application
 from flockmq_broker.api.runtime import parse_duration
 
 FACTORY_PATTERN: Final = r"^[A-Za-z_][\w.]*:[A-Za-z_]\w*\Z"

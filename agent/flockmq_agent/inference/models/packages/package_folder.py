@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.core.config import default_application
+from flockmq_agent.core.optional_names import default_application
 from flockmq_agent.inference.models.packages.package import PACKAGE_FILE, Package, read_package
 from flockmq_broker.api.runtime import get_logger
 

@@ -5,11 +5,11 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from flockmq_agent.apps.demo.measure.ledger import EventLedger
-from flockmq_agent.apps.demo.measure.recorder import Recorder
-from flockmq_agent.apps.demo.plan import DEVICES, LINKS
 from flockmq_agent.apps.demo.scenario import ScenarioAction, ScenarioStep
-from flockmq_agent.apps.demo.table import TableData, render
+from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
+from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
+from flockmq_agent.optional.junctions.demo.plan import DEVICES, LINKS
+from flockmq_agent.optional.junctions.demo.table import TableData, render
 
 S = 1_000_000_000
 

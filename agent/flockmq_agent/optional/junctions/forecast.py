@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from flockmq_agent.apps.traffic.features import (
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.core.interfaces.features import Features, Judge, Judged
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
+from flockmq_agent.optional.junctions.features import (
     APPROACHES,
     HORIZON_S,
     PHASES,
     FeatureWindow,
     JunctionSecond,
 )
-from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.contract.payloads.junction import JunctionReading
-from flockmq_agent.core.interfaces.features import Features, Judge, Judged
-from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
 from flockmq_broker.api.runtime import get_logger, read_text
 from flockmq_broker.api.topics import TopicError, sensor_topic
 

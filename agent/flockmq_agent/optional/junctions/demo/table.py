@@ -14,18 +14,18 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from flockmq_agent.apps.demo.plan import CUT_OFF, DEVICES, KILLED, LINKS
 from flockmq_agent.apps.demo.scenario import ScenarioAction
+from flockmq_agent.optional.junctions.demo.plan import CUT_OFF, DEVICES, KILLED, LINKS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from rich.console import RenderableType
 
-    from flockmq_agent.apps.demo.measure.ledger import FaultRecord
-    from flockmq_agent.apps.demo.measure.percentiles import RecentDurations
-    from flockmq_agent.apps.demo.measure.recorder import Recorder
     from flockmq_agent.apps.demo.scenario import ScenarioStep
+    from flockmq_agent.optional.junctions.demo.measure.ledger import FaultRecord
+    from flockmq_agent.optional.junctions.demo.measure.percentiles import RecentDurations
+    from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
 
 WIDE_COLUMNS: Final = 110
 UNKNOWN: Final = "·"

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from flockmq_agent.apps.demo.measure import procfs
+from flockmq_agent.optional.junctions.demo.measure import procfs
 
 FORKS = """
 import os, sys

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.apps.demo.device_messages import ModelActive
-    from flockmq_agent.apps.demo.measure.ledger import EventLedger
-    from flockmq_agent.apps.demo.measure.recorder import Recorder
+    from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
+    from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
 
 Result: TypeAlias = dict[str, Any]
 

@@ -19,9 +19,10 @@ from flockmq_agent.apps.demo.device_messages import (
     StopSensors,
 )
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
-from flockmq_agent.apps.demo.fleet.operator import DemoOperator
 from flockmq_agent.apps.demo.fleet.process_group import POLL_S, ProcessGroup
-from flockmq_agent.apps.demo.plan import (
+from flockmq_agent.apps.demo.scenario import OUTAGE_S, ScenarioAction
+from flockmq_agent.optional.junctions.demo.operator import DemoOperator
+from flockmq_agent.optional.junctions.demo.plan import (
     CUT_OFF,
     KILLED,
     MODEL,
@@ -29,13 +30,12 @@ from flockmq_agent.apps.demo.plan import (
     SITE,
     DevicePlan,
 )
-from flockmq_agent.apps.demo.scenario import OUTAGE_S, ScenarioAction
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.apps.demo.measure.ledger import EventLedger, FaultRecord
-    from flockmq_agent.apps.demo.measure.recorder import Recorder
+    from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger, FaultRecord
+    from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
 
 
 class DeviceFleet:

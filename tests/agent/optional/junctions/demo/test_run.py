@@ -6,15 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.apps.demo import run
 from flockmq_agent.apps.demo.device_messages import FaultRequested, GetStatus, ModelActive
 from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError, DeviceProcess
-from flockmq_agent.apps.demo.measure.ledger import EventLedger
-from flockmq_agent.apps.demo.measure.recorder import Recorder
-from flockmq_agent.apps.demo.measure.result import RunOutcome
-from flockmq_agent.apps.demo.plan import DEVICES
-from flockmq_agent.apps.demo.run import DemoRun
 from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
+from flockmq_agent.optional.junctions.demo import run
+from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
+from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
+from flockmq_agent.optional.junctions.demo.measure.result import RunOutcome
+from flockmq_agent.optional.junctions.demo.plan import DEVICES
+from flockmq_agent.optional.junctions.demo.run import DemoRun
 
 
 async def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatch):

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import flockmq_agent
-from flockmq_agent.apps.traffic.features import (
+from flockmq_agent.optional.junctions.features import (
     APPROACHES,
     BLOCK_CHANNELS,
     CHANNELS,
@@ -23,7 +23,7 @@ from flockmq_agent.apps.traffic.features import (
     fill_row,
 )
 
-TRACE = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"
+TRACE = Path(flockmq_agent.__file__).parent / "optional" / "junctions" / "recordings"
 UPSTREAM: list[str | None] = ["north", None, "south", "west"]
 
 

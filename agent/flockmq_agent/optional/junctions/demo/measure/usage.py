@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from flockmq_agent.apps.demo.measure import procfs
+from flockmq_agent.optional.junctions.demo.measure import procfs
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.live import Live
 
 from flockmq_agent.apps.demo.process import write_line
-from flockmq_agent.apps.demo.table import TableData, render
+from flockmq_agent.optional.junctions.demo.table import TableData, render
 
 
 class TextLines:

@@ -13,22 +13,22 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Final, Protocol
 
-from flockmq_agent.apps.demo.measure.usage import Usage
-from flockmq_agent.apps.demo.plan import DEVICES, LINKS, WATCHED
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
-from flockmq_agent.apps.demo.table import EVENTS, TableData, watch_command
+from flockmq_agent.optional.junctions.demo.measure.usage import Usage
+from flockmq_agent.optional.junctions.demo.plan import DEVICES, LINKS, WATCHED
+from flockmq_agent.optional.junctions.demo.table import EVENTS, TableData, watch_command
 from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.apps.demo.device_messages import FaultRequested
-    from flockmq_agent.apps.demo.fleet.device_fleet import DeviceFleet
-    from flockmq_agent.apps.demo.measure.ledger import FaultRecord
-    from flockmq_agent.apps.demo.measure.recorder import Recorder
-    from flockmq_agent.apps.demo.measure.result import RunOutcome
     from flockmq_agent.apps.demo.scenario import ScenarioStep
+    from flockmq_agent.optional.junctions.demo.device_fleet import DeviceFleet
+    from flockmq_agent.optional.junctions.demo.measure.ledger import FaultRecord
+    from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
+    from flockmq_agent.optional.junctions.demo.measure.result import RunOutcome
 
 LINK_S: Final = 120.0
 """Timeout for linking. Five Python processes need ten seconds on the slowest machine tested, and more under load."""

@@ -5,7 +5,7 @@ import zlib
 
 import pytest
 
-from flockmq_agent.apps.traffic.city_map import PLAN, floor_tables
+from flockmq_agent.optional.junctions.city_map import PLAN, floor_tables
 from flockmq_agent.world.floor.geometry import to_pose
 from tools.city_plan import city_plan
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_agent.apps.demo.measure.ledger import EventLedger
+from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
 
 MS = 1_000_000
 S = 1_000 * MS

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.apps.traffic import sensor as trace
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.optional.junctions import sensor as trace
 from tests.support.waiting import DEADLINE_S
 
 

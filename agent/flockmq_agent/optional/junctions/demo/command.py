@@ -18,30 +18,30 @@ from typing import Final
 
 import orjson
 
-from flockmq_agent.apps.demo.fleet.device_fleet import DeviceFleet
-from flockmq_agent.apps.demo.measure.ledger import EventLedger
-from flockmq_agent.apps.demo.measure.procfs import own_start_ns
-from flockmq_agent.apps.demo.measure.recorder import Recorder
-from flockmq_agent.apps.demo.measure.result import (
+from flockmq_agent.apps.demo.ports import first_port
+from flockmq_agent.apps.demo.process import SignalHandler, exit_status, write_line
+from flockmq_agent.apps.demo.scenario import ScenarioAction, timeline
+from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_agent.optional.junctions.demo.device_fleet import DeviceFleet
+from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
+from flockmq_agent.optional.junctions.demo.measure.procfs import own_start_ns
+from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
+from flockmq_agent.optional.junctions.demo.measure.result import (
     RunOutcome,
     build,
     format_interrupted,
     format_result,
     has_passed,
 )
-from flockmq_agent.apps.demo.plan import (
+from flockmq_agent.optional.junctions.demo.plan import (
     DEVICES,
     TRACE_OFFSET_S,
     TTL_MS,
     DevicePlan,
     fleet_plan,
 )
-from flockmq_agent.apps.demo.ports import first_port
-from flockmq_agent.apps.demo.process import SignalHandler, exit_status, write_line
-from flockmq_agent.apps.demo.run import DemoRun
-from flockmq_agent.apps.demo.scenario import ScenarioAction, timeline
-from flockmq_agent.apps.demo.screen import LiveTable, TextLines
-from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_agent.optional.junctions.demo.run import DemoRun
+from flockmq_agent.optional.junctions.demo.screen import LiveTable, TextLines
 
 HEADLESS_S: Final = 30.0
 """Default duration of a headless run."""

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flockmq_agent.apps.demo.measure.percentiles import (
+from flockmq_agent.optional.junctions.demo.measure.percentiles import (
     RECENT_MAX,
     PercentileHistogram,
     RecentDurations,

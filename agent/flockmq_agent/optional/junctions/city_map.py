@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-from flockmq_agent.apps.traffic.sensor import FRAME
+from flockmq_agent.optional.junctions.sensor import FRAME
 
 PLAN: Final = Path(__file__).parent / "city.png"
 """The roads of the recordings, as `tools/city_plan.py` draws them."""

@@ -13,8 +13,8 @@ import threading
 import psutil
 import pytest
 
-from flockmq_agent.apps.demo.plan import DEVICES
 from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET, first_port
+from flockmq_agent.optional.junctions.demo.plan import DEVICES
 from tests.agent.inference.engine.processes import children as children_of
 from tests.agent.inference.engine.processes import wait_for_end, wait_until
 from tests.support.ports import free_ports
@@ -42,8 +42,8 @@ def start(port, tmp_path):
 
     def start(*arguments, at=port, stdout=subprocess.PIPE):
         code = (  # obstacles last for ten minutes: on a busy machine some devices need more than one to restart
-            "import sys; from flockmq_agent.apps.demo import plan; plan.TTL_MS = 600_000; "
-            "from flockmq_agent.apps.demo.command import demo; "
+            "import sys; from flockmq_agent.optional.junctions.demo import plan; plan.TTL_MS = 600_000; "
+            "from flockmq_agent.optional.junctions.demo.command import demo; "
             f"sys.exit(demo({', '.join((*arguments, f'port={at}'))}))"
         )
         process = subprocess.Popen(

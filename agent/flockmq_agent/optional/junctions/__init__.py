@@ -1,13 +1,12 @@
 """The traffic scenario: road junctions that forecast their queues. The demo runs it.
 
 `sensor.py` replays the traces in `recordings/`. `features.py` and `forecast.py` build the input of the forecasters in
-`models/`. `summary.py` shortens a junction's reading for the command line. `city_map.py` puts a junction on
-the page's map.
+`models/`. `city_map.py` puts a junction on the page's map.
 
-Earlier releases tie the scenario to four modules outside this folder:
+Earlier releases tie the scenario to these modules outside this folder:
 
 - `contract/payloads/junction.py`: the reading's fields, which every device validates.
 - `world/earlier_views.py`: `Snapshot.readings`, the junctions' readings as typed messages.
 - `sensors/camera/junction_reading.py`: a camera's reading in the same format.
-- `core/config/default_application.py`: the defaults of device.toml.
+- `core/optional_names/`: the defaults of device.toml, and a reading's summary in `flockmq world`.
 """

@@ -13,9 +13,9 @@ from flockmq_agent.apps.demo.device_messages import (
     LinkChanged,
     ModelActive,
 )
-from flockmq_agent.apps.demo.measure.ledger import EventLedger
-from flockmq_agent.apps.demo.measure.recorder import Recorder
-from flockmq_agent.apps.demo.measure.result import (
+from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
+from flockmq_agent.optional.junctions.demo.measure.recorder import Recorder
+from flockmq_agent.optional.junctions.demo.measure.result import (
     RunOutcome,
     build,
     format_interrupted,

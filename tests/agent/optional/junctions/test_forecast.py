@@ -3,12 +3,12 @@
 import numpy as np
 import pytest
 
-from flockmq_agent.apps.traffic import forecast
-from flockmq_agent.apps.traffic.features import INPUT_SHAPE
-from flockmq_agent.apps.traffic.forecast import Judge, Judged
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.messages import Reading
 from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.optional.junctions import forecast
+from flockmq_agent.optional.junctions.features import INPUT_SHAPE
+from flockmq_agent.optional.junctions.forecast import Judge, Judged
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.snapshot import Heard
 

@@ -14,10 +14,13 @@ from flockmq_agent.apps.demo.device_messages import (
     ModelActive,
     Record,
 )
-from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram, RecentDurations
+from flockmq_agent.optional.junctions.demo.measure.percentiles import (
+    PercentileHistogram,
+    RecentDurations,
+)
 
 if TYPE_CHECKING:
-    from flockmq_agent.apps.demo.measure.ledger import EventLedger
+    from flockmq_agent.optional.junctions.demo.measure.ledger import EventLedger
 
 RECENT_NS: Final = 10_000_000_000
 """Window of the latencies in the table: ten seconds, which is a few hundred values."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.apps.demo.ports import HOST, HTTP_PORT_OFFSET, TLS_PORT_OFFSET
-from flockmq_agent.apps.traffic.city_map import floor_tables
+from flockmq_agent.optional.junctions.city_map import floor_tables
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -108,7 +108,7 @@ class DevicePlan:
             for name, port in self.neighbours
         ]
         sections += [
-            _table("[sensor]", {"factory": "flockmq_agent.apps.traffic.sensor:make"}),
+            _table("[sensor]", {"factory": "flockmq_agent.optional.junctions.sensor:make"}),
             _table(
                 "[sensor.options]",
                 {

@@ -25,8 +25,8 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from flockmq_agent.apps.demo.measure.partitions import LinkTracker, Separation
-from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram
+from flockmq_agent.optional.junctions.demo.measure.partitions import LinkTracker, Separation
+from flockmq_agent.optional.junctions.demo.measure.percentiles import PercentileHistogram
 
 LAG_NS: Final = 2_000_000_000
 """Evaluation delay. Records are read every 20 ms, but a device that is starved of CPU may report a second late."""

@@ -9,21 +9,21 @@ import numpy as np
 import pytest
 
 import flockmq_agent
-from flockmq_agent.apps.traffic.features import (
-    APPROACHES,
-    HORIZON_S,
-    INPUT_SHAPE,
-    FeatureWindow,
-    JunctionSecond,
-)
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from flockmq_agent.inference.models.packages.package import Package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.packing.builder import difference
 from flockmq_agent.inference.models.rollout.trial import sample_features
+from flockmq_agent.optional.junctions.features import (
+    APPROACHES,
+    HORIZON_S,
+    INPUT_SHAPE,
+    FeatureWindow,
+    JunctionSecond,
+)
 
-RECORDINGS = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"
+RECORDINGS = Path(flockmq_agent.__file__).parent / "optional" / "junctions" / "recordings"
 SHIPPED = {f"{each.draft.name}-{each.draft.version}": each for each in PackageFolder().packages}
 FIRST, SECOND, SMALL = (
     SHIPPED[name] for name in ("forecaster-1", "forecaster-2", "forecaster-small-1")
