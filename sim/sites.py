@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
-from flockmq_agent.fleet.sites.gateway.protocol import (
+from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
+from flockmq_agent.optional.sites.gateway.protocol import (
     Command,
     DeviceDelivery,
     Gateway,
@@ -23,8 +23,8 @@ from flockmq_agent.fleet.sites.gateway.protocol import (
     Synchronise,
     Unsubscribe,
 )
-from flockmq_agent.fleet.sites.gateway.state_cache import LastValueCache
-from flockmq_agent.fleet.sites.messages import SiteSummary, SubscriptionInterest
+from flockmq_agent.optional.sites.gateway.state_cache import LastValueCache
+from flockmq_agent.optional.sites.messages import SiteSummary, SubscriptionInterest
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import topic_matcher
 from sim.virtual_time import VirtualTime

@@ -138,7 +138,6 @@ _CORE_PARTS: Final = (
     _PartSpec("release", "actions.release:ReleasePart"),
     _PartSpec("learning", "inference.learning:LearningPart"),
     _PartSpec("refit", "inference.learning.refit:RefitPart", lambda context: context.config.refits),
-    _PartSpec("sites", "fleet.sites:SitesPart"),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
     _PartSpec("pictures", "sensors.images:ImagesPart", lambda context: images_of(context.sensors)),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),

@@ -122,6 +122,22 @@ FEATURES: Final = (
         hooks={"flockmq demo city": "demo.command:demo"},
         factories={"sensor:make": ("directory",), "forecast:make": ("network",)},
     ),
+    OptionalFeature(
+        "sites",
+        keys={"sites in [[bridge]]": lambda config: any(each.sites for each in config.bridge)},
+        parts=(
+            OptionalPart("sites", "part:SitesPart", "refit"),
+            OptionalPart(
+                "site pages", "pages:RemoteSitePages", "sites", lambda context: context.config.http
+            ),
+        ),
+        commands=(OptionalCommand("backbone", "cli.app", "calibrate", parent="fleet"),),
+        hooks={
+            "flockmq status --sites": "cli.status:sites",
+            "--backbone": "cli.backbone:publish_to_backbone",
+            "flockmq fleet keep --backbone": "cli.backbone:keep",
+        },
+    ),
 )
 
 

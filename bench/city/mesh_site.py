@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bench.city.junction import publish
-from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
-from flockmq_agent.fleet.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
-from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
+from flockmq_agent.optional.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
+from flockmq_agent.optional.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.base.multipart import divide
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
 from flockmq_broker.mesh.limits import MS

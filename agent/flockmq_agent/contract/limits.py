@@ -113,6 +113,6 @@ DEADLINE_MS: Final = 1_000
 (topics.md), so a later result would reach no other device."""
 STATE_AGE_MAX_MS: Final = 10_000
 """Maximum age of other devices' state in an inference: three lifetimes of a reading in the mesh, so two readings may be
-lost. The traffic features use state that is at most half as old (flockmq_agent/optional/junctions/forecast.py). An estimate
+lost. The traffic features use state that is at most half as old (optional/junctions/forecast.py). An estimate
 with margin.
 """

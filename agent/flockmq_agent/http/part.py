@@ -13,18 +13,17 @@ from flockmq_agent.actions.release.part import ReleasePart
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.fleet.history.part import HistoryPart
-from flockmq_agent.fleet.sites.part import SitesPart
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.images import ImageRoutes
+from flockmq_agent.http.page.other_sites import ShowsOtherSites
 from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.page.releasing import ReleaseRoute
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.page.saving import SaveRoute
 from flockmq_agent.http.page.stops import StopsRoute
 from flockmq_agent.http.server import HttpServer
-from flockmq_agent.http.sites import SiteRoutes
 from flockmq_agent.inference.learning.part import LearningPart
 
 if TYPE_CHECKING:
@@ -46,7 +45,7 @@ class HttpPart(Part):
         assert config.http is not None, "there is [http]"
         reports = context.parts.require(StatusPart)
         history = context.parts.require(HistoryPart)
-        sites = context.parts.require(SitesPart)
+        sites = context.parts.find(ShowsOtherSites)
         health = HealthCheck(config.device, lambda: reports.known.now)
         self._has_commands = bool(config.command)
         floor = config.floor
@@ -72,7 +71,6 @@ class HttpPart(Part):
             ).add_to,
             ReleaseRoute(context.parts.require(ReleasePart), config.site).add_to,
             SaveRoute(context, operator, history.journal).add_to,
-            SiteRoutes(sites.summaries, context.here.now_ms).add_to,
             StopsRoute(context.calls).add_to,
             context.parts.routes,
         ]

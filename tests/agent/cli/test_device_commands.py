@@ -3,10 +3,11 @@
 import asyncio
 import json
 
-from flockmq_agent.cli.commands.fleet import authority, backbone
+from flockmq_agent.cli.commands.fleet import authority
 from flockmq_agent.cli.commands.run import serve
-from flockmq_agent.cli.commands.status import sites
 from flockmq_agent.device import Device
+from flockmq_agent.optional.sites.cli import backbone
+from flockmq_agent.optional.sites.cli import status as sites
 from tests.support.program import assert_one_line, output_of, run_cli
 
 

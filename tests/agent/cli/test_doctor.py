@@ -166,7 +166,7 @@ def test_doctor_checks_the_factories_of_sensor_and_features(tmp_path):
     text = f"[sensor]\n{AT_A_JUNCTION}\n[model]\n{AT_A_JUNCTION}"
     shown = output_of("doctor", "--config", device_toml(tmp_path, text))
     assert re.search(
-        r"ok  sensor: flockmq_agent.optional.junctions.sensor:make\n +ok  features: flockmq_agent.optional.junctions.forecast",
+        r"ok  sensor: flockmq_agent.apps.traffic.sensor:make\n +ok  features: flockmq_agent.apps.traffic.forecast",
         shown,
     )
     elsewhere = run_cli("doctor", "--config", device_toml(tmp_path, "[sensor]"))

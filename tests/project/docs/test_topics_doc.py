@@ -13,7 +13,7 @@ from flockmq.fleet import Fleet
 from flockmq_agent.contract import limits
 from flockmq_agent.contract.messages import CLASSES, decode
 from flockmq_agent.device import Device
-from flockmq_agent.fleet.sites.messages import SubscriptionInterest
+from flockmq_agent.optional.sites.messages import SubscriptionInterest
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.node.claims import CommandsClaim

@@ -2,6 +2,8 @@
 
 index.html is never cached. It refers to the other files by a URL that contains a hash of all files: `page/main.js`
 becomes `page/{version}/main.js`. Browsers cache these until a release changes any file.
+
+The scripts in the folder `browser/` of each optional feature are served beside the others, and run before main.js.
 """
 
 from __future__ import annotations
@@ -14,11 +16,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from aiohttp import hdrs, web
 
+from flockmq_agent.optional_table import FEATURES
+
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
 
 FILES: Final = Path(__file__).parent / "browser"
 _INDEX: Final = "index.html"
+_MAIN_SCRIPT: Final = b'<script type="module" src="page/main.js"></script>'
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 _CACHE_FOREVER: Final = "private, max-age=31536000, immutable"
 
@@ -42,6 +47,10 @@ class PageFiles:
         contents = {
             path.name: path.read_bytes() for path in FILES.iterdir() if path.suffix in _TYPES
         }
+        for path in sorted(path for each in FEATURES for path in each.path.glob("browser/*.js")):
+            contents[path.name] = path.read_bytes().replace(b'"../../../http/page/browser/', b'"./')
+            tag = _MAIN_SCRIPT.replace(b"main.js", path.name.encode())
+            contents[_INDEX] = contents[_INDEX].replace(_MAIN_SCRIPT, tag + _MAIN_SCRIPT)
         version = blake2b(repr(sorted(contents.items())).encode(), digest_size=8).hexdigest()
         contents[_INDEX] = contents[_INDEX].replace(b'="page/', f'="page/{version}/'.encode())
         return _Files(version, {name: gzip.compress(text) for name, text in contents.items()})

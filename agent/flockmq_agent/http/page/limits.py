@@ -14,8 +14,6 @@ SLICE_S: Final = 0.002
 """CPU time after which an update lets the rest of the device run: less than a report takes to become a command."""
 PAGES_MAX: Final = 64
 """Maximum number of open pages: half of the HTTP server's connections."""
-SITES_MAX: Final = 8
-"""Maximum number of remote sites cached for the page. Each has a world of about 1 MB, and sends up to 1 Mbit/s."""
 FRAMES_MAX: Final = 10
 """Maximum number of updates queued for one page (two seconds). A slower page gets a full frame when it catches up."""
 PING_S: Final = 20.0

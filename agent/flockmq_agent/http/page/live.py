@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from flockmq_agent.fleet.history.recent_events import EventJournal
-    from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
+    from flockmq_agent.world.snapshot import Snapshot
 
 _MESSAGE_BYTES_MAX: Final = 1_024
 """Size limit of incoming messages. Pages send none."""
@@ -67,6 +67,19 @@ class _PageQueue:
         self.ready.set()
 
 
+class RemoteWorld(Protocol):
+    """The world of another site, whose time stands still while that site is silent."""
+
+    def snapshot(self) -> Snapshot:
+        """Return the last known state."""
+
+    def shown_ns(self, now_ns: int) -> int:
+        """Return the monotonic time that the snapshot represents."""
+
+    def silent_since_ms(self, now_ns: int) -> int | None:
+        """Return when the site was last heard; None if it is not silent."""
+
+
 class LiveFeed:
     """The live feed of one site.
 
@@ -80,7 +93,7 @@ class LiveFeed:
 
     def __init__(
         self,
-        world: World | RemoteSiteView,
+        world: World | RemoteWorld,
         clock: Callable[[], int],
         journal: EventJournal,
         on_watched: Callable[[bool], None],

@@ -33,12 +33,14 @@ from flockmq_broker.api.mqtt import with_sender
 from flockmq_broker.api.topics import RELEASE_TOPIC, TopicError, check_topic_name, has_records
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.base import Drills
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
+    from flockmq_agent.http.page.other_sites import SitePage
     from flockmq_agent.http.page.queries import SiteQueries
-    from flockmq_agent.http.page.remote_sites import RemoteSitePages
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_broker.api.node import Node
 
@@ -86,7 +88,7 @@ class PageRequests:
     Args:
         node: The device's node.
         answers: Answers queries about the device's own site.
-        others: The pages of remote sites.
+        other_site: Returns the page of the remote site that a request selects, if any.
         journal: Records the actions of operators.
         drills: The fault injections that operators may request.
         rollbacks: Rolls models back; None if this device has no operator identity.
@@ -97,7 +99,7 @@ class PageRequests:
         self,
         node: Node,
         answers: SiteQueries,
-        others: RemoteSitePages,
+        other_site: Callable[[web.Request], SitePage | None],
         journal: EventJournal,
         drills: Drills,
         rollbacks: RollbackRunner | None = None,
@@ -105,7 +107,7 @@ class PageRequests:
     ) -> None:
         self._node = node
         self._answers = answers
-        self._others = others
+        self._other_site = other_site
         self._journal = journal
         self._drills = drills
         self._rollbacks = rollbacks
@@ -168,7 +170,7 @@ class PageRequests:
     def _query(self, request: web.Request, kind: type[QueryT]) -> tuple[SiteQueries, QueryT]:
         """Decode a query and find its site. A page must be open, because topics are collected only then."""
         check_reader(client_of(request))
-        other = self._others.find(request)
+        other = self._other_site(request)
         answers = self._answers if other is None else other.answers
         if not answers.is_watched:
             raise web.HTTPConflict(text="open the page first\n")

@@ -6,7 +6,7 @@
     GET  /page/plan     the floor plan (`plan.py`)
     POST /page/...      queries about topics, and operator actions (`requests.py`)
 
-With `?site=north`, the requests refer to a remote site (`remote_sites.py`).
+With `?site=north`, the requests refer to a remote site (`other_sites.py`).
 
 The ticket is needed because Apple's browsers send no password when they open a WebSocket.
 """
@@ -28,8 +28,8 @@ from flockmq_agent.http.page.files import PageFiles
 from flockmq_agent.http.page.fleet_view import FleetView
 from flockmq_agent.http.page.limits import TICKET_S, TICKETS_MAX
 from flockmq_agent.http.page.live import LiveFeed
+from flockmq_agent.http.page.other_sites import ShowsOtherSites, selected_site
 from flockmq_agent.http.page.queries import SiteQueries
-from flockmq_agent.http.page.remote_sites import RemoteSitePages
 from flockmq_agent.http.page.requests import PageRequests, check_reader
 from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.api.security import Right
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Drills
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
-    from flockmq_agent.fleet.sites.part import SitesPart
     from flockmq_agent.http.page.plan import FloorPlan
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
@@ -63,7 +62,7 @@ class LivePage:
         recorder: The history of readings; None without `[history]`.
         drills: The fault injections that operators may request.
         operator: Signs model rollbacks from the page; None disables them.
-        sites: Subscribes to remote sites; None if the page shows only the device's own site.
+        sites: Has the pages of remote sites; None if the page shows only the device's own site.
         learns: Whether users can teach the device labels.
         plan: The floor plan below the map, if the device has one.
     """
@@ -76,7 +75,7 @@ class LivePage:
         recorder: HistoryRecorder | None = None,
         drills: Drills | None = None,
         operator: OperatorIdentity | None = None,
-        sites: SitesPart | None = None,
+        sites: ShowsOtherSites | None = None,
         *,
         learns: bool = False,
         plan: FloorPlan | None = None,
@@ -96,9 +95,9 @@ class LivePage:
         recorded = tuple if recorder is None else recorder.paths
         topics = TopicTree(node)
         answers = SiteQueries(world.snapshot, topics, recorded, node.writers_of)
-        self._others = RemoteSitePages(world.site, sites, node.clock)
+        self._other_site = partial(selected_site, world.site, sites)
         self._requests = PageRequests(
-            node, answers, self._others, self.journal, drills or {}, self._rollbacks, recorder
+            node, answers, self._other_site, self.journal, drills or {}, self._rollbacks, recorder
         )
         caption = partial(node.retained_value, CAPTION_TOPIC)
         new_view = partial(FleetView, caption, topics.live_payload)
@@ -122,7 +121,6 @@ class LivePage:
         routes.add("POST", "/page/enter", self._enter, access=RouteAccess.READ)
         routes.add("GET", "/page/live", self._serve_live, access=RouteAccess.ANYONE)
         routes.app.on_shutdown.append(self._live.stop)
-        routes.app.on_shutdown.append(self._others.stop)
         if self._rollbacks is not None:
             routes.app.on_shutdown.append(self._rollbacks.stop)
         if self._plan is not None:
@@ -132,7 +130,7 @@ class LivePage:
     async def _enter(self, request: web.Request) -> web.Response:
         client = client_of(request)
         check_reader(client)
-        other = self._others.find(request)
+        other = self._other_site(request)
         now_s = time.monotonic()
         for key in [key for key, ticket in self._tickets.items() if ticket.until_s < now_s]:
             del self._tickets[key]

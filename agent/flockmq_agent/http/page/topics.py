@@ -14,7 +14,7 @@ import time
 from bisect import bisect_left
 from codecs import getincrementaldecoder
 from os.path import commonprefix
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 
 from flockmq_agent.http.page.limits import (
     LIVE_NS,
@@ -28,9 +28,8 @@ from flockmq_agent.http.page.limits import (
 from flockmq_broker.api.topics import classify, topic_matcher
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
-    from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
@@ -51,6 +50,29 @@ class _Value(NamedTuple):
     retained: bool
 
 
+class MessageSource(Protocol):
+    """The device's node, or another site."""
+
+    def subscribe(
+        self,
+        deliver: Callable[[list[Delivered]], None],
+        /,
+        *,
+        takes_samples: bool,
+        takes_previews: bool,
+    ) -> None:
+        """Register a callback for all messages."""
+
+    def unsubscribe(self, deliver: Callable[[list[Delivered]], None], /) -> None:
+        """Remove a callback, if it is registered."""
+
+    def retained_matching(self, topic_filter: str, /) -> Iterable[tuple[str, bytes, int]]:
+        """Return topic, payload and QoS of the retained values that match a filter."""
+
+    def newest_event(self, origin: str, topic: str, /) -> tuple[bytes, int] | None:
+        """Return payload and time of an obstacle's newest event, if it is known."""
+
+
 class TopicTree:
     """The topic tree of one device, or of a remote site.
 
@@ -59,7 +81,7 @@ class TopicTree:
         clock: Returns monotonic time in nanoseconds.
     """
 
-    def __init__(self, node: Node | RemoteSiteView, clock: Callable[[], int] | None = None) -> None:
+    def __init__(self, node: MessageSource, clock: Callable[[], int] | None = None) -> None:
         self._node = node
         self._clock = clock or time.monotonic_ns
         self.is_watched = False

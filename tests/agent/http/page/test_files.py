@@ -3,8 +3,9 @@
 import re
 
 from flockmq_agent.http.page.files import FILES
+from tests.support.paths import AGENT
 
-BYTES_MAX = 240_000
+BYTES_MAX = 242_000
 PARSES_TEXT = (
     r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|srcdoc|DOMParser"
 )
@@ -12,7 +13,7 @@ PARSES_TEXT = (
 
 
 def test_files_are_small_and_load_nothing_from_elsewhere():
-    texts = {path.name: path.read_text() for path in FILES.iterdir()}
+    texts = {path.name: path.read_text() for path in AGENT.glob("**/browser/*")}
     assert sum(len(text.encode()) for text in texts.values()) <= BYTES_MAX
     for name, text in texts.items():
         addresses = set(re.findall(r"(?:https?:)?//[\w.-]+\.\w+[^\s'\"]*", text))

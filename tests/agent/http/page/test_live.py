@@ -6,7 +6,6 @@ import time
 
 import pytest
 
-from flockmq_agent.http.page.files import FILES
 from flockmq_agent.http.page.limits import FRAMES_MAX
 from flockmq_agent.http.page.live import _PageQueue
 from flockmq_broker.security.users.passwords import hash_password
@@ -21,6 +20,7 @@ from tests.agent.http.page.pages import (
     status,
 )
 from tests.agent.http.servers import login
+from tests.support.paths import AGENT
 from tests.support.users import STORED, written
 from tests.support.waiting import DEADLINE_S, until
 
@@ -188,10 +188,13 @@ async def test_browsers_keep_all_files_but_the_first(tmp_path, encoding):
         assert kept == "no-store"
         others = re.findall(r'="(page/.*?)"', first)
         assert len(others) > 2
+        sources = {path.name: path.read_text() for path in AGENT.glob("**/browser/*")}
         for path in others:
             kept, text = await load(f"/{path}")
             assert "immutable" in kept
-            assert text == (FILES / path.rpartition("/")[2]).read_text()
+            assert text == sources[path.rpartition("/")[2]].replace(
+                "../../../http/page/browser", "."
+            )
         async with here.browser.get("/page/earlier/main.js") as answer:
             assert answer.status == 404
 

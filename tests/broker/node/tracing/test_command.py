@@ -18,7 +18,7 @@ from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics.topic_names import call_topic, reply_topic
 from flockmq_broker.topics.trace_messages import CALL, SERVICE
-from tests.agent.fleet.sites.fleets import site
+from tests.agent.optional.sites.fleets import site
 from tests.broker.node.fleet import established, start
 from tests.broker.server.clients.client5 import client5
 from tests.support.ports import closed_port

@@ -25,6 +25,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists
+from flockmq_agent.optional_table import load_hook
 from flockmq_broker.api.security import LIFE_DAYS
 
 app = typer.Typer(
@@ -108,11 +109,7 @@ CA = Path("ca")
 
 def _publisher(*, backbone: bool) -> Callable[[Path, str], str] | None:
     """Return the function that publishes to the backbone, or None to publish through a device."""
-    if not backbone:
-        return None
-    from flockmq_agent.cli.commands.fleet.backbone import publish_to_backbone
-
-    return publish_to_backbone
+    return load_hook("--backbone") if backbone else None
 
 
 MemberRole = Annotated[
@@ -329,18 +326,10 @@ def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = 
     """
     from flockmq_agent.cli.commands.fleet import authority as ca
 
-    if not backbone:
+    if backbone:
+        load_hook("flockmq fleet keep --backbone")(directory, via)
+    else:
         ca.keep(lambda: ca.renew(directory, (), None, via))
-        return
-    from flockmq_agent.cli.commands.fleet.backbone import BackbonePublishCache, publish_to_backbone
-
-    published = BackbonePublishCache()
-
-    def step() -> None:
-        ca.renew_members(directory)
-        print_line(publish_to_backbone(directory, via, published))
-
-    ca.keep(step)
 
 
 @app.command()
@@ -365,37 +354,9 @@ def calibrate(
 
 
 @app.command()
-def backbone(
-    hosts: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="HOST...", help="Addresses and names at which gateways reach the broker."
-        ),
-    ],
-    out: Annotated[Path, path_option(help="Folder to create or update.")] = Path("backbone"),
-    folder: Annotated[
-        str, typer.Option(help="Where the files will be on the broker's machine; by default --out.")
-    ] = "",
-    nats: Annotated[
-        bool, typer.Option("--nats", help="Configure a nats-server on each HOST instead.")
-    ] = False,
-    directory: Directory = CA,
-) -> None:
-    """Prepare the broker that joins the fleet's sites.
-
-    Generates the configuration, certificate and access rules for Mosquitto.
-    """
-    from flockmq_agent.cli.commands.fleet.backbone import prepare
-
-    prepare(directory, [host_of("HOST", host) for host in hosts], out, folder, nats=nats)
-
-
-@app.command()
 def publish(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = CA) -> None:
     """Publish the latest certificates, revocations and fleet key."""
-    if backbone:
-        from flockmq_agent.cli.commands.fleet.backbone import publish_to_backbone
-
+    if publish_to_backbone := _publisher(backbone=backbone):
         print_line(publish_to_backbone(directory, via))
         return
     from flockmq_agent.cli.commands.fleet import authority as ca

@@ -12,6 +12,7 @@ from flockmq_agent.cli.connection.options import (
     connects_to_device,
     run_async,
 )
+from flockmq_agent.optional_table import load_hook
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -50,8 +51,7 @@ def status(
         run_async(do_world(target, as_json=json))
         return
     if sites:
-        from flockmq_agent.cli.commands.status.sites import sites as do_sites
-
+        do_sites = load_hook("flockmq status --sites")
         run_async(do_sites(target, as_json=json))
         return
     from flockmq_agent.cli.commands.status.report import status as do_status
@@ -78,8 +78,7 @@ def sites(
     json: Json = False,
 ) -> None:
     """Show all sites that are joined to this device's site."""
-    from flockmq_agent.cli.commands.status.sites import sites as do_sites
-
+    do_sites = load_hook("flockmq status --sites")
     run_async(do_sites(connection.target(), as_json=json))
 
 

@@ -13,13 +13,13 @@ import { Latency } from "./latency.js";
 import { Caption, FloorMap } from "./map.js";
 import { Mesh } from "./mesh.js";
 import { Obstacles } from "./obstacles.js";
+import { optionalPanels } from "./optional.js";
 import { Devices, Events, Models, Verdict } from "./panels.js";
 import { Pictures } from "./pictures.js";
 import { Readings } from "./readings.js";
 import { Rules } from "./rules.js";
 import { SharedState } from "./shared.js";
 import { Sheet } from "./sheet.js";
-import { Sites } from "./sites.js";
 import { Stops } from "./stops.js";
 import { Topics } from "./topics.js";
 
@@ -34,7 +34,6 @@ const sheet = new Sheet(at("sheet"), fleet, {
 });
 const cameraDialog = new CameraDialog(at("camera"), fleet);
 const pictures = new Pictures(at("pictures"), (camera) => cameraDialog.open(camera));
-const sites = new Sites(at("sites"));
 const labels = new Labels(at("labels"));
 const clients = new Clients(at("clients"));
 const backlogs = new Backlogs(at("backlogs"));
@@ -45,6 +44,7 @@ const topics = new Topics(at("topics"), (message) => sheet.showPublish(message))
 const showDevice = (name) => sheet.showDevice(name);
 const map = new FloorMap(at("map"), showDevice);
 const verdict = new Verdict(at("verdict"));
+const optional = optionalPanels.map((create) => create({ at, fleet, map }));
 
 /** The panels, each with the sections that trigger its redraw. Figures are redrawn once a second, to avoid flicker. */
 const DEVICE = ["states", "links", "running", "seconds"];
@@ -96,7 +96,7 @@ function showOther({ other, site, device }) {
 
 function onEnter(reader) {
   fleet.reader = reader.other ? { ...reader, site: reader.other, device: "" } : reader;
-  sites.own = reader.site;
+  for (const panel of optional) panel.enter(reader);
   showOther(reader);
   labels.enter(reader);
   map.enter(reader);
@@ -125,7 +125,7 @@ function onState(state, words) {
   const isPaused = state === "wait" || state === "lost";
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
-  const asked = [readings, chosen, sites].map((part) => part.pause(isPaused));
+  const asked = [readings, chosen, ...optional].map((part) => part.pause(isPaused));
   asked.push(...[clients, backlogs, pictures, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
   if (!isPaused) reveal(asked);
   if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict

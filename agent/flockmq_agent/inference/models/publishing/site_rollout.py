@@ -1,7 +1,7 @@
 """Publishes a version to several sites through the backbone.
 
 The files are stored at the backbone once, as retained chunks, with a signed manifest for each site. Gateways fetch the
-files that their site lacks (`flockmq_agent/fleet/sites/gateway/model_rollout.py`), including gateways that are offline
+files that their site lacks (`optional/sites/gateway/model_rollout.py`), including gateways that are offline
 now. A file list for each model is retained too, so that the next version can garbage-collect files that no site needs
 any more. The list is written first, so a listed file may be incomplete. Chunks are written and deleted in order, so a
 file is complete if its first and last chunks exist.
