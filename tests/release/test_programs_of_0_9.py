@@ -137,6 +137,7 @@ async def test_what_cannot_be_a_reading_stays_a_plain_message():
 async def test_knows_nearest_is_both_a_flag_and_a_method(needs_scans):
     async with swarm("a", floor={"pose": [0, 0, 0], "needs_scans": needs_scans}) as fleet:
         await fleet.device("a").report_obstacle("a", "rock", 3, 1)
+        await fleet.device("a").remove_obstacle("a")
         await asyncio.sleep(2)
         floor, now_ns = fleet.device("a").world.snapshot().floor(), time.monotonic_ns()
         assert bool(floor.knows_nearest) == floor.knows_nearest(now_ns) != needs_scans
