@@ -11,6 +11,7 @@ from flockmq_agent.cli.commands.status.backlogs import render_backlogs
 from flockmq_agent.cli.output.problem_text import health_verdict, in_full
 from flockmq_agent.cli.output.tables import escaped
 from flockmq_agent.cli.output.text import count_of, duration, hour_text
+from flockmq_agent.contract.catch_up import ALONE, CATCHING_UP, CAUGHT_UP
 from flockmq_agent.contract.text.model_states import state_phrase
 from flockmq_agent.core.problems.report_problems import report_problems
 
@@ -33,6 +34,11 @@ if TYPE_CHECKING:
 
 SOURCES: Final = {"configured": "configuration", "seed": "a seed", "mdns": "mDNS"}
 """Display text for each source from which a device can discover another."""
+CATCH_UP_TEXTS: Final = {
+    CATCHING_UP: "[yellow]catching up[/yellow]",
+    CAUGHT_UP: "caught up with a neighbour",
+    ALONE: "alone, so operations act on what this device has seen",
+}
 ROUTINE: Final = frozenset({
     "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
     "log_bytes", "optimised", "prunes", "rebuilt", "reconciled", "reconciliations", "restamped", "resumed",
@@ -297,6 +303,8 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     _render_neighbourhood(report, console)
     alive = [escaped(name) for name, lives in report.peers.items() if lives]
     console.print(f"other devices up: {', '.join(alive) or 'none'}")
+    if report.catch_up in CATCH_UP_TEXTS:
+        console.print(f"shared state: {CATCH_UP_TEXTS[report.catch_up]}")
     strangers = [
         link.name for link in report.links if link.established and link.name not in report.peers
     ]
