@@ -2,9 +2,9 @@
 
 import pytest
 
-from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
 from flockmq_agent.http.page import topics as module
 from flockmq_agent.http.page.topics import TopicTree
+from flockmq_agent.optional.sites.remote_site import RemoteSiteView
 from flockmq_broker.topics.delivered import Delivered
 
 
