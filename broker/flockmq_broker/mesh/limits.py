@@ -397,6 +397,9 @@ HOUSEKEEPING_MS: Final = 1_000
 PING_INTERVAL_MS: Final = 500
 """Interval between pings while they are unanswered. Answered pings are sent half as often, and none while the neighbour
 sends frames. Two pings may be lost before LINK_TIMEOUT_MS."""
+BACKLOG_MS: Final = 1_000
+"""A link is backlogged if frames still arrive when a ping is overdue by this much. Pings and announcements
+would only lengthen its queue, so they are then sent at this interval, which is half of LINK_TIMEOUT_MS."""
 DOUBTFUL_TRANSIT_MS: Final = 150
 """A bundle that seems to have been on a link for longer is answered with a ping, whose stamp may show that it was not.
 Telemetry waits for up to 100 ms on purpose."""
@@ -489,6 +492,9 @@ GRAFT_RETRY_MS: Final = 40
 TREE_ALIVE_MS: Final = 250
 """A tree works if it has brought a timely bundle within this time: more than two scans at 10 Hz. A bundle that is lost
 after that one is overdue no sooner."""
+TREE_ALIVE_RTTS: Final = 8
+"""Replaces TREE_ALIVE_MS if this many round trips take longer, unless the tree carries track reports or commands.
+Otherwise overloaded devices graft all the time, and the duplicates add to their load (`sim/overload.py`)."""
 TREE_TRIAL_MS: Final = 10_000
 """Interval at which a working tree with overdue bundles tries another path, which doubles its traffic for a moment. An
 estimate, not measured."""

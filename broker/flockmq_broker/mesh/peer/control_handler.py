@@ -236,6 +236,8 @@ class ControlHandler:
             peer.next_stamp_ns = now_ns + PING_INTERVAL_MS * MS
             if sent_ns > now_ns:
                 self.send_hello(peer, now_ns)
+            elif peer.is_backlogged and now_ns < peer.next_ping_ns:
+                return  # the bundle really has waited
             elif not peer.steady_bytes:  # such a link is always slow, and has no room to spare
                 peer.send_ping(now_ns)
 

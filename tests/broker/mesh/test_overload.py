@@ -1,0 +1,88 @@
+"""Overload causes little further traffic, and that saving delays nothing that robots wait for."""
+
+from itertools import pairwise
+
+import pytest
+
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.spread import tree
+from sim.overload import Load, LoadedSwarm
+from tests.broker.mesh.slow_links import Radio
+
+
+def expired(swarm):
+    return sum(
+        each.running.statistics().counters.get("expired", 0) for each in swarm.devices.values()
+    )
+
+
+@pytest.mark.slow
+def test_starved_rovers_send_at_most_half_as_much_again():
+    quick, starved = (LoadedSwarm(10, load, 1) for load in (Load(), Load((2, 40), (100, 600))))
+    quick.run(4_000)
+    starved.run(10_000)
+    assert starved.measure_kb_s(5_000) < 1.5 * quick.measure_kb_s(2_000)
+
+
+@pytest.mark.slow
+def test_slow_rovers_work_off_the_backlog_of_their_start():
+    swarm = LoadedSwarm(10, Load(frame_ms=8), 1)
+    swarm.run(11_000)
+    at_first = expired(swarm)
+    assert at_first > 1_000
+    swarm.run(3_000)
+    assert expired(swarm) - at_first < 30
+
+
+def test_only_a_neighbour_that_sends_but_does_not_answer_is_backlogged():
+    radio = Radio(ab=100)
+    peer, network = radio.mesh("b")._state.peers["a"], radio.network
+    for ends in ("ab", "ba"):
+        network.block(*ends, blocked=True)
+    peer.timeout_ns = radio.mesh("a")._state.peers["b"].timeout_ns = 5_000 * MS
+    radio.scan(2.5)
+    assert not peer.is_backlogged
+    network.block("a", "b", blocked=False)
+    radio.scan(0.1)
+    assert peer.is_backlogged
+    network.block("b", "a", blocked=False)
+    radio.scan(0.1)
+    assert not peer.is_backlogged
+
+
+def gap_ms(kind):
+    """Return for how long `b` misses the messages of `a` when the slow link to its parent falls silent."""
+    radio = Radio(latency_ms=100, ar=100, rb=100, ad=100, db=100)
+    network, reader = radio.network, radio.mesh("b")
+    if kind == "scan":
+        radio.mesh("a").sample(kind, 1_500)
+        reader.muting.readers.append(lambda _: True)
+
+    def send(seconds):
+        for step in range(10 * seconds):
+            radio.publish(kind, 100, priority=3 if kind == "reading" else 2, lifetime_ms=1_499)
+            if step % 5 == 0:
+                radio.publish("count", 10, qos=1)
+            network.run(100)
+
+    send(5)
+    # The worst case: the tree has just tried another path.
+    reader._tree._timely["a"].next_trial_ns = network.now_ns + 10_000 * MS
+    parent, _ = reader._tree._paths["a"]
+    for ends in ((parent, "b"), ("b", parent)):
+        network.block(*ends, blocked=True)
+    send(4)
+    times_ms = [at_ms for at_ms, _ in radio.arrivals["b", kind]] + [network.now_ns / MS]
+    return max(later - earlier for earlier, later in pairwise(times_ms))
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize("kind", ["scan", "command", "reading"])
+def test_patience_with_slow_links_delays_readings_but_no_scans_or_commands(kind, monkeypatch):
+    patient_ms = gap_ms(kind)
+    monkeypatch.setattr(tree, "TREE_ALIVE_RTTS", 0)
+    if kind == "reading":
+        assert gap_ms(kind) < patient_ms < 2_500
+    else:
+        assert gap_ms(kind) == patient_ms < 1_600
