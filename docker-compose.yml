@@ -14,7 +14,7 @@
 #
 #     mosquitto_sub -v -t 'flock/v1/+/heartbeat/+'       and the page at http://127.0.0.1:8080
 #
-# Each device runs amqtt's broker. That of j-1-1 also takes this device's readings and obstacles from this machine:
+# At a second port, amqtt admits the clients. There, j-1-1 also takes its readings and obstacles from this machine:
 #
 #     mosquitto_sub -p 1884 -t 'flock/v1/#' -v
 #
