@@ -95,7 +95,8 @@ async def test_oldest_id_is_forgotten_first_whatever_the_restarts(monkeypatch, p
             device = OneDevice(device.disk)
         await device.do("count", "rocks", "add", {"amount": key, "id": key})
         applied += [device.events.pop().counts[0][1]] if device.events else []
-    assert (applied, len(device.disk)) == ([1, 2, 3, 4, 5, 6, 3, 4, 5, 6], 3)
+    assert applied == [1, 2, 3, 4, 5, 6, 3, 4, 5, 6]
+    assert len(device.disk.restored("operation ")) == 3
 
 
 async def test_stored_id_keeps_its_format():
