@@ -27,7 +27,7 @@ DEVICES: Final = 5
 RECORDS: Final = 750
 RENEWAL_S: Final = 5
 WARM_SHARE: Final = 0.11
-"""The warm-up, as a share of the measured time. A full run thus begins after the checkpoint of the first minute."""
+"""The warm-up, as a share of the measured time. For rovers, it includes the checkpoint that follows a start."""
 
 
 async def renewed_records(image: Image, seconds: float, *, qos: int) -> None:

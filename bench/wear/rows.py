@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 __all__ = ["WORKLOADS", "measure"]
 
 WORKLOADS: Final[dict[str, tuple[Callable[[Image, float], Coroutine[Any, Any, None]], float]]] = {
-    "records-qos-0": (partial(renewed_records, qos=0), 610),
-    "records-qos-1": (partial(renewed_records, qos=1), 610),
+    "records-qos-0": (partial(renewed_records, qos=0), 280),
+    "records-qos-1": (partial(renewed_records, qos=1), 280),
     "new-keys": (new_keys, 7_300),
     "rover": (rovers, 610),
 }
