@@ -15,6 +15,7 @@ With `-hubs`, as in `flockmq-10-hubs`, two rovers serve as hubs.
 
 | figure | meaning |
 |---|---|
+| `links` | the pairs of rovers that exchange packets |
 | `packets_s`, `kb_s` | IP packets of the whole swarm, with TCP's acknowledgements |
 | `airtime` | the share of time for which they hold the channel, by the model in `bench/warehouse/airtime.py` |
 | `cpu_percent` | of one core: a device with its model's worker, the broker, or a peer with its agent |
@@ -23,8 +24,8 @@ With `-hubs`, as in `flockmq-10-hubs`, two rovers serve as hubs.
 | `silent_gap_ms` | the longest such delay while the link between the first two rovers is silent |
 
 Packets are dropped without a shared channel, so the delays do not show congestion. A missing obstacle is a problem.
-Real devices need a core for every five, or for every three on a slow machine. On an overloaded machine their trees
-keep breaking, and their figures mean nothing.
+Real devices need a core for every five, or for every three on a slow machine. On an overloaded machine they send
+more, and their delays show only the wait for a core.
 """
 
 from __future__ import annotations

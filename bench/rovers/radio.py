@@ -17,14 +17,20 @@ from bench.warehouse.packets import FRAME_BYTES
 from bench.warehouse.wires import DelayedPipe
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from contextvars import Context
 
-__all__ = ["Radio"]
+__all__ = ["Radio", "draw_delay_s"]
 
 LATENCY_S: Final = 0.001
 """The least time of a frame through the access point. A random wait with the same mean is added."""
 TIMEOUT_S: Final = 0.204
 """Linux's first retransmission time-out on a short link."""
+
+
+def draw_delay_s(chance: random.Random) -> float:
+    """Return the time of one packet through the access point."""
+    return LATENCY_S + chance.expovariate(1 / LATENCY_S)
 
 
 @dataclass
@@ -38,6 +44,9 @@ class _Segment:
 
 class Radio(DelayedPipe):
     """Delivers frames in order to the device that runs in `context`, and notes their packets in `log`."""
+
+    on_closed: Callable[[], None]
+    """Tells the receiver that the sender has closed the link."""
 
     def __init__(self, ends: tuple[int, int], context: Context, log: list[Transfer]) -> None:
         super().__init__()
@@ -55,12 +64,18 @@ class Radio(DelayedPipe):
             self._unread.append(segment := _Segment(frame))
             self._transmit(segment)
 
+    def close(self) -> None:
+        """Close the link. The receiver notices, unless the link was silent."""
+        if self.is_open:
+            self._loop.call_later(LATENCY_S, self.on_closed, context=self._context.copy())
+        super().close()
+
     def _transmit(self, segment: _Segment) -> None:
         segment.timer = None
         if self._chance.random() < self.loss:
             segment.timer = self._loop.call_later(segment.timeout_s, self._time_out, segment)
         else:
-            delay_s = LATENCY_S + self._chance.expovariate(1 / LATENCY_S)
+            delay_s = draw_delay_s(self._chance)
             self._loop.call_later(delay_s, self._arrive, segment, context=self._context.copy())
 
     def _time_out(self, segment: _Segment) -> None:

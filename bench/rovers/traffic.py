@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections import Counter
+import math
+from collections import Counter, defaultdict
+from dataclasses import dataclass
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.rovers.workload import MOVING, OPERATIONS, publishes
 from bench.warehouse import airtime
-from bench.warehouse.packets import MTU_BYTES, TCP_BYTES, Packet
+from bench.warehouse.packets import MTU_BYTES, TCP_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Transfer", "limit", "segments", "totals", "with_acks"]
+__all__ = ["Transfer", "in_sequence", "limit", "segments", "totals", "with_acks"]
 
 FORWARDING_S: Final = 0.0003
 """How long an access point takes to pass a packet on. An estimate."""
+WRITE_S: Final = 0.00013
+"""The time between the copies of a bundle for two neighbours: the median among five real rovers on x86."""
 LEAST_MESSAGE_BYTES: Final = 40
 TLS_BYTES: Final = 22
 LIMIT_S: Final = 10
@@ -37,30 +41,67 @@ def segments(payload_bytes: int) -> Iterator[int]:
     return (TCP_BYTES + min(most, payload_bytes - at) for at in range(0, payload_bytes, most))
 
 
+def in_sequence(transfers: list[Transfer]) -> list[Transfer]:
+    """Delay the packets that a rover has sent at the same instant. Otherwise too many would share a transmission."""
+    free_s: dict[int | None, float] = {}
+    spaced = []
+    for each in sorted(transfers):
+        at_s = max(each.at_s, free_s.get(each.sender, each.at_s))
+        free_s[each.sender] = at_s + WRITE_S
+        spaced.append(each._replace(at_s=at_s))
+    return spaced
+
+
+@dataclass
+class _Receiver:
+    """One end of a TCP connection."""
+
+    received_s: float = -math.inf
+    is_interactive: bool = False
+    owes_ack: bool = False
+
+
 def with_acks(transfers: list[Transfer]) -> list[Transfer]:
-    """Return TCP segments between rovers, together with their acknowledgements by the model of `airtime`."""
-    by_link: dict[tuple[int, int], list[Packet]] = {}
-    for at_s, sender, receiver, size in sorted(transfers):
-        assert sender is not None
-        assert receiver is not None
-        packet = Packet(at_s, "", sender > receiver, is_tcp=True, size=size, purpose="")
-        by_link.setdefault((min(sender, receiver), max(sender, receiver)), []).append(packet)
-    return [
-        Transfer(at_s, high if is_in else low, low if is_in else high, size)
-        for (low, high), packets in by_link.items()
-        for at_s, is_in, size in airtime.with_acks(packets)
-    ]
+    """Return TCP segments between rovers, together with the acknowledgements that Linux sends for them.
+
+    Linux acknowledges each segment at once, until the receiver has promptly sent data back. It then takes the
+    connection for interactive, and waits for more such data, or for a second segment. A wait in vain ends that mode.
+    Links between rovers are quiet enough to change their mode all the time.
+    """
+    acks = []
+    ends: dict[tuple[int | None, int | None], _Receiver] = defaultdict(_Receiver)
+
+    def end_wait(here: int | None, there: int | None, now_s: float) -> _Receiver:
+        end = ends[here, there]
+        if end.owes_ack and now_s - end.received_s > airtime.DELAYED_ACK_S:
+            acks.append(Transfer(end.received_s + airtime.DELAYED_ACK_S, here, there, TCP_BYTES))
+            end.owes_ack = end.is_interactive = False
+        return end
+
+    for at_s, sender, receiver, _ in sorted(transfers):
+        near, far = end_wait(sender, receiver, at_s), end_wait(receiver, sender, at_s)
+        near.owes_ack = False
+        near.is_interactive |= at_s - near.received_s < airtime.DELAYED_ACK_S
+        far.received_s, far.owes_ack = at_s, far.is_interactive and not far.owes_ack
+        if not far.owes_ack:
+            delay_s = airtime.PROMPT_ACK_S if far.is_interactive else 0  # once it is read
+            acks.append(Transfer(at_s + delay_s, receiver, sender, TCP_BYTES))
+    for here, there in ends:
+        end_wait(here, there, math.inf)
+    return transfers + acks
 
 
 def totals(transfers: list[Transfer], seconds: float) -> dict[str, float]:
-    """Return packets, bytes and the busy share of the channel. A packet between two rovers crosses the air twice."""
+    """Return links, packets, bytes and the busy share of the channel. A packet between rovers crosses the air twice."""
     by_rover: dict[int, list[tuple[float, bool, int]]] = {}
     for at_s, sender, receiver, size in transfers:
         if sender is not None:
             by_rover.setdefault(sender, []).append((at_s, False, size))
         if receiver is not None:
             by_rover.setdefault(receiver, []).append((at_s + FORWARDING_S, True, size))
+    pairs = {frozenset((each.sender, each.receiver)) for each in transfers}
     return {
+        "links": sum(None not in pair for pair in pairs),
         "packets_s": len(transfers) / seconds,
         "kb_s": sum(each.size for each in transfers) / seconds / 1e3,
         "airtime": airtime.busy_share(by_rover.values(), seconds),

@@ -1,7 +1,8 @@
 """Measures whole devices on virtual time, for swarms that this machine cannot run in real time.
 
-The links are those that the default topology chooses, in memory. The bytes of TLS and TCP's acknowledgements are
-computed, and there is no mDNS. Devices take no time, so delays show only the protocol and the model of `radio.py`.
+The devices choose their own links (`discovery.py`), which are in memory. The bytes of TLS and TCP's acknowledgements
+are computed, and mDNS is not counted. Devices take no time, so delays show only the protocol and the model of
+`radio.py`.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from unittest.mock import patch
 
 from bench.common.processes import BenchFailed
 from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
+from bench.rovers.discovery import virtual_discovery
 from bench.rovers.radio import Radio
-from bench.rovers.row import HUBS
-from bench.rovers.traffic import Transfer, totals, with_acks
+from bench.rovers.traffic import Transfer, in_sequence, totals, with_acks
 from bench.rovers.workload import MOVING, RESTING, is_timed, name_of, publishes
 from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from bench.warehouse.clock import HallLoop
@@ -37,8 +38,6 @@ from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ModelKey
-from flockmq_broker.mesh.leaves.link_role import UNKNOWN, WIRED, WIRELESS
-from flockmq_broker.server.links.topology import Candidate, Topology
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,6 +66,9 @@ class _Swarm:
         self._contexts: list[Context] = []
         self._log: list[Transfer] = []
         self._radios: dict[tuple[int, int], Radio] = {}
+        self._silent: set[int] = set()
+        """The two rovers that cannot reach each other."""
+        self._loss_share = 0.0
         self._reports: list[Log] = []
         """By rover, once delays are measured."""
 
@@ -77,8 +79,6 @@ class _Swarm:
         manifest = _signed_model(self._folder)
         for rover in rovers:
             await self._start(rover)
-        for one, other in self._links():
-            self._link(one, other)
         await asyncio.sleep(1)
         await asyncio.create_task(
             self._devices[0].publish_model(manifest), context=self._contexts[0].copy()
@@ -97,7 +97,7 @@ class _Swarm:
         known = min(
             self._contexts[each].run(_count_obstacles, self._devices[each]) for each in rovers
         )
-        figures = totals(with_acks(self._log), seconds) | {"missing": 0}
+        figures = totals(with_acks(in_sequence(self._log)), seconds) | {"missing": 0}
         if self._row.size <= TIMED_ROVERS_MAX:
             figures |= await self._measure_delays(seconds)
         figures["missing"] += len(rovers) * (1 + RESTING) - known
@@ -119,18 +119,22 @@ class _Swarm:
 
     @contextmanager
     def _silence(self) -> Iterator[None]:
+        self._silent = {0, 1}
         for ends in ((0, 1), (1, 0)):
-            self._radios[ends].close()
+            self._radios[ends].is_open = False
         yield
-        self._link(0, 1)
+        self._silent = set()
 
     @contextmanager
     def _loss(self) -> Iterator[None]:
-        for radio in self._radios.values():
-            radio.loss = LOSS_PERCENT / 100
+        self._set_loss(LOSS_PERCENT / 100)
         yield
+        self._set_loss(0)
+
+    def _set_loss(self, share: float) -> None:
+        self._loss_share = share
         for radio in self._radios.values():
-            radio.loss = 0
+            radio.loss = share
 
     async def _start(self, rover: int) -> None:
         name, folder, tables = (
@@ -144,6 +148,7 @@ class _Swarm:
             "state": str(folder / name),
             "broker": {"port": 0},
             "tls": {"identity": str(identity_of(folder, name)), "host": "127.0.0.1", "port": 0},
+            "discovery": {"mdns": True},
             "topology": self._row.topology(rover),
             "floor": tables["floor"],
             "model": tables["model"] | {"directory": str(folder / "models")},
@@ -154,39 +159,25 @@ class _Swarm:
         await asyncio.create_task(device.start(), context=context.copy())
         await asyncio.sleep(1 / self._row.size)
 
-    def _links(self) -> list[tuple[int, int]]:
-        row, chance, links = self._row, random.Random(1), set()
-        rovers = {name_of(each): each for each in range(row.size)}
-        media = [
-            (WIRED if each < HUBS else WIRELESS) if row.has_hubs else UNKNOWN
-            for each in range(row.size)
-        ]
-        for name, rover in rovers.items():
-            topology = Topology(name, "nearest", chance)
-            topology.medium = media[rover]
-            known = [
-                Candidate(n, chance.uniform(3, 5), medium=media[each])
-                for n, each in rovers.items()
-                if n != name
-            ]
-            for other in map(rovers.__getitem__, topology.choose(known, (), 0)):
-                links.add((min(rover, other), max(rover, other)))
-        return sorted(links)
-
-    def _link(self, one: int, other: int) -> None:
+    def dial(self, name: str, neighbour: str) -> None:
+        """Link two rovers, unless they have a link or cannot reach each other."""
+        one, other = map([each.node.device for each in self._devices].index, (name, neighbour))
+        ends = [self._radios.get(each) for each in ((one, other), (other, one))]
+        if {one, other} == self._silent or all(each and each.is_open for each in ends):
+            return
         radios = {
             ends: Radio(ends, self._contexts[ends[1]], self._log)
             for ends in ((one, other), (other, one))
         }
         self._radios |= radios
         for (sender, receiver), radio in radios.items():
-            radio.receive = frames_to(
-                self._devices[receiver].node, name_of(sender), radios[receiver, sender]
-            )
-        for (sender, receiver), radio in radios.items():
-            self._contexts[sender].run(
-                self._devices[sender].node.links.link_attached, name_of(receiver), radio
-            )
+            node, back = self._devices[receiver].node, radios[receiver, sender]
+            radio.receive = frames_to(node, name_of(sender), back)
+            radio.loss = self._loss_share
+            radio.on_closed = partial(node.links.link_detached, name_of(sender), back)
+        self._devices[one].node.links.link_dialled(neighbour, radios[one, other])
+        accept = self._devices[other].node.links.link_attached
+        self._contexts[other].run(accept, name, radios[other, one])
 
     async def _wait_for_models(self) -> None:
         for device, context in zip(self._devices, self._contexts, strict=True):
@@ -250,5 +241,9 @@ def measure(row: Row, warm_s: float, seconds: float, folder: Path) -> dict[str, 
         def shifted_ns() -> int:
             return virtual_ns() + _SHIFT_NS.get()
 
-        with patch.multiple(time, monotonic_ns=shifted_ns, monotonic=lambda: shifted_ns() / 1e9):
-            return loop.run_until_complete(_Swarm(row, folder).measure(warm_s, seconds))
+        swarm = _Swarm(row, folder)
+        with (
+            patch.multiple(time, monotonic_ns=shifted_ns, monotonic=lambda: shifted_ns() / 1e9),
+            virtual_discovery(swarm.dial),
+        ):
+            return loop.run_until_complete(swarm.measure(warm_s, seconds))

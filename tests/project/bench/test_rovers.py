@@ -10,7 +10,7 @@ from bench.benchmarks import rovers
 from bench.common.processes import BenchFailed
 from bench.common.targets import TARGETS
 from bench.rovers.delays import Sighting, delays_ms
-from bench.rovers.traffic import Transfer, limit, totals, with_acks
+from bench.rovers.traffic import Transfer, in_sequence, limit, totals, with_acks
 from bench.rovers.workload import publishes
 
 
@@ -29,6 +29,27 @@ def test_packet_between_rovers_crosses_the_air_twice_and_is_acknowledged():
     between, to_cable = (totals([Transfer(0, 0, end, 100)], 1) for end in (1, None))
     assert between["airtime"] == 2 * to_cable["airtime"]
     assert with_acks([Transfer(0, 0, 1, 100), Transfer(0.01, 0, 1, 100)])[-1][1:] == (1, 0, 52)
+
+
+@pytest.mark.parametrize(
+    ("segments", "acks"),
+    [
+        ({0: 0, 100: 1}, {0: 1, 100: 0}),
+        ({0: 0, 10: 1, 100: 0, 200: 0}, {0: 1, 10: 0, 140: 1, 200: 1}),
+        ({0: 0, 10: 1, 100: 0, 110: 1}, {0: 1, 10: 0, 110: 0}),
+        ({0: 0, 10: 1, 100: 0, 110: 0}, {0: 1, 10: 0, 112: 1}),
+    ],
+    ids=["quiet", "waits in vain", "data goes back", "second segment"],
+)
+def test_acknowledgement_is_delayed_only_after_a_prompt_reply(segments, acks):
+    """Both arguments map a time in ms to the sender."""
+    found = with_acks([Transfer(ms / 1e3, by, 1 - by, 100) for ms, by in segments.items()])
+    assert {round(each.at_s * 1e3): each.sender for each in found if each.size == 52} == acks
+
+
+def test_rover_writes_to_one_neighbour_after_the_other():
+    sent = [Transfer(0, 0, 1, 100), Transfer(0, 0, 2, 100), Transfer(0, 1, 2, 100)]
+    assert [each.at_s > 0 for each in in_sequence(sent)] == [False, True, False]
 
 
 def test_limit_grows_with_the_square_of_the_swarm():
@@ -50,6 +71,7 @@ async def test_unknown_row_is_refused(row):
 async def test_virtual_swarm_knows_all_obstacles_and_sends_more_than_the_limit():
     found = await rovers.run(quick=True)
     assert found.problems == []
+    assert found.systems["virtual-3"]["links"] == 3
     assert found.systems["virtual-3"]["packets_s"] > found.systems["limit-3"]["packets_s"]
 
 
