@@ -140,7 +140,8 @@ def _check_running(report: DeviceReport) -> Iterator[Finding]:
     yield Finding("ok", f"{report.device} is running, up {report.uptime_s:.0f} s")
     for problem in report_problems(report):
         state: Literal["missing", "warn"] = "missing" if problem.level == FAILING else "warn"
-        yield Finding(state, headline(problem).plain, printable(f"{problem.why}; {problem.do}"))
+        advice = "; ".join(filter(None, (problem.why, problem.do)))
+        yield Finding(state, headline(problem).plain, printable(advice))
     yield from _check_edge_tpu_use(report)
     if report.together is not None:
         yield from _check_offloading(report.together)
