@@ -23,7 +23,6 @@ from flockmq_agent.http.page.other_sites import ShowsOtherSites
 from flockmq_agent.http.page.queries import SiteQueries
 from flockmq_agent.http.page.topics import TopicTree
 from flockmq_agent.optional.sites.part import SitesPart
-from flockmq_agent.optional.sites.remote_site import RemoteSiteView
 from flockmq_agent.optional.sites.summary_routes import SiteRoutes
 from flockmq_broker.api.runtime import start_task
 from flockmq_broker.api.topics import is_id
@@ -50,6 +49,8 @@ class RemoteSitePage:
     """
 
     def __init__(self, name: str, sites: SitesPart, clock: Callable[[], int]) -> None:
+        from flockmq_agent.optional.sites.remote_site import RemoteSiteView  # noqa: PLC0415 - few pages show another site
+
         self.name = name
         self._sites = sites
         self._site = RemoteSiteView(name, sites.current, time.monotonic_ns, clock)

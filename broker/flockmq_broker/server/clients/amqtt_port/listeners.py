@@ -21,7 +21,6 @@ from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS
 from flockmq_broker.server.admission.tls_listener import TlsListener
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.proxies import Proxies, with_peer
-from flockmq_broker.server.transport.websocket import listen_for_websockets
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -126,6 +125,8 @@ class Listeners:
         connect = partial(self._connect, bound.name, None)
         if bound.is_websocket:
             address = {"sock": bound.socket, "ssl": bound.tls, "backlog": _BACKLOG}
+            from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - few listeners use WebSocket
+
             return await listen_for_websockets(
                 self.connections, self._proxies, connect, address, accepts_text=True
             )
