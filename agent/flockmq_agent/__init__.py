@@ -2,14 +2,15 @@
 
 Each entry imports only those below it:
 
+    optional/   features that a swarm does not need; the rest reaches them only through `optional_table.py`
     cli/        the command `flockmq`
-    apps/       the traffic scenario, and the demo
+    apps/       the swarm's demo
     device.py   a device, put together from its parts
-    http/       the live page, metrics, and the Open Inference Protocol
-    sensors/    cameras, MQTT sensors, and the code that runs a user's own
-    fleet/      network, telemetry, status, history, settings and other sites
-    actions/    rules, webhooks and Home Assistant
-    inference/  running, distributing and offloading models
+    http/       the live page, health and metrics
+    sensors/    MQTT sensors, and the code that runs a user's own
+    fleet/      network, telemetry, status, history and settings
+    actions/    rules and webhooks
+    inference/  running and distributing models
     core/       configuration, interfaces, and the part framework
     world/      the shared state of the fleet: a reducer over CRDTs
     contract/   the payloads of topics.md
