@@ -151,7 +151,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     for name, pair in pairs.items():
         result.add(name, **{figure: median(values) for figure, values in pair.figures.items()})
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
-        for name in WORKLOADS:
+        for name in in_parts(WORKLOADS, "workload"):
             if not only or name in only:
                 figures = await asyncio.wrap_future(pool.submit(measure, name, quick=quick))
                 result.add(name, **figures)

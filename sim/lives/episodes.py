@@ -162,9 +162,7 @@ class Episode(Step):
         for board in boards:
             code = release(PRESENT) if board is boards[0] else old
             if board.release is not code:
-                await self._end(board)
-                board.release = code
-                await self._start(board)
+                await self._change_release(board, code)
         await self._fleet.wait(SYNC_S)
         return boards
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.contract.payloads.hall import hall_setting
+from sim.devices.releases import PRESENT, Release
 from sim.lives.agents import SetOperation
 from sim.lives.board import UNSTORED_S
 from sim.lives.history import Write
@@ -423,9 +424,7 @@ class Step:
         code = self._pick(each for each in self._fleet.releases if each is not first.release)
         for board in self._pick([[first], self._fleet.running]):
             if board.release is not code:
-                await self._end(board)
-                board.release = code
-                await self._start(board)
+                await self._change_release(board, code)
                 await self._pause()
 
     # Trust.
@@ -503,9 +502,15 @@ class Step:
         self._tell(f"{board} starts")
         await board.start()
 
-    async def _end(self, board: Board) -> None:
+    async def _change_release(self, board: Board, code: Release) -> None:
+        """Restart a board with another release. As the manual says, the way back begins with a clean stop."""
+        await self._end(board, is_clean=board.release.name == PRESENT)
+        board.release = code
+        await self._start(board)
+
+    async def _end(self, board: Board, *, is_clean: bool = False) -> None:
         if board.is_running:
-            how = self._pick(UNSTORED_S)
+            how = self._pick("stop" if is_clean else each for each in UNSTORED_S)
             self._tell(f"{board.name} ends ({how})")
             await board.end(how)
 
