@@ -58,6 +58,8 @@ class Outing(StateStep):
         rovers = list(dict.fromkeys(rovers))
         await self._drive(1, "dog")
         await self._leave(rovers)
+        if 0 < sum(each.is_running for each in rovers) < len(rovers):
+            self._truth.carried_away = dict(self._truth.places)
         await self._place("hole", RESTING_TTL_S)
         await self._drive(away_s / 2, "dog", "walker", "van")
         await self._take_away("dog", "walker")

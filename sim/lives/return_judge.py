@@ -32,6 +32,8 @@ class Truth:
         self.origin = origin
         self.places: dict[str, float | None] = {}
         """By obstacle: its `y_m`; None once it is removed."""
+        self.carried_away: dict[str, float | None] = {}
+        """The old picture of a rover that has kept running. A companion that restarts may link to that rover first."""
         self._ended_s: dict[str, dict[float | None, float]] = defaultdict(dict)
 
     def note(self, obstacle: str, y_m: float | None, now_s: float) -> None:
@@ -86,7 +88,9 @@ class ReturnJudge:
         for obstacle, true_m in self._truth.places.items():
             y_m = picture.get(obstacle)
             if self._truth.is_past(obstacle, y_m, self._fleet.ledger.now()):
-                if y_m != self._shown.get(obstacle):
+                before_m = self._shown.get(obstacle)
+                is_restored = before_m is None and y_m == self._truth.carried_away.get(obstacle)
+                if y_m != before_m and not is_restored:
                     self._find("ghost", obstacle, f"begins to show y_m = {y_m} instead of {true_m}")
                 elif is_due:
                     self._find("outdated", obstacle, f"still shows y_m = {y_m} instead of {true_m}")

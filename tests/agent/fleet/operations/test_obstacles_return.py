@@ -89,6 +89,26 @@ def test_returning_rover_shows_only_the_present_and_its_subscribers_get_every_ev
     run(trial())
 
 
+def test_rover_that_restarts_beside_an_absent_companion_gets_their_old_picture_and_then_the_present():
+    async def trial():
+        async with LocalFleet() as fleet:
+            scout, *_ = [await fleet.add_device({"device": name}) for name in ("r1", "r2", "r3")]
+            await follow_carts(scout, 3, has_person=True)
+            old = picture(scout)
+            fleet.cut("r1")
+            await asyncio.sleep(5)
+            await follow_carts(scout, 10, has_person=True)
+            await scout.remove_obstacle("walker")
+            await restart(fleet, "r2")
+            await asyncio.sleep(3)
+            assert picture(fleet.device("r2")) == old
+            _, shown = watch(fleet.device("r2"))
+            await fleet.heal()
+            assert shown == set(picture(scout).items())
+
+    run(trial())
+
+
 def test_no_obstacle_returns_when_more_have_ended_than_a_world_remembers():
     async def trial():
         async with LocalFleet() as fleet:
