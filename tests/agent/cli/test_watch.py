@@ -99,7 +99,7 @@ def test_report_shows_links_peers_models_and_problems():
                   HubStatus("i:1883", last_failure="no answer")),
             bridges=(BridgeStatus("plant", "p:1883", "active", waiting=3, counters={"in": 5}),
                      BridgeStatus("yard", "y:1883", "away", "no answer")),
-            peers={"b": True, "d": False},
+            peers={"b": True, "d": False}, catch_up="caught_up",
             obstacles=4,
             models={"forecaster": ModelState("2", "active")},
             runtime="ai_edge_litert",
@@ -119,7 +119,7 @@ def test_report_shows_links_peers_models_and_problems():
         "bridge plant to p:1883: active, 3 waiting (in 5)",
         "bridge yard to y:1883: away, no answer",
         "other devices up: b\n", "d is lost\n   [Errno 111] Connection refused\n",
-        "objects known: 4", "version 2, active",
+        "shared state: caught up with a neighbour\n", "objects known: 4", "version 2, active",
         "a: invalid messages received\n   obstacle (5), most recently: flock/x\\x1b[2J from b",
         "last event of links or disk: bad frame",
     ):  # fmt: skip

@@ -20,6 +20,7 @@ from flockmq_agent.core.problems.device_problems import DeviceProblems
 from flockmq_agent.core.problems.own_problems import ALONE_S
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.reducer import World
@@ -40,7 +41,7 @@ async def test_device_serves_its_health(tmp_path):
         )
         async with Device(config) as device:
             answer = await ask(device._parts.require(HttpPart), "/healthz")
-            assert (answer.status, answer.json) == (200, {"status": "ok"})
+            assert (answer.status, answer.json["status"]) == (200, "ok")
             assert (await ask(device._parts.require(HttpPart), "/healthz", "HEAD")).status == 200
             assert (
                 device.report()["http"]["address"]
@@ -90,8 +91,12 @@ def test_device_without_any_link_is_unhealthy_after_a_while(tmp_path):
     assert health._failing(), "it has had a link"
 
 
+@pytest.mark.slow
 async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
     disk = FullDisk(monkeypatch, tmp_path)
+
+    def is_reported(device):
+        return "nothing can be stored" in str(device._parts.require(StatusPart).known.now)
 
     config = Config(
         device="a", state=str(tmp_path), broker=BrokerConfig(port=0), http=HttpConfig(port=0)
@@ -99,14 +104,13 @@ async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
     async with Device(config) as device:
         disk.room = 0
         device.node.publish_nowait("t", b"1", qos=1)
-        await until(lambda: device.node.statistics().store_problem, "a problem")
-        device.report()
+        await until(lambda: is_reported(device), "a problem")
         answer = await ask(device._parts.require(HttpPart), "/healthz")
         assert answer.status == 503
         assert answer.json["problems"][0].startswith("nothing can be stored")
         disk.room = None
         await device.node.publish("t", b"2", qos=1)
-        device.report()
+        await until(lambda: not is_reported(device), "its end")
         assert (await ask(device._parts.require(HttpPart), "/healthz")).status == 200
 
 
