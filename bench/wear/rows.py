@@ -1,4 +1,8 @@
-"""The workloads. Each runs on virtual time, so the machine's speed and load do not change its figures."""
+"""The workloads, which run on virtual time.
+
+ext4 also commits every five seconds of real time. So a run that is slower than real time overstates the writes, and a
+faster one may understate them by up to 0.2 GB a day.
+"""
 
 from __future__ import annotations
 
