@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
 from flockmq_agent.core.config.device_config import Config, load, require_features
-from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
@@ -33,7 +32,6 @@ from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
 from flockmq_agent.optional_table import FEATURES, in_order
-from flockmq_agent.sensors.capabilities import SeesBoxes
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
 from flockmq_agent.world.kinds.obstacles import report_payload
@@ -139,22 +137,11 @@ _CORE_PARTS: Final = (
     _PartSpec("learning", "inference.learning:LearningPart"),
     _PartSpec("refit", "inference.learning.refit:RefitPart", lambda context: context.config.refits),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
-    _PartSpec("pictures", "sensors.images:ImagesPart", lambda context: images_of(context.sensors)),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
     _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),
     _PartSpec("floor", "sensors.floor:FloorPart"),
     _PartSpec("interest", "fleet.interest:InterestPart"),
     _PartSpec("sensors", "sensors:SensorsPart"),
-    _PartSpec(
-        "model pictures",
-        "sensors.model_pictures:ModelPicturesPart",
-        lambda context: context.config.model and context.config.model.takes_pictures,
-    ),
-    _PartSpec(
-        "calibration",
-        "sensors.calibration:CalibrationPart",
-        lambda context: any(isinstance(each, SeesBoxes) for each in context.sensors.values()),
-    ),
 )
 
 

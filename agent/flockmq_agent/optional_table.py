@@ -50,7 +50,7 @@ class OptionalFeature(NamedTuple):
     factories: Mapping[str, tuple[str, ...]] = {}
     """The factories of sensors and model inputs, each with those of its options that are paths."""
     sensor_keys: Mapping[str, str] = {}
-    """The keys of `[sensor]` that select one of these factories."""
+    """The keys of `[sensor]` that select one of these factories, with its released name, which stored hashes cover."""
 
     @property
     def path(self) -> Path:
@@ -81,6 +81,52 @@ class OptionalFeature(NamedTuple):
 
 
 FEATURES: Final = (
+    OptionalFeature(
+        "cameras",
+        keys={
+            "a picture in the inputs of [model]": lambda config: (
+                config.model and config.model.takes_pictures
+            )
+        },
+        parts=(
+            OptionalPart(
+                "pictures", "images.part:ImagesPart", "hourly", lambda context: context.has_images
+            ),
+            OptionalPart(
+                "picture routes",
+                "page.images:ImageRoutes",
+                "pictures",
+                lambda context: context.config.http,
+            ),
+            OptionalPart(
+                "model pictures",
+                "model_pictures.part:ModelPicturesPart",
+                "sensors",
+                lambda context: context.config.model and context.config.model.takes_pictures,
+            ),
+            OptionalPart(
+                "calibration",
+                "calibration.part:CalibrationPart",
+                "model pictures",
+                lambda context: any(
+                    hasattr(each, "newest_boxes") for each in context.sensors.values()
+                ),
+            ),
+        ),
+        commands=(
+            OptionalCommand("calibrate", "cli.app", "keep", parent="fleet"),
+            OptionalCommand("detect", "cli.app", "history", parent="model"),
+        ),
+        hooks={
+            "camera in [sensor.scan]": "foreign_boxes:BoxPlacer",
+            "check camera setting": "setting:check_setting",
+            "prepare detector": "cli.detectors:prepare_detector",
+            "describe detector": "cli.detectors:describe_detector",
+            "read picture": "cli.detectors:read_stretched",
+        },
+        factories={"sensor:make": ("source", "model", "edge_tpu_model", "labels", "lens")},
+        sensor_keys={"source": "flockmq_agent.sensors.camera.sensor:make"},
+    ),
     OptionalFeature(
         "home_assistant",
         keys={"[home_assistant]": lambda config: config.home_assistant},

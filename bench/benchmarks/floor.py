@@ -31,11 +31,11 @@ from flockmq import Observation, Sighting
 from flockmq.testing import LocalFleet
 from flockmq.testing import run as run_on_virtual_time
 from flockmq_agent.contract.text.names import as_id
-from flockmq_agent.sensors.camera.detection.detections import Detection
-from flockmq_agent.sensors.camera.options import Options, read_camera_options
-from flockmq_agent.sensors.camera.scene import Scene
-from flockmq_agent.sensors.camera.tracking.lens import Lens
-from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.detection.detections import Detection
+from flockmq_agent.optional.cameras.options import Options, read_camera_options
+from flockmq_agent.optional.cameras.scene import Scene
+from flockmq_agent.optional.cameras.tracking.lens import Lens
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
 from flockmq_agent.sensors.floor import observer
 from flockmq_agent.sensors.floor.tracker import FloorTracker
 from flockmq_broker.node import node

@@ -30,7 +30,7 @@ from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.sensors.camera.capture.reader import Picture
+    from flockmq_agent.optional.cameras.capture.reader import Picture
 
 __all__ = ["run"]
 

@@ -17,10 +17,10 @@ import numpy as np
 from bench.cameras.optics import ASPECT, Optics
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
-from flockmq_agent.sensors.camera.detection.detections import Detection
-from flockmq_agent.sensors.camera.floor_view import FloorView
-from flockmq_agent.sensors.camera.geometry.point_checks import calibration_flaw
-from flockmq_agent.sensors.camera.options import Options
+from flockmq_agent.optional.cameras.detection.detections import Detection
+from flockmq_agent.optional.cameras.floor_view import FloorView
+from flockmq_agent.optional.cameras.geometry.point_checks import calibration_flaw
+from flockmq_agent.optional.cameras.options import Options
 
 __all__ = ["run"]
 

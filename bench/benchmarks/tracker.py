@@ -22,20 +22,20 @@ from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.tracking.crossings import Crossing, count_right, true_crossings
 from bench.tracking.scores import score_tracks
-from flockmq_agent.sensors.camera.detection.detections import Detection
-from flockmq_agent.sensors.camera.geometry.overlaps import overlaps
-from flockmq_agent.sensors.camera.options import Options
-from flockmq_agent.sensors.camera.scene import Scene
-from flockmq_agent.sensors.camera.tracking.lens import Lens
-from flockmq_agent.sensors.camera.tracking.regions import foot_of
-from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.detection.detections import Detection
+from flockmq_agent.optional.cameras.geometry.overlaps import overlaps
+from flockmq_agent.optional.cameras.options import Options
+from flockmq_agent.optional.cameras.scene import Scene
+from flockmq_agent.optional.cameras.tracking.lens import Lens
+from flockmq_agent.optional.cameras.tracking.regions import foot_of
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
     from bench.common.result import Figure
-    from flockmq_agent.sensors.camera.detection.detections import Box
+    from flockmq_agent.optional.cameras.detection.detections import Box
 
 __all__ = ["run"]
 

@@ -7,11 +7,11 @@ import math
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.sensors.camera.detection.detections import Detection as BoxDetection
-from flockmq_agent.sensors.camera.options import read_camera_options
-from flockmq_agent.sensors.camera.scene import Scene
-from flockmq_agent.sensors.camera.tracking.lens import Lens
-from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
+from flockmq_agent.optional.cameras.detection.detections import Detection as BoxDetection
+from flockmq_agent.optional.cameras.options import read_camera_options
+from flockmq_agent.optional.cameras.scene import Scene
+from flockmq_agent.optional.cameras.tracking.lens import Lens
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
 from sim.judge.facts import Detection, Scan
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from flockmq_agent.world.floor.geometry import cross_product
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from flockmq_agent.sensors.camera.geometry.polygons import Point
+    from flockmq_agent.optional.cameras.geometry.polygons import Point
 
 __all__ = ["Crossing", "count_right", "true_crossings"]
 

@@ -10,13 +10,11 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from flockmq_agent.actions.release.part import ReleasePart
-from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
-from flockmq_agent.http.page.images import ImageRoutes
 from flockmq_agent.http.page.other_sites import ShowsOtherSites
 from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.page.releasing import ReleaseRoute
@@ -33,7 +31,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
-    from flockmq_agent.sensors.images.part import ImagesPart
     from flockmq_broker.api.security import Trust
 
 
@@ -66,9 +63,6 @@ class HttpPart(Part):
             health.add_to,
             MetricsCollector(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
-            ImageRoutes(
-                node, context.calls, config.site, _images(context), config.http.names
-            ).add_to,
             ReleaseRoute(context.parts.require(ReleasePart), config.site).add_to,
             SaveRoute(context, operator, history.journal).add_to,
             StopsRoute(context.calls).add_to,
@@ -103,15 +97,6 @@ class HttpPart(Part):
 
     def report(self, report: dict[str, Any]) -> None:
         report["http"] = replace(self._server.report(), is_page_open=self.page.is_open)
-
-
-def _images(context: PartContext) -> ImagesPart | None:
-    """Return the part that has the images of the device's own sensors, if they offer any."""
-    if not images_of(context.sensors):
-        return None
-    from flockmq_agent.sensors.images.part import ImagesPart  # noqa: PLC0415 - other devices lack this part
-
-    return context.parts.require(ImagesPart)
 
 
 def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:

@@ -10,7 +10,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
-    from flockmq_agent.sensors.camera.scene import FrameBoxes
 
 
 @runtime_checkable
@@ -62,14 +61,6 @@ class KnowsFrame(Protocol):
 
     def take_frame(self, frame: str) -> None:
         """Receive the frame's name. Called once before `observations`, if device.toml has [floor]."""
-
-
-@runtime_checkable
-class SeesBoxes(Protocol):
-    """A camera that can be calibrated and checked against the fleet. Optional."""
-
-    def newest_boxes(self) -> FrameBoxes | None:
-        """Return the detections of the newest frame; None before the first."""
 
 
 @runtime_checkable

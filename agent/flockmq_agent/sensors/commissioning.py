@@ -16,6 +16,7 @@ from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
 from flockmq_agent.fleet.settings.publishing import publish_setting
 from flockmq_agent.fleet.settings.setting import encode_value
+from flockmq_agent.optional_table import load_hook
 from flockmq_agent.sensors.floor.zone_setting import overridden_zones
 
 if TYPE_CHECKING:
@@ -55,7 +56,5 @@ def _merged(name: str, values: dict[str, Any], current: object) -> str:
     if name == ZONES_SETTING:
         overridden_zones(FloorConfig(extent_m=math.inf), merged)
     else:
-        from flockmq_agent.sensors.camera.setting import check_setting  # noqa: PLC0415 - it loads numpy
-
-        check_setting(merged)
+        load_hook("check camera setting", f"the setting {name}")(merged)
     return json.dumps(merged or None)

@@ -17,7 +17,7 @@ def test_each_folder_has_one_row():
 @pytest.mark.parametrize("feature", FEATURES, ids=lambda feature: feature.folder)
 def test_all_that_a_feature_offers_is_attached(feature):
     assert {part.name for part in feature.parts} <= {spec.name for spec in PARTS}
-    for name in (*feature.hooks.values(), *feature.factories, *feature.sensor_keys.values()):
+    for name in (*feature.hooks.values(), *feature.factories):
         assert feature.load(name) is not None
     for command in feature.commands:
         group = get_command(program(command.parent or command.name, command.name))

@@ -20,8 +20,8 @@ from flockmq_agent.fleet.settings.overrides import Overrides
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange
 from flockmq_agent.http.part import HttpPart
-from flockmq_agent.sensors.camera.options import Options
-from flockmq_agent.sensors.camera.setting import overridden
+from flockmq_agent.optional.cameras.options import Options
+from flockmq_agent.optional.cameras.setting import overridden
 from flockmq_agent.sensors.commissioning import as_override
 from flockmq_agent.sensors.floor.zone_setting import overridden_zones
 from flockmq_broker.base.runtime.wall_clock import wall_ms

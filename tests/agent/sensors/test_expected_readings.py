@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.reports.fields import SilentReading
 from flockmq_agent.sensors.expected_readings import FILE, RegularReadings
 from flockmq_agent.sensors.runner import EXPECTED_S, INTERVALS, SilenceWatch
@@ -69,3 +70,8 @@ def test_damaged_memory_is_left_out(tmp_path, content):
     watch = SilenceWatch()
     RegularReadings(tmp_path, "", {"": watch})
     assert not watch.regular(0)
+
+
+def test_camera_keeps_the_factory_name_that_the_stored_hash_covers():
+    (camera,) = load({"device": "a", "sensor": {"source": 0}}).sensors
+    assert camera.factory == "flockmq_agent.sensors.camera.sensor:make"

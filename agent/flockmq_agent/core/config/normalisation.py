@@ -39,13 +39,6 @@ _PATHS: Final = frozenset(
 """Keys with the path of a file or folder, besides those that end in `_file`."""
 _PATH_OPTIONS: Final = {
     **{each.full_name(name): paths for each in FEATURES for name, paths in each.factories.items()},
-    "flockmq_agent.sensors.camera.sensor:make": (
-        "source",
-        "model",
-        "edge_tpu_model",
-        "labels",
-        "lens",
-    ),
     SHORT_FORMS["model"]["inputs"]: ("inputs.*.camera",),
     MQTT_FACTORY: ("scan.camera.lens",),
 }

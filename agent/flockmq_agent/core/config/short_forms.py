@@ -21,10 +21,7 @@ from flockmq_agent.optional_table import FEATURES
 MQTT_FACTORY: Final = "flockmq_agent.sensors.mqtt.sensor:make"
 SHORT_FORMS: Final = {
     "sensor": {
-        **{
-            key: each.full_name(name) for each in FEATURES for key, name in each.sensor_keys.items()
-        },
-        "source": "flockmq_agent.sensors.camera.sensor:make",
+        **{key: name for each in FEATURES for key, name in each.sensor_keys.items()},
         "readings": MQTT_FACTORY,
         "scan": MQTT_FACTORY,
         "pose": MQTT_FACTORY,
@@ -51,8 +48,7 @@ def expand_short_form(name: str, entry: dict[str, Any]) -> None:
     key = "factory" if name == "sensor" else "features"
     if chosen:
         entry.setdefault(key, factories[chosen[0]])
-    module, _, function = str(entry.get(key, "")).partition(":")
-    if f"{current_name(module)}:{function}" not in factories.values():
+    if _current(str(entry.get(key, ""))) not in map(_current, factories.values()):
         if chosen:
             raise ConfigError(
                 f'[{name}] has "{chosen[0]}" and "{key}"; remove "{key}", or write "{chosen[0]}" below [{name}.options]'
@@ -68,3 +64,8 @@ def expand_short_form(name: str, entry: dict[str, Any]) -> None:
         if each in options:
             raise ConfigError(f'"{each}" is in [{name}] and in its options; remove one')
         options[each] = entry.pop(each)
+
+
+def _current(factory: str) -> str:
+    module, _, function = factory.partition(":")
+    return f"{current_name(module)}:{function}"

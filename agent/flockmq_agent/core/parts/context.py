@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from flockmq_agent.core.interfaces.images import images_of
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -32,3 +34,8 @@ class PartContext(NamedTuple):
     observer: Observer | None
     parts: PartSupervisor
     """Gives access to the parts created earlier, and dispatches events."""
+
+    @property
+    def has_images(self) -> bool:
+        """Whether a sensor offers images that may be shown."""
+        return bool(images_of(self.sensors))

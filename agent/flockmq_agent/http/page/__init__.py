@@ -12,7 +12,5 @@ commands         the records of the devices' commands
 plan             the floor plan below the map
 caption          the caption above the map
 topics           a searchable tree of topics with their values
-images           camera images and live views
-camera_settings  what a user has drawn into a camera's image, as TOML
 browser/         the front end, which needs no build step
 """

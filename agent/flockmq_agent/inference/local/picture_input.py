@@ -1,6 +1,6 @@
 """An input that takes pictures: it gives the newest one the layout and the scaling that the model needs.
 
-`sensors/model_pictures/` captures, decodes and resizes the pictures.
+`optional/cameras/model_pictures/` captures, decodes and resizes the pictures.
 """
 
 from __future__ import annotations

@@ -7,6 +7,6 @@ Earlier releases tie the scenario to these modules outside this folder:
 
 - `contract/payloads/junction.py`: the reading's fields, which every device validates.
 - `world/earlier_views.py`: `Snapshot.readings`, the junctions' readings as typed messages.
-- `sensors/camera/junction_reading.py`: a camera's reading in the same format.
+- `optional/cameras/junction_reading.py`: a camera's reading in the same format.
 - `core/optional_names/`: the defaults of device.toml, and a reading's summary in `flockmq world`.
 """

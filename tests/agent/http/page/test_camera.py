@@ -6,15 +6,15 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.sensors.calibration import watch
-from flockmq_agent.sensors.calibration.service import Proposal
-from flockmq_agent.sensors.camera.options import read_camera_options
-from flockmq_agent.sensors.images import part as device_pictures
+from flockmq_agent.optional.cameras.calibration import watch
+from flockmq_agent.optional.cameras.calibration.service import Proposal
+from flockmq_agent.optional.cameras.images import part as device_pictures
+from flockmq_agent.optional.cameras.options import read_camera_options
 from tests.support.waiting import until
 
 pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 
-from tests.agent.sensors.images.shop import address_of, fleet
+from tests.agent.optional.cameras.images.shop import address_of, fleet
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.images import Geometry
-from flockmq_agent.http.page.camera_settings import _settings
+from flockmq_agent.optional.cameras.page.camera_settings import _settings
 
 SQUARE = [[0.1, 0.1], [0.9, 0.1], [0.9, 0.9], [0.1, 0.9]]
 FLOOR = [[0.1, 0.9, 0, 0], [0.9, 0.9, 4, 0], [0.7, 0.4, 4, 6], [0.3, 0.4, 0, 6]]

@@ -13,8 +13,8 @@ from pathlib import Path
 import cv2
 import paho.mqtt.client as mqtt
 
-from tests.agent.sensors.camera.hall import hall, noisy
-from tests.agent.sensors.camera.pinhole import Pinhole
+from tests.agent.optional.cameras.hall import hall, noisy
+from tests.agent.optional.cameras.pinhole import Pinhole
 
 AISLES_Y = {"1": 1.4, "2": 5.0, "3": 8.6}
 """By the last letter of a board's name."""

@@ -9,11 +9,11 @@ import pytest
 from flockmq_agent.cli.commands.hall.hall import read_hall
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
-from flockmq_agent.sensors.camera.floor_view import FloorView
-from flockmq_agent.sensors.camera.options import Options
+from flockmq_agent.optional.cameras.floor_view import FloorView
+from flockmq_agent.optional.cameras.options import Options
 from flockmq_agent.world.floor.geometry import contains
 from sim.loop.robot_file import FILE
-from tests.agent.sensors.camera.pinhole import ASPECT, Pinhole
+from tests.agent.optional.cameras.pinhole import ASPECT, Pinhole
 from tests.project.docs.pages import blocks, section
 from tests.support.waiting import DEADLINE_S
 

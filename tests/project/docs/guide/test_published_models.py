@@ -11,7 +11,7 @@ import pytest
 from flockmq_agent.inference.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import Workbench
-from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, film, scene
+from tests.agent.optional.cameras.scripted import DETECTOR, GREEN, RED, film, scene
 from tests.project.docs.pages import blocks, commands
 from tests.support.waiting import until
 

@@ -16,7 +16,6 @@ from flockmq_agent.cli.arguments import (
 )
 from flockmq_agent.cli.connection.options import (
     ConnectionOptions,
-    connects_to_any_device,
     connects_to_device,
     run_async,
 )
@@ -330,27 +329,6 @@ def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = 
         load_hook("flockmq fleet keep --backbone")(directory, via)
     else:
         ca.keep(lambda: ca.renew(directory, (), None, via))
-
-
-@app.command()
-@connects_to_any_device
-def calibrate(
-    camera: Annotated[
-        str, typer.Argument(help="DEVICE, or DEVICE/SENSOR if it has several cameras.")
-    ],
-    connection: ConnectionOptions,
-    save: Annotated[bool, typer.Option("--save", help="Save the result without asking.")] = False,
-) -> None:
-    """Let a camera calibrate itself from the other observers.
-
-    Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
-    docs/features/cameras.md.
-    """
-    import asyncio
-
-    from flockmq_agent.cli.commands.fleet.calibrate import calibrate as do_calibrate
-
-    asyncio.run(do_calibrate(connection.target(), camera, saves=save))
 
 
 @app.command()

@@ -156,8 +156,8 @@ def pack(
     with which each device tests the version before running it.
     """
     from flockmq_agent.cli.commands.model import pack as model
-    from flockmq_agent.cli.commands.model.detectors import DetectorOptions
     from flockmq_agent.cli.commands.model.labels import ExampleOptions
+    from flockmq_agent.cli.commands.model.pack import DetectorOptions
     from flockmq_agent.cli.commands.model.usage import parse_usage
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -395,29 +395,6 @@ def history(
     from flockmq_agent.cli.commands.model.history import history as model_history
 
     model_history(connection.target(), name, as_json=json)
-
-
-@app.command()
-def detect(
-    photo: Annotated[
-        Path, typer.Argument(parser=expanded, metavar="PHOTO", help="A JPEG or PNG file.")
-    ],
-    config: Annotated[Path, device_file_option(help="Configuration of the device.")] = Path(
-        "device.toml"
-    ),
-    sensor: Annotated[
-        str | None, typer.Option(help="Name of the camera, if there are several.")
-    ] = None,
-    out: Annotated[
-        Path | None,
-        path_option("-o", "--out", help="Image to create, with objects, zones and lines drawn."),
-    ] = None,
-    json: Json = False,
-) -> None:
-    """Show the objects that a camera's settings detect in a photo."""
-    from flockmq_agent.cli.commands.model.detect import detect as do_detect
-
-    do_detect(photo, config, sensor, out, as_json=json)
 
 
 @app.command()

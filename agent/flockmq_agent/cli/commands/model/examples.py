@@ -25,7 +25,7 @@ from flockmq_agent.inference.engine.tensors.picture_tensor import (
 )
 from flockmq_agent.inference.learning.label_names import label_key, name_problem, normalise_label
 from flockmq_agent.inference.learning.label_space import MAKER_LABELS_MAX
-from flockmq_agent.sensors.camera.detection.formats import ImageFit
+from flockmq_agent.optional_table import load_hook
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -192,15 +192,8 @@ def _read_image(path: Path, tensor: TensorInfo, levels: Levels | None) -> Array:
         raise ModelUnusable(
             "the package does not say how to scale a picture; pack it with --mean and --deviation"
         )
-    try:
-        from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional
-        from flockmq_agent.sensors.camera.capture import opencv  # noqa: PLC0415 - OpenCV is optional
-    except ImportError as error:
-        raise ModelUnusable(
-            f"this needs OpenCV: {error}; pip install opencv-python-headless"
-        ) from None
-    size = layout.height, layout.width
-    image = opencv.prepared(photo_check.read_photo(path), size, ImageFit.STRETCHED)
+    read_stretched = load_hook("read picture", "an example that is a picture")
+    image = read_stretched(path, (layout.height, layout.width))
     if levels is None:
         return picture_as_input(image, tensor)
     pixels, (low, high) = picture_as_input(image, tensor._replace(pixels=())), levels

@@ -8,17 +8,12 @@ from __future__ import annotations
 import asyncio
 import math
 import shlex
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.cuts import parse_stage, print_stages
-from flockmq_agent.cli.commands.model.detectors import (
-    DetectorOptions,
-    describe_detector,
-    prepare_detector,
-)
 from flockmq_agent.cli.commands.model.labels import (
     ExampleOptions,
     PackedLabels,
@@ -52,6 +47,7 @@ from flockmq_agent.inference.models.packing.builder import pack as pack_files
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.inference.models.packing.open_lengths import with_length
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
+from flockmq_agent.optional_table import load_hook
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import ManifestSignatureError, ModelKey
 from flockmq_broker.api.topics import is_id, model_topic
@@ -64,6 +60,16 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.manifest import Variant
     from flockmq_agent.inference.models.packing.builder import VersionDescription
+
+
+class DetectorOptions(NamedTuple):
+    """The command-line options that describe a detection model."""
+
+    format: str = ""
+    """The detector's output format; empty if the model is not a detector."""
+    labels: Path | None = None
+    size: tuple[int, int] | None = None
+    """Width and height of the input images, if the model file does not fix them."""
 
 
 def pack(
@@ -98,7 +104,10 @@ def pack(
     detector = detector or DetectorOptions()
     if softmax and detector.format:
         raise ModelUnusable("--softmax is for classifiers, and --format for detectors; remove one")
-    models, parts, labels = prepare_detector(read_models(files), detector), None, None
+    models, parts, labels = read_models(files), None, None
+    if detector.format or detector.size is not None:
+        prepare = load_hook("prepare detector", "--format" if detector.format else "--size")
+        models = prepare(models, detector)
     if length is not None:
         for at, (name, data) in enumerate(models):
             fixed, usage = with_length(name, data, kind_of(data), length, described.usage)
@@ -111,7 +120,8 @@ def pack(
             position = softmax_position(logits.usage, backend)
             described = described._replace(usage=replace(described.usage, softmax=position))
         draft, contents = pack_files(described, models)
-        draft = describe_detector(draft, detector, models)
+        if detector.format:
+            draft = load_hook("describe detector")(draft, detector, models)
         draft, backend = _with_classes(draft, contents, detector)
         check_pixels(draft.usage, backend.inputs)
         trials = {

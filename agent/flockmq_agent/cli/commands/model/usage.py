@@ -18,8 +18,8 @@ from flockmq_agent.inference.engine.tensors.outputs import (
 from flockmq_agent.inference.engine.tensors.softmax import row_length
 from flockmq_agent.inference.engine.usage import NAMES_BYTES_MAX, Classes, Usage
 from flockmq_agent.inference.models.cases import describe_tensors
+from flockmq_agent.inference.models.label_files.reader import read_label_file
 from flockmq_agent.inference.models.packing.scores import probe_scores
-from flockmq_agent.sensors.camera.detection.detections import read_label_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -2,7 +2,6 @@
 
 import { countOn } from "./ages.js";
 import { Backlogs } from "./backlogs.js";
-import { CameraDialog } from "./camera.js";
 import { Chosen } from "./chosen.js";
 import { Clients } from "./clients.js";
 import { h, moment, write } from "./dom.js";
@@ -15,7 +14,6 @@ import { Mesh } from "./mesh.js";
 import { Obstacles } from "./obstacles.js";
 import { optionalPanels } from "./optional.js";
 import { Devices, Events, Models, Verdict } from "./panels.js";
-import { Pictures } from "./pictures.js";
 import { Readings } from "./readings.js";
 import { Rules } from "./rules.js";
 import { SharedState } from "./shared.js";
@@ -32,8 +30,6 @@ const sheet = new Sheet(at("sheet"), fleet, {
   findReadings: (device) => readings.filter(device),
   reading: (path) => chosen.known.get(path) ?? readings.known.get(path),
 });
-const cameraDialog = new CameraDialog(at("camera"), fleet);
-const pictures = new Pictures(at("pictures"), (camera) => cameraDialog.open(camera));
 const labels = new Labels(at("labels"));
 const clients = new Clients(at("clients"));
 const backlogs = new Backlogs(at("backlogs"));
@@ -126,7 +122,7 @@ function onState(state, words) {
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
   const asked = [readings, chosen, ...optional].map((part) => part.pause(isPaused));
-  asked.push(...[clients, backlogs, pictures, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
+  asked.push(...[clients, backlogs, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
   if (!isPaused) reveal(asked);
   if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict
   if (state === "lost") {

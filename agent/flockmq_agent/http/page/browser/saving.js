@@ -1,55 +1,18 @@
-// Saves a camera's geometry and a floor's zones as settings, and says whether a setting or device.toml is in force.
+// Saves a camera's geometry and a floor's zones as settings.
 
-import { h, write } from "./dom.js";
+import { h } from "./dom.js";
 import { ask } from "./feed.js";
 
 const SAVE_MS = 30_000; // the device waits for its own report, and then for the acknowledgement
 
 /** Save a change, and show the outcome in `result`. */
-async function save(change, result) {
+export async function save(change, result) {
   [result.className, result.textContent] = ["", "Saving…"];
   try {
     const { name, counter } = await ask("save", change, SAVE_MS);
     result.textContent = `Saved as version ${counter} of ${name}.`;
   } catch (error) {
     [result.className, result.textContent] = ["bad", error.message];
-  }
-}
-
-export class CameraSaving {
-  constructor(element, fleet) {
-    this.fleet = fleet;
-    const button = (text, values, props) => h("button", { text, ...props, onclick: () => save({ ...this.camera, values: values() }, this.result) });
-    this.save = button("Save", () => this.changes, { class: "main" });
-    this.revert = button("Use device.toml", () => null, { title: "Remove the camera's setting" });
-    this.accept = button("The floor points still fit", () => ({ view_checked: new Date().toISOString() }));
-    [this.source, this.fault, this.result] = [h("p"), h("p", { class: "bad" }), h("output", { role: "status" })];
-    this.buttons = h("div", { class: "buttons" }, this.save, this.revert, this.accept);
-    element.append(this.fault, this.source, this.buttons, this.result);
-  }
-
-  open({ device, sensor }) {
-    this.camera = { device, sensor };
-    this.result.textContent = "";
-    this.show(null);
-  }
-
-  /** Show what the camera itself says with a frame. Earlier releases do not say `overridden`, and read no setting. */
-  show(seen) {
-    const keys = seen?.overridden;
-    const masks = keys?.includes("masks") ? ", whose masks always stay" : "";
-    write(this.source, !seen ? "" : keys?.length ? `In force: the saved ${keys.join(", ")}; otherwise device.toml${masks}.` : "In force: device.toml.");
-    write(this.fault, seen?.fault ? `The camera is ${seen.fault}.` : "");
-    this.buttons.hidden = !(keys && this.fleet.reader.acts);
-    this.revert.disabled = !keys?.length;
-    this.accept.hidden = !/turned|partly|dazzled/.test(seen?.fault);
-  }
-
-  /** Offer to save the keys in which the geometry `drawn` differs from `running`. Without arguments, offer nothing. */
-  offer(drawn = {}, running = {}) {
-    const changed = Object.entries(drawn).filter(([key, value]) => JSON.stringify(value) !== JSON.stringify(running[key]));
-    this.changes = Object.fromEntries(changed);
-    this.save.disabled = !changed.length;
   }
 }
 

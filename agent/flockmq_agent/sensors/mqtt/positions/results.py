@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.position_keys import PlacementError, read_frame
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.optional_table import load_hook
 from flockmq_agent.sensors.floor.former_keys import (
     ambiguous_in_pose,
     former_frame,
@@ -47,11 +48,9 @@ class ResultReader:
         self.boxes_beyond = 0
         self._frames = options.frames
         self._poses = PoseReader(EXTENT_M_MAX)
-        self._boxes = None
+        self._boxes: Any = None
         if isinstance(options, ScanOptions) and options.camera is not None:
-            from flockmq_agent.sensors.mqtt.positions.boxes import BoxPlacer  # noqa: PLC0415 - it loads numpy
-
-            self._boxes = BoxPlacer(options.camera)
+            self._boxes = load_hook("camera in [sensor.scan]")(options.camera)
             self.view = self._boxes.view._replace(detections=None)
 
     def pose(self, result: object, at_ns: int) -> dict[str, Any]:

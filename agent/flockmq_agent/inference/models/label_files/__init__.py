@@ -1,0 +1,1 @@
+"""The files that name the classes of a classifier or detector."""

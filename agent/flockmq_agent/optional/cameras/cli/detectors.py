@@ -1,0 +1,111 @@
+"""Prepares image models for packing, and adds the metadata that cameras need to use a detection model."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
+from flockmq_agent.inference.engine.tensors.image_input import Pixels
+from flockmq_agent.inference.models.label_files.reader import read_label_file
+from flockmq_agent.inference.models.manifest import Detection
+from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
+from flockmq_agent.optional.cameras.detection.formats import JOINED, Format, ImageFit
+from flockmq_agent.optional.cameras.detection.model import ClassSelection, DetectionModel
+from flockmq_agent.optional.cameras.detection.model_files import (
+    ImageSizeError,
+    as_detector,
+    has_image_input,
+    labels_in,
+    suits,
+    with_image_size,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from flockmq_agent.cli.commands.model.pack import DetectorOptions
+    from flockmq_agent.inference.models.manifest import Draft
+    from flockmq_agent.optional.cameras.capture.reader import Picture
+
+
+def prepare_detector(
+    files: Sequence[tuple[str, bytes]], options: DetectorOptions
+) -> list[tuple[str, bytes]]:
+    """Convert the files so that remote workers can run them: a detector gets one input and one output.
+
+    Raises:
+        ModelUnusable: A file does not match the given format.
+    """
+    if not options.format:
+        return [(name, _with_fixed_size(name, data, options.size)) for name, data in files]
+    if options.format not in set(Format):
+        raise ModelUnusable(f"--format {options.format} is unknown; use one of {', '.join(Format)}")
+    format_ = Format(options.format)
+    prepared = []
+    for name, data in files:
+        kind = kind_of(data)
+        if not suits(format_, kind):
+            kinds = "TFLite" if format_ is Format.SSD else "ONNX"
+            raise ModelUnusable(f"--format {format_} is for {kinds} files, and {name} is not one")
+        try:
+            fixed = as_detector(data, format_, options.size) if kind is Kind.ONNX else data
+        except ImageSizeError as error:
+            raise _size_error(name, error) from None
+        prepared.append((name, fixed))
+    return prepared
+
+
+def _with_fixed_size(name: str, data: bytes, size: tuple[int, int] | None) -> bytes:
+    """Fix the image size of a model that is not a detector, if a size is given. Raises ModelUnusable."""
+    if size is None:
+        return data
+    if kind_of(data) is not Kind.ONNX or not has_image_input(data):
+        raise ModelUnusable(f"--size is for ONNX files with image input, and {name} is not one")
+    try:
+        return with_image_size(data, size)
+    except ImageSizeError as error:
+        raise _size_error(name, error) from None
+
+
+def _size_error(name: str, error: ImageSizeError) -> ModelUnusable:
+    return ModelUnusable(f"{name} {error}; {error.remedy('--size 640 640', '--size')}")
+
+
+def describe_detector(
+    draft: Draft, options: DetectorOptions, files: Sequence[tuple[str, bytes]]
+) -> Draft:
+    """Return the draft with the detector's format and class labels added.
+
+    Raises:
+        ModelUnusable: The model does not match the format, or its number of classes differs from the labels.
+        SensorError: The labels cannot be read.
+    """
+    labels = read_label_file(options.labels) if options.labels else labels_in(files[0][1])
+    model = DetectionModel(Format(options.format), labels, ClassSelection(), Pixels(127.5, 127.5))
+    if not draft.plain:
+        raise ModelUnusable(f"{files[0][0]} has no fixed output; export it with fixed shapes")
+    try:
+        output = next(
+            iter(facts_of(files[0][1]).outputs), JOINED
+        )  # only ONNX files have output names here
+        model.fit(draft.inputs[0].shape, {output: draft.outputs[0].shape})
+    except ValueError as error:
+        raise ModelUnusable(f"{files[0][0]} {error}") from None
+    names = tuple(model.names.get(number, "") for number in range(max(model.names, default=-1) + 1))
+    return msgspec.structs.replace(draft, detection=Detection(format=model.format, labels=names))
+
+
+def read_stretched(path: Path, size: tuple[int, int]) -> Picture:
+    """Read a photo, and stretch it to a model's height and width. Raises SensorError, ModelUnusable."""
+    try:
+        from flockmq_agent.optional.cameras import photo_check  # noqa: PLC0415 - OpenCV is optional
+        from flockmq_agent.optional.cameras.capture import opencv  # noqa: PLC0415 - OpenCV is optional
+    except ImportError as error:
+        raise ModelUnusable(
+            f"this needs OpenCV: {error}; pip install opencv-python-headless"
+        ) from None
+    return opencv.prepared(photo_check.read_photo(path), size, ImageFit.STRETCHED)

@@ -1,0 +1,233 @@
+"""Reads the files of a camera's local detection model and its class names, and normalises ONNX detectors.
+
+An ONNX file may have a dynamic image size, extra inputs that are constant for a given size, and several outputs. The
+normalised copy has one input and one output, which is faster and lets other devices run it.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
+from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
+from flockmq_agent.inference.engine.versions import ModelFile
+from flockmq_agent.inference.models.content import read_model, sha256_of
+from flockmq_agent.inference.models.label_files.label_notations import Labels, labels_of
+from flockmq_agent.inference.models.label_files.reader import read_label_file
+from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
+from flockmq_agent.inference.models.packages.onnx_metadata import (
+    facts_of,
+    with_inputs,
+    with_joined_outputs,
+    with_only_output,
+)
+from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
+from flockmq_agent.optional.cameras.detection.formats import (
+    FORMATS,
+    JOINED,
+    TARGET_SIZE,
+    Format,
+    main_output,
+)
+from flockmq_agent.optional.cameras.detection.tflite_metadata import class_names_in
+
+if TYPE_CHECKING:
+    import numpy.typing as npt
+
+    from flockmq_agent.inference.models.packages.onnx_metadata import OnnxFacts
+    from flockmq_agent.optional.cameras.options import Options
+
+YOLO_CELL: Final = 32
+"""The sides of a YOLO's input must be multiples of this, or for some models of twice this."""
+PIXEL_MASK: Final = "pixel_mask"
+"""The second input of some DETR files: 1 for each pixel that belongs to the image."""
+NAMES: Final = "names"
+"""The key under which YOLO exporters write the class names into an ONNX file's metadata."""
+
+
+class ImageSizeError(ValueError):
+    """A model's input size is missing, or differs from the size fixed in its file.
+
+    Args:
+        problem: The error text, which is meant to follow the model's name.
+        is_missing: Whether the size is missing, rather than different.
+    """
+
+    def __init__(self, problem: str, *, is_missing: bool = False) -> None:
+        super().__init__(problem)
+        self._is_missing = is_missing
+
+    def remedy(self, example: str, option: str) -> str:
+        """Return the advice for the user, given how the size option is spelt in their context."""
+        if self._is_missing:
+            return f"add {example}, the width and height of its training"
+        return f"remove {option}"
+
+
+def read_files(options: Options) -> dict[Kind, ModelFile]:
+    """Return the files of `model` and `edge_tpu_model`.
+
+    Raises:
+        SensorError: A file cannot be read, or its type does not match `format`.
+    """
+    data = _read(options.model)
+    kind = kind_of(data)
+    if kind is Kind.ONNX and not facts_of(data).outputs:
+        raise SensorError(
+            f"the model {options.model} in [sensor] is no ONNX or TFLite file, or damaged; export one of "
+            "PyTorch (.pt) to ONNX first"
+        )
+    if kind.traits.source:
+        raise SensorError(
+            f"the model {options.model} in [sensor] does not load on a CPU, because it was compiled for the "
+            f"{kind.traits.accelerator}; name the {kind.traits.source} file that it was made from in model, and a "
+            "Coral's file in edge_tpu_model"
+        )
+    if not suits(Format(options.format), kind):
+        raise SensorError(
+            f"the model {options.model} is {'an ONNX' if kind is Kind.ONNX else 'a TFLite'} file; set format in "
+            f"[sensor] to what it was exported from, one of {', '.join(each for each in Format if suits(each, kind))}"
+        )
+    if kind is Kind.ONNX:
+        data = _as_onnx(options, data)
+    files: dict[Kind, ModelFile] = {kind: ModelFile(data, sha256_of(data))}
+    if options.edge_tpu_model:
+        compiled = _read(options.edge_tpu_model)
+        files[Kind.EDGETPU] = ModelFile(compiled, sha256_of(compiled))
+    return files
+
+
+def suits(format_: Format, kind: Kind) -> bool:
+    """Return whether a detector of a format may be a file of this kind."""
+    return format_.is_yolo or (format_ is Format.SSD) != (kind is Kind.ONNX)
+
+
+def read_own_labels(options: Options) -> Labels | None:
+    """Return the names of the classes, from `labels` or `model`; None if there are none.
+
+    Raises:
+        SensorError: The file of `labels` cannot be used.
+    """
+    if options.labels:
+        return read_label_file(Path(options.labels))
+    if options.format == "ssd":
+        return None
+    return labels_in(_read(options.model))
+
+
+def labels_in(data: bytes) -> Labels | None:
+    """Return the names of the classes in a model file; None if it has none."""
+    is_onnx = kind_of(data) is Kind.ONNX
+    text = facts_of(data).metadata.get(NAMES, "") if is_onnx else class_names_in(data)
+    try:
+        return labels_of(text) if text else None
+    except ValueError:
+        return None
+
+
+def _read(path: str) -> bytes:
+    try:
+        return read_model(Path(path), LOCAL_MODEL_BYTES_MAX)
+    except ModelMissing as error:
+        raise SensorError(
+            f"the model {path} in [sensor]: {error}; give the path of a detection model, such as a TFLite file "
+            "of Coral"
+        ) from None
+
+
+def _as_onnx(options: Options, data: bytes) -> bytes:
+    """Return an ONNX file with its weights, one input and one output. Raises SensorError."""
+    try:
+        data, _ = embed_weights(Path(options.model), data, LOCAL_MODEL_BYTES_MAX)
+        return as_detector(data, Format(options.format), options.size)
+    except AgentError as error:
+        raise SensorError(f"the model in [sensor]: {error}") from None
+    except ImageSizeError as error:
+        remedy = error.remedy("size = [640, 640]", "size")
+        raise SensorError(f"the model {options.model} {error}; {remedy}, in [sensor]") from None
+
+
+def as_detector(data: bytes, format_: Format, size: tuple[int, int] | None) -> bytes:
+    """Return an ONNX file that has one output, and whose only input is an image of a fixed size.
+
+    Args:
+        data: The file, with its weights.
+        format_: The model's format.
+        size: Width and height of the input, if the file leaves them open. For a YOLO they are rounded up to whole grid
+            cells.
+
+    Raises:
+        ImageSizeError: `size` is missing, or differs from the size in the file.
+    """
+    outputs, traits = facts_of(data).outputs, FORMATS[format_]
+    for parts in filter(None, (traits.parts, traits.other_parts)):
+        if outputs.keys() >= set(parts):
+            data = with_joined_outputs(data, parts, JOINED)
+            break
+    if len(outputs) > 1 and not traits.parts and (name := main_output(outputs)):
+        data = with_only_output(data, name)
+    return with_image_size(data, size, in_cells=not traits.placing.distorts)
+
+
+def has_image_input(data: bytes) -> bool:
+    """Return whether an ONNX file has an image input."""
+    return _image_input(facts_of(data)) is not None
+
+
+def _image_input(facts: OnnxFacts) -> str | None:
+    """Return the name of the image input; None if there is none."""
+    return next((name for name, shape in facts.inputs.items() if len(shape) == 4), None)
+
+
+def with_image_size(data: bytes, size: tuple[int, int] | None, *, in_cells: bool = False) -> bytes:
+    """Return an ONNX file whose input is one image of a fixed size.
+
+    Args:
+        data: The file.
+        size: Width and height of the input, if the file leaves them open.
+        in_cells: Whether to round the size up to whole grid cells of a YOLO.
+
+    Raises:
+        ImageSizeError: `size` is missing, or differs from the size in the file.
+    """
+    facts = facts_of(data)
+    image_input = _image_input(facts)
+    if image_input is None:
+        return data  # the loader will report why it cannot be used
+    takes = facts.inputs[image_input]
+    shape = _fixed_shape(takes, size, in_cells=in_cells)
+    constants: dict[str, npt.NDArray[np.int64]] = {}
+    if TARGET_SIZE in facts.inputs:
+        constants[TARGET_SIZE] = np.array([[shape[3], shape[2]]])  # width comes first
+    if PIXEL_MASK in facts.inputs:
+        constants[PIXEL_MASK] = np.ones((1, *shape[2:]), np.int64)
+    if shape == takes and not constants:
+        return data
+    return with_inputs(data, {image_input: shape}, constants)
+
+
+def _fixed_shape(
+    takes: tuple[int, ...], size: tuple[int, int] | None, *, in_cells: bool
+) -> tuple[int, ...]:
+    """Return a model's input shape with its dynamic dimensions fixed to `size`. Raises ImageSizeError."""
+    sides = takes[2:]  # height and width, 0 if they are dynamic
+    if size is None:
+        if not all(sides):
+            raise ImageSizeError("leaves the size of its pictures open", is_missing=True)
+        size = sides[1], sides[0]
+    given = size[1], size[0]
+    if any(fixed not in {0, side} for fixed, side in zip(sides, given, strict=True)):
+        height, width = (fixed or side for fixed, side in zip(sides, given, strict=True))
+        raise ImageSizeError(f"takes pictures of {[width, height]}, not {list(size)}")
+    if in_cells:
+        given = _whole_cells(given[0]), _whole_cells(given[1])
+    grown = (fixed or side for fixed, side in zip(sides, given, strict=True))
+    return (takes[0] or 1, takes[1] or 3, *grown)
+
+
+def _whole_cells(side: int) -> int:
+    """Keep a side that suits most YOLOs; round any other up to the next length that suits all YOLOs."""
+    return side if side % YOLO_CELL == 0 else -(-side // (2 * YOLO_CELL)) * 2 * YOLO_CELL

@@ -1,0 +1,167 @@
+"""Checks the floor points of a calibration, and names the one that is wrong. This module does no I/O.
+
+Each check returns the end of a sentence with the remedy, or an empty text.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import combinations
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from flockmq_agent.optional.cameras.geometry.fitting import (
+    fit_camera,
+    homography,
+    is_mirrored,
+    real_camera,
+)
+from flockmq_agent.world.floor.geometry import cross_product
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.contract.payloads.floor import Point
+    from flockmq_agent.core.interfaces.images import Intrinsics
+    from flockmq_agent.optional.cameras.geometry.camera import Array, Camera
+    from flockmq_agent.optional.cameras.geometry.fitting import Pairs
+
+PAIRS_MAX: Final = 32
+"""Maximum point pairs. More than a dozen add little."""
+THIN: Final = 0.02
+"""Three points are in a line if their triangle's height is less than this share of its longest side."""
+MISFIT: Final = 0.05
+"""The largest distance, as a share of the image, between a pair's point and where all pairs together put it."""
+MISFIT_M: Final = 0.5
+"""A point that is further than this from where the others put it matters: it is the width of a person."""
+TYPO_COST: Final = 14.0
+"""By how much a fit must improve without one pair for that to be wrong. Chance does so once in a thousand times."""
+TYPO_SHARE: Final = 0.8
+"""The share of all misfit that a wrong pair causes. Points that are all a little off share it more evenly."""
+GROSS: Final = 1.6
+"""By this factor a typo exceeds the limits before it is refused, so that points which are merely sloppy still load."""
+SUSPECTS_MAX: Final = 8
+"""Maximum pairs that are left out in turn, the worst first. Each takes about 5 ms."""
+MIRRORED: Final = (
+    "is mirrored, which puts people on the wrong side of robots; "
+    "seen from above, y must point to the left of x, so negate y or swap x and y"
+)
+
+
+def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
+    """Return why new point pairs are refused."""
+    if flaw := _form_flaw(pairs) or contradiction(pairs, lens):
+        return flaw
+    # The four points in the manual of release 0.5.0 are mirrored.
+    return MIRRORED if len(pairs) > 4 and is_mirrored(np.array(pairs, np.float64), lens) else ""
+
+
+def fatal_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
+    """Return why the pairs in device.toml are refused. Any that a homography fits must load, as in release 0.5.0."""
+    return _form_flaw(pairs) or ("" if _fits_homography(pairs) else contradiction(pairs, lens))
+
+
+def _form_flaw(pairs: Pairs) -> str:
+    if not 4 <= len(pairs) <= PAIRS_MAX:
+        return f"has {len(pairs)} point pairs; give 4 to {PAIRS_MAX}, each as [x, y in the image, x, y in metres]"
+    for pair in pairs:
+        if not all(abs(each) < 1e12 for each in pair):
+            return f"has the pair {list(pair)}; give finite numbers"
+        if not (0 <= pair[0] <= 1 and 0 <= pair[1] <= 1):
+            return (
+                f"has the image point {list(pair[:2])}, which looks like pixels or metres; begin each pair with x and "
+                "y as shares from 0 to 1: divide pixels by the image's width and height"
+            )
+    image, floor = [(u, v) for u, v, _, _ in pairs], [(x, y) for _, _, x, y in pairs]
+    for where, places in (("in the image", image), ("on the floor", floor)):
+        if not _has_quadrilateral(places):
+            return f"has its points in a line {where}; choose four of which no three are in a line, far apart"
+    return ""
+
+
+def _fits_homography(pairs: Pairs) -> bool:
+    """Return whether the direct linear transform fits all pairs. `homography` weighs them otherwise than 0.5.0 did."""
+    points = np.array(pairs, np.float64)
+    image, places = points[:, :2] - 0.5, points[:, 2:] - points[:, 2:].mean(axis=0)
+    places = np.c_[places / places.std(), np.ones(len(pairs))]
+    rows = [
+        np.kron(row, each)
+        for (u, v), each in zip(image, places, strict=True)
+        for row in ((1, 0, -u), (0, 1, -v))
+    ]
+    matrix = np.linalg.svd(np.array(rows))[2][-1].reshape(3, 3)
+    rays = places @ matrix.T * np.copysign(1, matrix[2, 2])
+    return bool((np.hypot(*(rays[:, :2] - image * rays[:, 2:]).T) <= MISFIT * rays[:, 2]).all())
+
+
+def contradiction(pairs: Pairs, lens: Intrinsics | None) -> str:
+    """Return why no camera explains all pairs, which are well formed."""
+    points = np.array(pairs, np.float64)
+    if typo := _typo(pairs, lens, GROSS):
+        return typo
+    camera = fit_camera(pairs, lens).camera
+    off = np.hypot(*(camera.project(points[:, 2:]) - points[:, :2]).T)
+    if off.max() > MISFIT:
+        if (np.c_[points[:, 2:], np.ones(len(pairs))] @ homography(points)[2]).min() <= 0:
+            return "has pairs that no camera can see like this; two of the floor's points are probably swapped"
+        worst = int(off.argmax())
+        return (
+            f"has pairs that contradict each other{' or lens' if lens else ''}, the worst by "
+            f"{misfits_m(points, camera)[worst]:.1f} m: {list(pairs[worst])}; measure them again, on the floor itself"
+        )
+    return ""
+
+
+def calibration_warning(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -> str:
+    """Return what is questionable about pairs that do not contradict each other."""
+    points = np.array(pairs, np.float64)
+    if is_mirrored(points, lens):
+        return MIRRORED
+    if typo := _typo(pairs, lens, 1.0):
+        return typo
+    misfits = misfits_m(points, camera)
+    if misfits.max() <= MISFIT_M:
+        return ""
+    return f"misses its point {misfits.argmax() + 1} by {misfits.max():.1f} m; measure the points again, or add more"
+
+
+def misfits_m(points: Array, camera: Camera) -> Array:
+    """Return how far each pair's place is from where a camera puts its image point."""
+    return np.asarray(np.hypot(*(camera.on_floor(points[:, :2]) - points[:, 2:]).T))
+
+
+def _typo(pairs: Pairs, lens: Intrinsics | None, leniency: float) -> str:
+    """Return the flaw of the one pair without which all others agree; empty if none exceeds the limits by a factor."""
+    points, (camera, cost) = np.array(pairs, np.float64), fit_camera(pairs, lens)
+    if cost <= TYPO_COST or len(pairs) == 4:
+        return ""
+    fits = {}
+    for index in np.argsort(-misfits_m(points, camera))[:SUSPECTS_MAX]:
+        others = np.delete(points, index, axis=0)
+        if _has_quadrilateral(others[:, 2:].tolist()):
+            fits[index] = real_camera(others, lens)
+    index = min(fits, key=lambda each: fits[each].cost)
+    camera, rest = fits[index]
+    misfit_m = misfits_m(points, camera)[index]
+    if (
+        cost - rest < max(leniency**2 * TYPO_COST, TYPO_SHARE * cost)
+        or misfit_m <= leniency * MISFIT_M
+    ):
+        return ""
+    x, y = camera.on_floor(points[index, :2])
+    return (
+        f"has pairs that contradict each other: the others put point {index + 1}, {points[index].round(4).tolist()}, "
+        f"{misfit_m:.1f} m away at [{x:.1f}, {y:.1f}]; measure that one again first, on the floor itself"
+    )
+
+
+def _has_quadrilateral(points: Sequence[Point]) -> bool:
+    def is_triangle(a: Point, b: Point, c: Point) -> bool:
+        longest = max(math.dist(a, b), math.dist(b, c), math.dist(a, c))
+        return abs(cross_product(a, b, c)) > THIN * longest * longest
+
+    return any(
+        all(is_triangle(*three) for three in combinations(four, 3))
+        for four in combinations(points, 4)
+    )

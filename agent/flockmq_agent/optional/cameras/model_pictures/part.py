@@ -1,0 +1,217 @@
+"""Feeds a device's own model with the frames of a camera, the pictures on a topic, or detected objects (`objects.py`).
+
+Threads decode the pictures, and resize them for the running version. Without one, the camera stays closed. The motion
+gate sees a picture after it is cropped, so what moves outside the region does not run the model.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from flockmq_agent.contract.errors import ConfigError, SensorError
+from flockmq_agent.core.config.tables.inputs import CameraInput, ObjectsInput, PicturesInput
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.engine.tensors.picture_tensor import Original
+from flockmq_agent.inference.local.built_in_inputs import BuiltInInputs
+from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX
+from flockmq_agent.inference.part import InferencePart
+from flockmq_agent.optional.cameras.capture.libraries import opener_for
+from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
+from flockmq_agent.optional.cameras.capture.scaling import region_at_size
+from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
+from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
+from flockmq_agent.optional.cameras.motion_gate import CELL, MotionGate
+from flockmq_agent.sensors.mqtt.client_messages import filter_problem
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.optional.cameras.capture.reader import Picture
+    from flockmq_agent.optional.cameras.model_pictures.objects import ObjectPictures
+    from flockmq_broker.api.topics import Delivered
+
+CHECK_S: Final = 0.2
+"""Interval at which a camera checks the size that the running version takes: one frame at the default rate."""
+BACKLOG_S: Final = 0.01
+"""Interval at which a waiting file checks the model's queue, which has work for longer than that."""
+DETECTOR_WITHIN_S: Final = 10.0
+"""Time after start-up by which a camera knows the classes of a detector that other devices share. An estimate."""
+
+
+class ModelPicturesPart(Part):
+    """The source of a model's picture. Raises ConfigError if it cannot be used."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._model = context.parts.require(InferencePart).own_model
+        inputs = self._model.inputs
+        assert isinstance(inputs, BuiltInInputs)
+        assert inputs.picture is not None
+        self._inputs, self._config, self._setting = (
+            inputs,
+            inputs.picture.config,
+            inputs.picture.setting,
+        )
+        self._gate = MotionGate(inputs.picture.rest_ms * 1_000_000)
+        self._objects: ObjectPictures | None = None
+        self._capture: Capture | None = None
+        self._superseded = 0
+        """The frames that the capture had replaced by newer ones when it passed on the last."""
+        self._files: deque[tuple[Delivered, int]] = deque()
+        """The messages that wait to be decoded, each with its time of arrival."""
+        self._bytes = 0
+        self._arrived = asyncio.Event()
+        ask = context.config.ask
+        self._keeps_originals = bool(ask and (ask.teacher or ask.experts))
+        """Whether the device asks other models, which take other sizes."""
+        try:
+            if isinstance(self._config, CameraInput):
+                self._source = source_of(self._config.camera)
+                self._open = opener_for(self._source.kind)
+                if self._keeps_originals:
+                    self._open = partial(self._open, whole_side=SIDE_MAX)
+            elif isinstance(self._config, PicturesInput):
+                self._subscribe(context, self._config)
+            else:
+                self._objects = self._watch_objects(context, self._config)
+        except SensorError as error:
+            reason = str(error).replace("source in [sensor]", "camera")
+            raise ConfigError(f"[model]: {self._setting}: {reason}") from None
+
+    def runs(self) -> PartTasks:
+        if isinstance(self._config, CameraInput):
+            return {"camera of the model": partial(self._watch, self._config)}
+        return {} if self._objects else {"pictures of the model": self._decode}
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        if self._capture is not None and (capture := self._capture.statistics()).state == "away":
+            yield ProblemFinding(
+                "sensor", f"the camera of {self._setting} is silent", capture.last_problem,
+                "check its power, cable and address", about=self._setting,
+            )  # fmt: skip
+        if self._objects is not None and (missing := self._objects.describe_missing_kind()):
+            yield ProblemFinding(
+                "model", f"{self._setting} names a kind that is never detected", missing,
+                "correct device.toml", about=self._setting, after_s=DETECTOR_WITHIN_S,
+            )  # fmt: skip
+
+    def _size(self) -> tuple[int, int] | None:
+        """Return the height and the width that the running version takes; None if none runs."""
+        info = self._model.in_use
+        layout = None if info is None else self._inputs.picture_layout(info)
+        return None if layout is None else (layout.height, layout.width)
+
+    async def _watch(self, camera: CameraInput) -> None:
+        """Capture frames, and open the camera anew for a version that takes another size."""
+        while True:
+            if (size := self._size()) is not None:
+                opener = partial(self._open, self._source, size[1], size[0], crop=camera.crop)
+                self._superseded = 0
+                self._capture = Capture(
+                    self._source.shown, opener, camera.frames_per_s, self._on_frame
+                )
+                self._capture.start()
+            try:
+                while self._size() == size:  # noqa: ASYNC110 - no event announces every switch
+                    await asyncio.sleep(CHECK_S)
+            finally:
+                capture, self._capture = self._capture, None
+                if capture is not None:
+                    await capture.close()
+
+    def _on_frame(self, frame: Frame) -> None:
+        before = self._superseded
+        if self._capture is not None:
+            self._superseded = self._capture.statistics().superseded
+        self._model.note_readings(self._superseded - before)
+        original = None
+        if frame.whole is not None:
+            at_size = partial(region_at_size, frame.whole, crop=self._config.crop)
+            original = Original(at_size, frame.whole.nbytes)
+        self._take(frame.picture, frame.captured_ns - frame.lag_ns, original)
+
+    def _take(self, picture: Picture, captured_ns: int, original: Original | None) -> None:
+        """Pass a picture to the model, or say that it shows nothing new."""
+        is_new = self._gate.passes(Frame(_in_whole_cells(picture), captured_ns), is_needed=False)
+        self._submit(picture if is_new else None, captured_ns, original)
+
+    def _submit(self, picture: Picture | None, captured_ns: int, original: Original | None) -> None:
+        self._inputs.take_picture(picture, captured_ns, original if self._keeps_originals else None)
+
+    def _watch_objects(self, context: PartContext, config: ObjectsInput) -> ObjectPictures:
+        """Attach the model to a camera. Raises SensorError."""
+        if context.config.ask is not None and context.config.ask.decide_at is not None:
+            raise SensorError("only this device can name the objects; remove decide_at in [ask]")
+        opener_for(SourceKind.FILE)  # OpenCV also cuts the objects out
+        from flockmq_agent.optional.cameras.model_pictures.objects import ObjectPictures  # noqa: PLC0415 - it needs OpenCV
+
+        return ObjectPictures(
+            config, context.sensors, self._model, self._inputs, self._size, self._submit
+        )
+
+    def _subscribe(self, context: PartContext, topic: PicturesInput) -> None:
+        """Subscribe to the pictures. Raises SensorError."""
+        if problem := filter_problem(topic.pictures):
+            raise SensorError(problem)
+        opener_for(SourceKind.FILE)  # OpenCV also decodes the pictures
+        self._matches = topic_names.topic_matcher(topic.pictures)
+        context.node.subscribe(self._on_delivered, waits_for_disk=False, takes_samples=True)
+
+    def _on_delivered(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            if self._matches(message.topic) and message.payload and not message.rebuild:
+                self._files.append((message, time.monotonic_ns()))
+                self._bytes += len(message.payload)
+                waiting = len(self._files)
+                while (
+                    len(self._files) > (self._model.queue_length or 1)
+                    or self._bytes > QUEUE_BYTES_MAX
+                ):
+                    self._take_file()
+                self._model.note_readings(waiting - len(self._files))
+                self._arrived.set()
+
+    def _take_file(self) -> tuple[Delivered, int]:
+        message, arrived_ns = self._files.popleft()
+        self._bytes -= len(message.payload)
+        return message, arrived_ns
+
+    async def _decode(self) -> None:
+        from flockmq_agent.optional.cameras.model_pictures.decoding import decode_picture  # noqa: PLC0415 - a Pi's camera needs no OpenCV
+
+        while True:
+            while not self._files:
+                self._arrived.clear()
+                await self._arrived.wait()
+            # A file takes less room here than beside its tensor in the model's queue.
+            while self._model.has_backlog:  # noqa: ASYNC110 - no event announces a shorter queue
+                await asyncio.sleep(BACKLOG_S)
+            (message, arrived_ns), size = self._take_file(), self._size()
+            if size is None:
+                continue
+            at_size = partial(decode_picture, message.payload, crop=self._config.crop)
+            try:
+                picture = await asyncio.to_thread(at_size, size)
+            except ValueError as error:
+                self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
+            else:
+                self._take(picture, arrived_ns, Original(at_size, len(message.payload)))
+
+
+def _in_whole_cells(picture: Picture) -> Picture:
+    """Repeat the last rows and columns until they fill a cell of the motion gate, since a picture may be tiny."""
+    rows, columns = (-length % CELL for length in picture.shape[:2])
+    return (
+        np.pad(picture, ((0, rows), (0, columns), (0, 0)), "edge") if rows or columns else picture
+    )

@@ -1,0 +1,1 @@
+"""The HTTP routes for images, live views and calibrations."""

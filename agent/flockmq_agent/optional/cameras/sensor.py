@@ -1,0 +1,384 @@
+"""The camera sensor: runs a detection model on frames, and reports the detections as obstacles and counts.
+
+Frames (`capture/reader.py`) go through the model in its own worker process: always the newest frame, and none older
+than `deadline_ms` (`inference/loop.py`). The model's outputs become detections (`detection/model.py`), and detections
+become observations (`scene.py`).
+
+A frame in which nothing has moved (`motion_gate.py`) skips the model, and repeats the last detections. So whoever
+stands still stays counted, and readings keep their rate. The model does not rest while an object is unconfirmed or
+missed, since one wrong result would otherwise be repeated until it counts.
+
+A camera whose frames do not show its ground claims none (`sight/check.py`).
+
+While the camera or the runtime is unavailable, the sensor waits and yields nothing, so other devices forget its
+obstacles after `ttl_ms`. Frames alone do not prove health: the state is also `away` if the model produces no results.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakSet
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
+from flockmq_agent.inference.engine.limits import LoopLimits
+from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
+from flockmq_agent.optional.cameras.capture.libraries import opener_for
+from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
+from flockmq_agent.optional.cameras.capture.rotation import RotatedSource
+from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
+from flockmq_agent.optional.cameras.detection.letterbox import Masks
+from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
+from flockmq_agent.optional.cameras.detection.remote_detector import SharedDetector
+from flockmq_agent.optional.cameras.frame_rate import FrameRate
+from flockmq_agent.optional.cameras.images.limits import WHOLE_SIDE_MAX
+from flockmq_agent.optional.cameras.motion_gate import MotionGate
+from flockmq_agent.optional.cameras.options import Options, read_camera_options
+from flockmq_agent.optional.cameras.scene import OBJECTS_NAME, FrameBoxes, Scene
+from flockmq_agent.optional.cameras.setting import overridden
+from flockmq_agent.optional.cameras.sight.check import SightCheck
+from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS
+from flockmq_agent.optional.cameras.sight.view_file import ViewFile
+from flockmq_agent.optional.cameras.tracking.lens import Lens
+from flockmq_agent.optional.cameras.tracking.tracker import WEAK_SHARE
+from flockmq_broker.api.runtime import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.inference.offload.fleet_models import SharedModels
+    from flockmq_agent.optional.cameras.best_images import CameraImages
+    from flockmq_agent.optional.cameras.capture.libraries import Open
+    from flockmq_agent.optional.cameras.detection.detections import Detection
+    from flockmq_agent.optional.cameras.detection.local_detector import Detector
+    from flockmq_agent.optional.cameras.detection.model import DetectionModel
+    from flockmq_agent.optional.cameras.tracking.tracker import Track
+
+
+__all__ = ["CameraSensor", "Options", "make"]
+
+BLIND_S: Final = 30.0
+"""Time without a model result after which the camera counts as `away`. A model that starts or changes needs some
+seconds. An estimate."""
+STALL_FRAMES: Final = 3
+"""A slow camera has stalled after this many of its intervals, since it may lose two frames in a row."""
+
+
+def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
+    """Create the camera of a device.
+
+    Raises:
+        SensorError: An option is invalid, OpenCV or picamera2 is not installed, or a file does not exist.
+    """
+    del device
+    chosen = read_camera_options(options)
+    kind = source_of(chosen.source).kind
+    if chosen.resolution and kind is not SourceKind.DEVICE:
+        raise SensorError("resolution in [sensor] is only for USB cameras; remove it")
+    if chosen.pictures != "off":
+        opener_for(SourceKind.FILE)  # OpenCV also encodes the images
+    return CameraSensor(chosen, opener_for(kind))
+
+
+class CameraSensor:
+    """One camera and its model.
+
+    Args:
+        options: The keys of `[sensor]`.
+        open_source: Opens a source, given the width and height of the frames to deliver.
+
+    Raises:
+        SensorError: A file does not exist.
+    """
+
+    def __init__(self, options: Options, open_source: Open) -> None:
+        self.ttl_ms = options.ttl_ms
+        self._file_options = options
+        self._options = options
+        """The options in force, which a setting may have changed."""
+        self._open_source = open_source
+        self._source = source_of(options.source)
+        self._detector = make_detector(options)
+        self._scene = Scene(options)
+        self._masks = Masks(options.masks)
+        self.pictures: CameraImages | None = None
+        if options.pictures != "off":
+            from flockmq_agent.optional.cameras.best_images import CameraImages  # noqa: PLC0415 - OpenCV takes 40 MB
+
+            self.pictures = CameraImages(options)
+        self.watcher: Callable[[Frame, Sequence[Track], Options], None] | None = None
+        """Gets each whole frame with the objects in sight. Set it before the camera starts."""
+        self._gate = MotionGate(options.rest_ns)
+        self._sight = SightCheck(options, {})
+        self._view_file: ViewFile | None = None
+        self._exposed_ns = 0
+        """When the last observed frame was exposed."""
+        self._taken_ns = 0
+        self._is_stalled = False
+        """Whether the next frame is overdue. A late result of the model then restores no coverage."""
+        self._stall: asyncio.TimerHandle | None = None
+        self._rate = FrameRate(options.frames_per_s)
+        self._loop: InferenceLoop[Frame] = InferenceLoop(
+            self._detector,
+            self._fill,
+            self._decided,
+            on_failure=lambda _: self._gate.reset(),
+            limits=LoopLimits(deadline_ms=options.deadline_ms),
+        )
+        self._capture: Capture | None = None
+        self._detections: list[Detection] = []
+        """The model's last result."""
+        self._awaited: Frame | None = None
+        """The newest frame that went to the model, until its result is there."""
+        self._still = 0
+        """The number of frames that skipped the model."""
+        self._newest: list[Observation] = []
+        """The observations from the newest frame."""
+        self._counted: Counter[tuple[str, int]] = Counter()
+        """The number of crossings by (line, direction), accumulated over all frames since the last yielded observation.
+        """
+        self._decided_s = time.monotonic()
+        """When the model last produced a result."""
+        self._decided_or_ended = asyncio.Event()
+        _CAMERAS.add(self)
+
+    async def observations(self) -> AsyncIterator[Observation]:
+        """Yield an observation for each processed frame, without end."""
+        async with self._running() as deciding:
+            while True:
+                await self._decided_or_ended.wait()
+                self._decided_or_ended.clear()
+                if deciding.done():
+                    deciding.result()
+                observations, self._newest = self._newest, []
+                if self._is_stalled:
+                    observations.append(self._sight.stall(time.monotonic_ns()))
+                for observation in observations:
+                    counts, self._counted = self._counted, Counter()
+                    yield observation._replace(
+                        counts=tuple((line, way * number) for (line, way), number in counts.items())
+                    )
+
+    @property
+    def model(self) -> DetectionModel:
+        """The detection model in use."""
+        return self._detector.model
+
+    async def check_model(self) -> None:
+        """See `ChecksModel.check_model`."""
+        await self._detector.check()
+
+    def take_name(self, name: str) -> None:
+        """See `KnowsName.take_name`."""
+        self._scene.name = name
+
+    def install(self, state: Path, *, moves: bool) -> None:
+        """See `Commissioned.install`."""
+        if self._detector.local is not None:
+            self._detector.local.install(state)
+        self._view_file = None if moves else ViewFile(state / f"view-{self._scene.name or UNNAMED}")
+        self._sight = SightCheck(self._options, self._view_file.views if self._view_file else None)
+
+    def override_options(self, values: Mapping[str, Any]) -> None:
+        """See `Commissioned.override_options`."""
+        options = self._options = overridden(self._file_options, values)
+        self._scene.configure(options)
+        self._sight.configure(options)
+        self._masks = Masks(options.masks)
+        self._gate = MotionGate(options.rest_ns)
+        if self.pictures is not None:
+            self.pictures.configure(options, tuple(sorted(values)))
+
+    def newest_boxes(self) -> FrameBoxes | None:
+        """See `SeesBoxes.newest_boxes`."""
+        return self._scene.newest
+
+    def counting_reading(self) -> str:
+        """See `CountsObjects.counting_reading`."""
+        return self._scene.name or OBJECTS_NAME
+
+    def keep_field(self, reading: str, field: str) -> None:
+        """See `DynamicFieldSensor.keep_field`."""
+        self._scene.keep_field(reading, field)
+
+    def use(self, models: SharedModels) -> None:
+        """Offload the model to other devices, if the options ask for that."""
+        if isinstance(self._detector, SharedDetector):
+            self._detector.models = models
+
+    def find_problems(self) -> Iterator[ProblemFinding]:
+        """See `FindsProblems.find_problems`."""
+        yield from self._detector.problems()
+        if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
+            yield slow
+        is_delivering = self._capture and self._capture.statistics().state == "delivering"
+        if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
+            yield blind
+
+    def count_results(self) -> int:
+        """See `CountsResults.count_results`."""
+        return self._loop.statistics().decided
+
+    def report(self) -> SensorReport:
+        """Return the state of camera and model."""
+        loop = self._loop.statistics()
+        counters = {
+            "decided": loop.decided,
+            "still": self._still,
+            "late": loop.late,
+            "failed": loop.failed,
+        }
+        state, problem = "starting", self._detector.problem or loop.last_failure
+        if self._capture is not None:
+            capture = self._capture.statistics()
+            state = capture.state
+            problem = capture.last_problem if state != "delivering" else problem
+            counters = {
+                "frames": capture.frames,
+                "superseded": capture.superseded + loop.superseded,
+                **counters,
+                "damaged": capture.damaged,
+                "lost": capture.lost,
+                "hung": capture.hung,
+            }
+        if state in {"starting", "delivering"} and time.monotonic() - self._decided_s >= BLIND_S:
+            state, problem = "away", problem or "its model has produced no result for any frame"
+        if state == "delivering" and self._options.floor and (fault := self._sight.fault):
+            state, problem = IMPAIRED, fault.why
+        return SensorReport(self._source.shown, state, problem, counters, self._detector.runs_on())
+
+    @asynccontextmanager
+    async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
+        """Run the worker, the inference loop and the capture thread for the duration of the context."""
+        deciding: asyncio.Task[None] | None = None
+        storing = start_task(self._view_file.run(), "camera view") if self._view_file else None
+        try:
+            height, width = await self._detector.start()
+            name, shown = self._scene.name, self._source.shown
+            self._gate.reset()
+            self._capture = Capture(
+                f"{name} ({shown})" if name else shown,
+                partial(self._opener(), width, height),
+                self._options.frames_per_s,
+                self._take,
+            )
+            deciding = asyncio.create_task(self._loop.run())
+            deciding.add_done_callback(lambda _: self._decided_or_ended.set())
+            self._capture.start()
+            yield deciding
+        finally:
+            if storing is not None:
+                storing.cancel()
+            if self._capture is not None:
+                await self._capture.close()
+            if self._stall is not None:
+                self._stall.cancel()
+            if deciding is not None:
+                deciding.cancel()
+                await asyncio.gather(deciding, return_exceptions=True)
+            await self._detector.stop()
+            if self._view_file is not None:
+                await self._view_file.write()
+
+    def _opener(self) -> Open:
+        """Return the function that opens the source, given the width and height of the model's input."""
+        side = WHOLE_SIDE_MAX if self.pictures or self.watcher else 0
+        opener = partial(
+            self._open_source, self._source, placing=self._detector.model.placing, whole_side=side
+        )
+        if self._source.kind is not SourceKind.PI_CAMERA:
+            opener = partial(opener, cameras=len(_CAMERAS), resolution=self._options.resolution)
+        degrees = self._options.rotate
+        return partial(RotatedSource, opener, degrees) if degrees else opener
+
+    def _take(self, frame: Frame) -> None:
+        """Pass a new frame to the model, or repeat the last detections if it shows nothing new."""
+        frame = frame._replace(picture=self._masks.apply(frame.picture))
+        self._expect_next(frame)
+        self._rate.note_frame(frame.captured_ns)
+        if self._gate.passes(frame, is_needed=not self._scene.is_settled):
+            self._awaited = frame
+            self._loop.submit_nowait(frame)
+            return
+        self._still += 1
+        if self._awaited is None:  # otherwise the last detections are out of date
+            self._observe(frame)
+
+    def _expect_next(self, frame: Frame) -> None:
+        """Let the coverage end unless another frame follows in time."""
+        gap_ns, self._taken_ns = frame.captured_ns - self._taken_ns, frame.captured_ns
+        self._is_stalled = False
+        if self._stall is not None:
+            self._stall.cancel()
+        if self._options.floor:
+            wait_s = max((self._options.frozen_ms or PAUSE_MS) / 1e3, STALL_FRAMES * gap_ns / 1e9)
+            self._stall = asyncio.get_running_loop().call_later(wait_s, self._on_stall)
+
+    def _on_stall(self) -> None:
+        self._is_stalled = True
+        self._decided_or_ended.set()
+
+    def _fill(self, frame: Frame, into: InputArray) -> InputAge:
+        self._detector.model.fill(frame.picture, into)
+        return InputAge(frame.captured_ns, state_age_ns=0)
+
+    def _decided(self, decision: Decision[Frame]) -> None:
+        frame = decision.reading
+        self._decided_s = time.monotonic()
+        self._rate.note_result(frame.captured_ns, time.monotonic_ns())
+        if frame is self._awaited:
+            self._awaited = None
+        self._detections = self._detector.model.read(
+            decision.outputs,
+            decision.model.input.shape,
+            frame,
+            WEAK_SHARE * self._options.score_min,
+        )
+        self._observe(frame)
+
+    def _observe(self, frame: Frame) -> None:
+        """Turn the last detections into the observations of a frame."""
+        options, model = self._options, self._detector.model
+        lens = Lens(options.view_deg, model.heights_m, options.approaches)
+        self._scene.want(model.kinds)
+        self._sight.see(frame, [each.box for each in self._detections])
+        if self._sight.is_old:
+            return
+        exposed_ns = frame.captured_ns - frame.lag_ns - options.delay_ms * 1_000_000
+        # A setting may raise `delay_ms`, and time must not run backwards for the trackers.
+        self._exposed_ns = max(exposed_ns, self._exposed_ns + 1_000)
+        frame = frame._replace(captured_ns=self._exposed_ns)
+        height, width = frame.picture.shape[:2]
+        observations = self._scene.see(
+            self._detections, lens, frame.captured_ns, frame.aspect, (width, height)
+        )
+        self._newest = self._sight.credible(observations, self._scene.floor)
+        if self.pictures is not None:
+            self.pictures.fault = self._sight.state
+            self.pictures.see(frame, self._scene.objects, self._scene.crossed)
+        if self.watcher is not None:
+            self.watcher(frame, self._scene.objects, options)
+        for observation in self._newest:
+            self._counted.update(observation.counts)
+        self._decided_or_ended.set()
+
+
+_CAMERAS: Final[WeakSet[CameraSensor]] = WeakSet()
+"""All cameras of this process."""
+
+
+def make_detector(options: Options) -> Detector:
+    """Return the local or offloading detector that the options select. Raises SensorError."""
+    own = LocalDetector(options) if options.model else None
+    if options.detector is not None:
+        return SharedDetector(options.detector, options, own)
+    assert own is not None, "make() has checked the options"
+    return own

@@ -1,0 +1,34 @@
+"""Measures for how long a camera has shown nothing new. Real frames differ by noise. This module does no I/O."""
+
+from __future__ import annotations
+
+import zlib
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from flockmq_agent.optional.cameras.capture.reader import Frame
+
+BUFFERS: Final = 4
+"""Recent pictures that do not count as new. A hung driver may cycle through its buffers, of which four are usual."""
+PAUSE_MS: Final = 1_400
+"""How long a picture may be repeated by default: longer than a second, in which a camera's clock ticks."""
+VIDEO_PAUSE_MS: Final = 20_000
+"""The same for a video, whose encoder may send nothing new for a still room until its next key frame. A "smart codec"
+sends one every 10 to 15 s."""
+
+
+class Repeats:
+    """The repeated pictures of one camera."""
+
+    def __init__(self) -> None:
+        self._checksums: deque[int] = deque(maxlen=BUFFERS)
+        self._changed_ns = 0
+
+    def pause_ms(self, frame: Frame) -> float:
+        """Note a frame, and return the time since the last new picture. A recording may repeat any."""
+        checksum = zlib.crc32(frame.picture[::4].tobytes())
+        if checksum not in self._checksums or not frame.is_live:
+            self._checksums.append(checksum)
+            self._changed_ns = frame.captured_ns
+        return (frame.captured_ns - self._changed_ns) / 1e6

@@ -1,0 +1,24 @@
+"""Shared by the tests of cameras: a simulated Edge TPU, and a Raspberry Pi's camera module."""
+
+import sys
+
+import pytest
+
+from tests.agent.inference.engine.stub_tpu import library, tpu
+from tests.agent.optional.cameras.picamera2_stand_in import Bench
+from tests.agent.optional.cameras.scripted import RED, scene
+
+__all__ = ["library", "tpu"]
+
+
+@pytest.fixture
+def bench(monkeypatch):
+    """Camera modules that see a red thing on the left."""
+    bench = Bench()
+    bench.cameras[0] = scene((1, 0, RED))
+    monkeypatch.setitem(sys.modules, "picamera2", bench.module())
+    monkeypatch.delitem(
+        sys.modules, "flockmq_agent.optional.cameras.capture.picamera", raising=False
+    )
+    yield bench
+    sys.modules.pop("flockmq_agent.optional.cameras.capture.picamera", None)
