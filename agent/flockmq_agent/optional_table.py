@@ -128,6 +128,51 @@ FEATURES: Final = (
         sensor_keys={"source": "flockmq_agent.sensors.camera.sensor:make"},
     ),
     OptionalFeature(
+        "hall",
+        keys={
+            "[[command]]": lambda config: config.command,
+            "a rule about the floor": lambda config: config.keeps_lost_objects,
+        },
+        parts=(
+            OptionalPart("stop queries", "stops.queries:StopQueries", "reports"),
+            OptionalPart(
+                "stops", "stops.part:StopsPart", "history", lambda context: context.config.command
+            ),
+            OptionalPart(
+                "lost objects",
+                "lost_objects.part:LostObjectsPart",
+                "readers",
+                lambda context: context.config.keeps_lost_objects,
+            ),
+            OptionalPart(
+                "commands",
+                "commands.part:CommandsPart",
+                "lost objects",
+                lambda context: context.config.command,
+            ),
+            OptionalPart("release", "release.part:ReleasePart", "commands"),
+            OptionalPart(
+                "release route",
+                "release.route:ReleaseRoute",
+                "http",
+                lambda context: context.config.http,
+            ),
+            OptionalPart(
+                "stops route", "stops.route:StopsRoute", "http", lambda context: context.config.http
+            ),
+        ),
+        commands=(
+            OptionalCommand("stops", "cli.app", "status"),
+            OptionalCommand("release", "cli.app", "stops"),
+            OptionalCommand("hall", "cli.plan.app", "fleet", is_group=True),
+        ),
+        hooks={
+            "doctor checks": "cli.guards:check_guards",
+            "flockmq demo hall": "demo.command:demo",
+            "hall demo options": "demo.command:HallOptions",
+        },
+    ),
+    OptionalFeature(
         "home_assistant",
         keys={"[home_assistant]": lambda config: config.home_assistant},
         parts=(

@@ -33,12 +33,18 @@ CAUSES: Final = {
         "agent/world/floor/lost:",
         "agent/world/decision/lost:",
         "agent/actions/lost_objects/",
+        "agent/optional/hall/lost_objects/",
     ),
     "reducer": ("agent/world/reducer:World.apply", "agent/world/reducer:World._apply"),
     "own scans": ("agent/sensors/",),
-    "decisions": ("agent/inference/", "agent/actions/"),
+    "decisions": (
+        "agent/inference/",
+        "agent/actions/",
+        "agent/optional/hall/commands/",
+        "agent/optional/hall/release/",
+    ),
     "interest": ("agent/fleet/interest/",),
-    "status, telemetry": ("agent/fleet/",),
+    "status, telemetry": ("agent/fleet/", "agent/optional/hall/stops/"),
 }
 """By cause: where it begins, as `package/module:function`."""
 OTHER: Final = "other"

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from flockmq_agent.optional.hall.decision import decide
+from flockmq_agent.optional.hall.decision.settings import Settings
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
-from flockmq_agent.world.decision import decide
-from flockmq_agent.world.decision.lost import LostObjects
-from flockmq_agent.world.decision.settings import Settings
 from flockmq_agent.world.floor import state
 from flockmq_agent.world.floor.cautious import CautiousObject
+from flockmq_agent.world.floor.lost import LostObjects
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.floor.view import Floor
 from sim.faults.plants import PlantedBug, returns

@@ -14,7 +14,7 @@ import pytest
 
 import flockmq
 from bench.common.archives import unpack
-from tests.agent.actions.commands.robots import LONG_MS, Controller, controller
+from tests.agent.optional.hall.commands.robots import LONG_MS, Controller, controller
 from tests.agent.sensors.floor.devices import scanning, send, thing
 from tests.support.paths import DATA
 from tests.support.program import PROGRAM, started

@@ -1,1 +1,1 @@
-"""The actions of a device: rules with their commands and webhooks, and Home Assistant's entities."""
+"""The actions of a device: rules, with their commands and webhooks."""

@@ -18,8 +18,8 @@ from typer.models import CommandInfo
 
 from flockmq_agent.optional_table import FEATURES, in_order
 
-_COMMANDS: Final = ("run", "broker", "doctor", "demo", "sub", "pub", "trace", "status", "stops", "release")  # fmt: skip
-_GROUPS: Final = ("messages", "fleet", "hall", "model", "setting", "user")
+_COMMANDS: Final = ("run", "broker", "doctor", "demo", "sub", "pub", "trace", "status")
+_GROUPS: Final = ("messages", "fleet", "model", "setting", "user")
 _ALIASES: Final = {
     "ca": ("fleet", ""),
     "detect": ("model", "detect"),

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from flockmq_agent.actions.release.part import ReleasePart
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.fleet.status.part import StatusPart
@@ -17,10 +16,8 @@ from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.other_sites import ShowsOtherSites
 from flockmq_agent.http.page.plan import FloorPlan
-from flockmq_agent.http.page.releasing import ReleaseRoute
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.page.saving import SaveRoute
-from flockmq_agent.http.page.stops import StopsRoute
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.inference.learning.part import LearningPart
 
@@ -63,9 +60,7 @@ class HttpPart(Part):
             health.add_to,
             MetricsCollector(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
-            ReleaseRoute(context.parts.require(ReleasePart), config.site).add_to,
             SaveRoute(context, operator, history.journal).add_to,
-            StopsRoute(context.calls).add_to,
             context.parts.routes,
         ]
         learning = context.parts.require(LearningPart)

@@ -7,9 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Coverage
-from flockmq_agent.world.decision.basis import FloorBasis
 from flockmq_agent.world.floor.ground import Need, Required, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_trigger import RENEW_AHEAD_NS, FloorTrigger
 from flockmq_agent.world.values.floor_values import FloorMoment

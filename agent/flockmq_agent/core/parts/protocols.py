@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.commissioning import ApplyOverride
-    from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
 
 

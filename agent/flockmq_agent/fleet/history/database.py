@@ -18,6 +18,7 @@ from collections import defaultdict
 from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_agent.core.optional_names.stops import StoredStop
 from flockmq_agent.fleet.history.blocks import ValueSummary, merged, pack, unpack
 from flockmq_agent.fleet.history.limits import (
     EVENTS_MAX,
@@ -30,7 +31,6 @@ from flockmq_agent.fleet.history.limits import (
     VACUUM_PAGES,
     VALUES_MAX,
 )
-from flockmq_agent.fleet.history.stops.records import StoredStop
 from flockmq_broker.api.runtime import damaged_files, get_logger, is_damage, set_aside
 
 if TYPE_CHECKING:

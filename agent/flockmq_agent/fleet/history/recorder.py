@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
     from pathlib import Path
 
-    from flockmq_agent.fleet.history.stops.records import StoredStop
+    from flockmq_agent.core.optional_names.stops import StoredStop
     from flockmq_agent.world.reducer import World
 
 logger = get_logger(__name__)

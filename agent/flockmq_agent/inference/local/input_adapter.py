@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.local.picture_input import PictureSource
     from flockmq_agent.inference.loop import InputAge
-    from flockmq_agent.world.decision.basis import FloorBasis
     from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
-from flockmq_agent.world.decision.coverage import watched_cells
+from flockmq_agent.world.floor.coverage import watched_cells
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.index import Circle

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.decision.coverage import may_see
+from flockmq_agent.world.floor.coverage import may_see
 from flockmq_agent.world.values.floor_values import FloorMoment
 
 if TYPE_CHECKING:

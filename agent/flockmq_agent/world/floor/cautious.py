@@ -42,7 +42,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     object: FloorObject
     members: Sequence[Member] = ()
     is_lost: bool = False
-    """Whether its observer has stopped looking, and nobody has seen it leave (`decision/lost.py`)."""
+    """Whether its observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
 
     def places(self, at_ns: int) -> list[Point]:
         """Return where the object may be at a time: wherever a track has detected it, or predicts it.

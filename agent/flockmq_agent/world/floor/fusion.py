@@ -43,7 +43,7 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     due_ns: int
     """By when the observer's next report is expected. After that, the track's position is no longer relied on."""
     jumped_from: tuple[tuple[int, Point], ...] = ()
-    """The times and places of recent detections from which the track has jumped (`decision/following.py`)."""
+    """The times and places of recent detections from which the track has jumped (`following.py`)."""
     further_fields: Mapping[str, object] | None = None
     """What an agent has reported with the obstacle for which the track stands in."""
     obstacle: str = ""

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.decision.walking import way_m
 from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.index import Circle
+from flockmq_agent.world.floor.walking import way_m
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator

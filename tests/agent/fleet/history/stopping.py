@@ -4,7 +4,7 @@ import contextlib
 import json
 
 from flockmq.testing import LocalFleet
-from tests.agent.actions.commands import robots
+from tests.agent.optional.hall.commands import robots
 from tests.support.waiting import until
 
 CAMERA = {"observers": {"door": {"covers": [[-6, -6], [6, -6], [6, 6], [-6, 6]]}}}

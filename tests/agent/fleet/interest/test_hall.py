@@ -14,7 +14,7 @@ from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
 from flockmq_agent.http.page.topics import TopicTree
 from flockmq_agent.world.agreement import shared_digest
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
-from tests.agent.actions.commands.robots import controller, curve_settings
+from tests.agent.optional.hall.commands.robots import controller, curve_settings
 from tests.agent.world.floor_messages import thing
 
 FAR, NEAR = "flock/v1/home/tracks/far/door", "flock/v1/home/tracks/near/door"

@@ -4,7 +4,7 @@ import pytest
 
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.http.part import HttpPart
-from tests.agent.actions.release.robots import add_robot, speed_of
+from tests.agent.optional.hall.release.robots import add_robot, speed_of
 
 
 @pytest.mark.slow

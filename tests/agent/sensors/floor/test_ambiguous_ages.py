@@ -19,7 +19,7 @@ from flockmq_agent.core.interfaces.sensor import (
 from flockmq_agent.sensors.floor.ambiguous_ages import common_coverage
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
-from flockmq_agent.world.decision.coverage import Views, distance_m, watched_cells
+from flockmq_agent.world.floor.coverage import Views, distance_m, watched_cells
 from flockmq_agent.world.floor.geometry import covers_point
 from flockmq_agent.world.floor.hall import Hall, Shelf
 from flockmq_agent.world.floor.raster import Window

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from flockmq_agent.contract.payloads.floor import Coverage, Track
 from flockmq_agent.sensors.floor.landmarks import LANDMARKS_MAX
-from flockmq_agent.world.decision.coverage import Views, survey
 from flockmq_agent.world.floor import view
+from flockmq_agent.world.floor.coverage import Views, survey
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.values.floor_values import FloorMoment

@@ -6,11 +6,11 @@ import re
 
 import pytest
 
-from flockmq_agent.cli.commands.hall.hall import read_hall
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_agent.optional.cameras.floor_view import FloorView
 from flockmq_agent.optional.cameras.options import Options
+from flockmq_agent.optional.hall.cli.plan.hall import read_hall
 from flockmq_agent.world.floor.geometry import contains
 from sim.loop.robot_file import FILE
 from tests.agent.optional.cameras.pinhole import ASPECT, Pinhole

@@ -80,11 +80,9 @@ def demo(
     if name is not DemoName.CITY and (stages or speed is not None):
         raise typer.BadParameter("--speed and --stages belong to `flockmq demo city`")
     if name is DemoName.HALL:
-        from flockmq_agent.apps.hall.command import HallOptions
-        from flockmq_agent.apps.hall.command import demo as run_hall
-
+        run_hall, options = load_hook("flockmq demo hall"), load_hook("hall demo options")
         seed = 1 if seed is None else seed
-        raise typer.Exit(run_hall(HallOptions(headless, seconds, json, calm, seed, port)))
+        raise typer.Exit(run_hall(options(headless, seconds, json, calm, seed, port)))
     if seed is not None:
         raise typer.BadParameter("--seed belongs to `flockmq demo hall`")
     if name is DemoName.SWARM:

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from flockmq_agent.cli.arguments import LOOPBACK
 from flockmq_agent.cli.commands.doctor.finding import Finding, check_port
-from flockmq_agent.cli.commands.doctor.guards import check_guards
 from flockmq_agent.cli.commands.doctor.state_folder import check_state_folder
 from flockmq_agent.cli.commands.status.report import fetch_report
 from flockmq_agent.cli.connection.connect import Target
@@ -33,6 +32,7 @@ from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
+from flockmq_agent.optional_table import load_hooks
 from flockmq_broker.api.errors import (
     FlockmqError,
     IdentityUnusable,
@@ -107,7 +107,8 @@ def check_device_toml(path: Path, *, with_running_problems: bool = True) -> Iter
         except FactoryFailed as error:
             yield Finding("missing", f"features: {error}")
         yield check_models(model.directory)
-    yield from check_guards(config)
+    for check in load_hooks("doctor checks"):
+        yield from check(config)
     yield from _check_neighbourhood(config)
     yield from check_state_folder(Path(config.state))
     for rule in config.rule:

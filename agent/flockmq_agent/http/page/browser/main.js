@@ -18,7 +18,6 @@ import { Readings } from "./readings.js";
 import { Rules } from "./rules.js";
 import { SharedState } from "./shared.js";
 import { Sheet } from "./sheet.js";
-import { Stops } from "./stops.js";
 import { Topics } from "./topics.js";
 
 const REVEAL_MS = 3000; // panels are shown after this time even without content; an estimate
@@ -48,7 +47,8 @@ const parts = [
   [{ update: ({ isAlone }) => document.body.classList.toggle("alone", isAlone) }, ["states"]],
   [verdict, [...DEVICE, "models"]],
   [new Caption(at("caption")), ["captions"]],
-  [new Stops(at("stops"), map), ["objects", "observers", "places", "zones", "halls", "scanned", "states", "agreement", "commands", "links", "running", "seconds"]],
+  ...optional.map((panel) => [panel, panel.needs ?? []]),
+  [{ update: (now) => map.isPast || map.update(now) }, ["objects", "observers", "places", "zones", "halls", "scanned", "states", "agreement", "commands", "links", "running", "seconds"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],
@@ -92,7 +92,7 @@ function showOther({ other, site, device }) {
 
 function onEnter(reader) {
   fleet.reader = reader.other ? { ...reader, site: reader.other, device: "" } : reader;
-  for (const panel of optional) panel.enter(reader);
+  for (const panel of optional) panel.enter?.(reader);
   showOther(reader);
   labels.enter(reader);
   map.enter(reader);
@@ -121,7 +121,7 @@ function onState(state, words) {
   const isPaused = state === "wait" || state === "lost";
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
-  const asked = [readings, chosen, ...optional].map((part) => part.pause(isPaused));
+  const asked = [readings, chosen, ...optional].map((part) => part.pause?.(isPaused));
   asked.push(...[clients, backlogs, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
   if (!isPaused) reveal(asked);
   if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict

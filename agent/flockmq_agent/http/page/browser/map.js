@@ -53,6 +53,7 @@ export class FloorMap {
 
   /** Show another time, without gliding there. A past moment is centred on its robot. */
   jumpTo(fleet, frame, isPast) {
+    this.isPast = isPast;
     this.floor &&= new Floor(this.floor.frame, this.floor.area);
     this.chosen = null;
     this.update(fleet, frame);

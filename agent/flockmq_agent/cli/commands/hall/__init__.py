@@ -1,1 +1,0 @@
-"""`flockmq hall`: sets and shows the walls, shelves and zones of a site."""

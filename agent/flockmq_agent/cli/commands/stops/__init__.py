@@ -1,1 +1,0 @@
-"""`flockmq stops`: shows why a robot has stopped."""

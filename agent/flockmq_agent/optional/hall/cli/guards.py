@@ -1,0 +1,141 @@
+"""Recommends the safety settings ("guards") that a robot's device.toml lacks, from its sensors to its motor commands.
+
+Each guard needs a choice by the user, and files of earlier releases have none. So all findings are warnings.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flockmq_agent.cli.commands.doctor.finding import Finding
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.hall import hall_setting
+from flockmq_agent.core.config.tables.commands import curve_warning
+from flockmq_agent.core.signed_documents.kinds import SETTING
+from flockmq_agent.fleet.settings.hall_checks import outside_problems
+from flockmq_agent.inference.local import field_inputs
+from flockmq_agent.optional.hall.cli.own_sensors import check_own_sensors
+from flockmq_agent.optional.hall.commands.settings import curve_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.world.floor.ground import Need
+
+
+def check_guards(config: Config) -> Iterator[Finding]:
+    """Yield a warning for each guard that would suit a device, and that it lacks."""
+    floor, needs = config.floor, _floor_needs(config)
+    moves = floor is not None and bool(floor.pose_reading)
+    for command in config.command:
+        yield from _check_command(command, drives_on_floor=moves and bool(needs or command.curve))
+    if floor is None:
+        return
+    if moves and needs and config.model is not None:
+        yield from _check_sectors(config.model.options["inputs"])
+    if moves:
+        curves = [curve_of(each).need for each in config.command if each.curve]
+        yield from _check_body(floor, [*needs, *curves])
+        for command in config.command:
+            inputs = [curve_of(command).need] if command.curve else needs
+            around = [each for each in inputs if not isinstance(each.where, str)]
+            if around or command.watched:
+                read = {kind for each in around or inputs for kind in each.kinds or [""]}
+                yield from check_own_sensors(config, command, read or {""})
+    yield from _check_hall(floor, Path(config.state))
+
+
+def _floor_needs(config: Config) -> Sequence[Need]:
+    """Return what the model's built-in inputs take from the floor."""
+    try:
+        floor = config.model and field_inputs.make(config.device, config.model.options).floor
+    except (
+        ConfigError
+    ):  # these are the user's own features, or the check of the features names the error
+        return ()
+    return floor.needs if floor else ()
+
+
+def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Iterator[Finding]:
+    name, fallback = f"command {command.topic}", command.fallback
+    source = "the curve" if command.curve else "the model"
+    if command.safe is None:
+        yield Finding(
+            "warn",
+            f"{name} has no safe direction, so a failure sets {fallback:g} whatever {source} has said last",
+            'add safe = "low" with a min, "high" with a max, or "zero", whichever values are safer',
+        )
+    if drives_on_floor and command.watched is None:
+        yield Finding(
+            "warn",
+            f"{name} requires no ground, so {source} can take unwatched ground for empty, "
+            "and can hit a robot whose pose is missing",
+            "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
+        )
+    if warning := curve_warning(command):
+        why, _, do = warning.partition("; ")
+        yield Finding("warn", f"{name}: {why}", do)
+    is_low = command.min is not None and fallback < command.min
+    is_high = command.max is not None and fallback > command.max
+    is_safer = {"low": is_low, "high": is_high, "zero": fallback == 0, None: False}[command.safe]
+    if (is_low or is_high) and not is_safer:
+        yield Finding(
+            "warn",
+            f"{name} has the fallback {fallback:g}, which is {'below min' if is_low else 'above max'}",
+            "min and max do not limit the fallback; correct it, unless the actuator should get this value",
+        )
+
+
+def _check_sectors(inputs: Mapping[str, object]) -> Iterator[Finding]:
+    for name, sources in inputs.items():
+        listed = sources if isinstance(sources, list) else [sources]
+        if any(
+            isinstance(each, dict) and "nearest" in each and "view_deg" not in each
+            for each in listed
+        ):
+            yield Finding(
+                "warn",
+                f"inputs.{name} has no sector, so objects behind the device can displace one ahead",
+                "add range_m = 6, view_deg = 180 to nearest; write view_deg = 360 if all directions matter alike",
+            )
+
+
+def _check_body(floor: FloorConfig, needs: Sequence[Need]) -> Iterator[Finding]:
+    """Check for a body. Any kind but `person` may be the observers' word for this device."""
+    if floor.body is None and any(each.kinds != {"person"} for each in needs):
+        yield Finding(
+            "warn",
+            "[floor] has no body, so the model can take a sighting of this device for an obstacle",
+            'add body = { kind = "robot", radius_m = 0.4 }, with the kind as the observers spell it',
+        )
+
+
+def _check_hall(floor: FloorConfig, state: Path) -> Iterator[Finding]:
+    solids = {f"entry {n} of solid in [floor]": each for n, each in enumerate(floor.solid, 1)}
+    if floor.walls and (stray := next(outside_problems(floor.walls, solids), "")):
+        what, _, advice = stray.partition("; ")
+        yield Finding("warn", what, advice)
+    ranged = [
+        name
+        for name, each in floor.observers.items()
+        if each.range_m is not None and not each.blind
+    ]
+    if ranged and floor.walls is None and not floor.solid and not _has_hall(state, floor.frame):
+        yield Finding(
+            "warn",
+            f"the device has no hall yet, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
+            "behind a shelf",
+            "list the walls and shelves in a file, and run `flockmq hall set FILE`; see docs/guide/commission.md",
+        )
+
+
+def _has_hall(state: Path, frame: str) -> bool:
+    """Return whether the device has stored a setting with this frame's hall."""
+    try:
+        return f'"{hall_setting(frame)}"'.encode() in (state / SETTING.file).read_bytes()
+    except OSError:
+        return False

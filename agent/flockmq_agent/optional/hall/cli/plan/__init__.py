@@ -1,0 +1,1 @@
+"""`flockmq hall`: sets and shows the plan of a hall."""

@@ -1,0 +1,39 @@
+"""Gives a command the results of its curve, whenever a model of the floor would run."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from flockmq_agent.core.parts.events import Origin
+from flockmq_agent.optional.hall.commands.settings import curve_of
+from flockmq_agent.optional.hall.decision.curve import interpolate
+from flockmq_agent.world.values.floor_basis import FloorBasis
+from flockmq_agent.world.values.floor_trigger import FloorTrigger
+
+if TYPE_CHECKING:
+    from flockmq_agent.optional.hall.commands.command import Command
+    from flockmq_agent.world.reducer import World
+
+
+class CurveRunner:
+    """Connects one command with a curve to the world, and declares the ground that it needs."""
+
+    def __init__(self, command: Command, world: World) -> None:
+        self._command, self._world = command, world
+        self._curve = curve_of(command.config)
+        self.trigger = FloorTrigger(world, self.run_once)
+        world.floor_state.needs.add(self._curve.need)
+
+    def run_once(self) -> None:
+        """Give the command the curve's value on the present floor."""
+        world, curve, now_ns = self._world, self._curve, time.monotonic_ns()
+        world.expire_until(now_ns)
+        basis = FloorBasis(world.floors(), world.device, world.own_pose, now_ns, [curve.need])
+        if (known := curve.read(basis)) is None:
+            why = basis.moments[curve.need].explain(curve.field)
+            self._command.on_failure(f"the curve has no input: {why}")
+        else:
+            origin = Origin(now_ns, now_ns, basis, inputs={curve.input_name: [float(known)]})
+            self._command.on_value(interpolate(curve.points, known), origin)
+        self.trigger.decided(basis)

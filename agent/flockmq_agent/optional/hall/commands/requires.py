@@ -1,0 +1,109 @@
+"""Translates the entries of `requires` into deadlines. This module does no I/O and reads no clock.
+
+An entry names an observer or a reading, and only the messages that arrive tell which. An observer is judged by its last
+scan, not by its device's heartbeats: a device whose camera hangs is alive.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.typed_names import id_for
+from flockmq_agent.optional.hall.decision.deadlines import Deadline, NamedSources
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.floor_basis import FloorBasis
+
+INTRODUCTION_NS: Final = 6_000_000_000
+"""How long a required reading waits for its device's `Resources`, which come every 5 s and tell whether it is a
+camera's. A program sends none."""
+
+
+class Requires:
+    """The `requires` of one command.
+
+    Args:
+        config: The command's table.
+        frame: That of the device's `[floor]`. Without it, observers in any frame count.
+        world: The device's world.
+    """
+
+    def __init__(self, config: ModelCommandConfig, frame: str | None, world: World) -> None:
+        self._names, self._frame, self._world = config.requires, frame, world
+        self._age_ms, self._age_ns = config.age_max_ms, config.age_max_ms * 1_000_000
+        self._scanning: set[str] = set()
+        """The entries that have named an observer, in any frame. No reading satisfies them."""
+        self._first_read_ns: dict[str, int] = {}
+        self._heard: set[str] = set()
+        """The entries that have been satisfied at some time."""
+
+    def sources(self, basis: FloorBasis, now_ns: int) -> NamedSources:
+        """Return the deadline of each entry."""
+        deadlines = [self._of_entry(name, basis, now_ns) for name in self._names]
+        return NamedSources(deadlines, bool(self._scanning))
+
+    def _of_entry(self, name: str, basis: FloorBasis, now_ns: int) -> Deadline:
+        device, _, sensor = name.partition("/")
+        observers = [
+            each
+            for floor in basis.floors.values()
+            for each in floor.observers
+            if each.device == device and sensor in {"", each.sensor}
+        ]
+        if observers:
+            self._scanning.add(name)
+        observers = [each for each in observers if self._frame in {None, each.report.frame}]
+        usable = [each for each in observers if not _flaw_of(each, basis)]
+        if observers and not usable:
+            return Deadline.missing(_flaw_of(observers[0], basis))
+        ends = (min(each.scanned_ns + self._age_ns, each.expires_ns) for each in usable)
+        at_ns: float = max(ends, default=-math.inf)
+        evidence = (
+            f"the scan of {name}",
+            max((each.scanned_ns for each in usable), default=-math.inf),
+        )
+        if name not in self._scanning and (reading := self._world.reading(device, id_for(sensor))):
+            if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
+                return Deadline.missing(flaw)
+            at_ns, evidence = (
+                reading.made_ns + self._age_ns,
+                (f"the reading {name}", reading.made_ns),
+            )
+        if at_ns > now_ns:
+            self._heard.add(name)
+        if name in self._heard:
+            return Deadline(at_ns, f"no scan has come from {name} for {self._age_ms} ms", *evidence)
+        where = "" if self._frame is None else f' in the frame "{self._frame}"'
+        return Deadline(
+            at_ns, f"no recent scan{where} has come from {name} since the start", *evidence
+        )
+
+    def _flaw_of_reading(self, name: str, now_ns: int) -> str:
+        """Return why a reading is no evidence for a model with floor inputs; empty if it is."""
+        device, _, sensor = name.partition("/")
+        resources = self._world.resources(device)
+        if resources is None:
+            is_early = now_ns - self._first_read_ns.setdefault(name, now_ns) < INTRODUCTION_NS
+            return f"{device} has not listed its sensors yet" if is_early else ""
+        if sensor in resources.cameras:
+            return (
+                f"the camera {name} is not on the floor; calibrate it with floor in its [[sensor]]"
+            )
+        return ""
+
+
+def _flaw_of(observer: Observing, basis: FloorBasis) -> str:
+    """Return why an observer's scan is of no use to a model; empty if it is."""
+    if observer.report.is_partial:
+        return f"the scans of {observer.name} have objects that were refused, or have no position"
+    if observer.is_blind:
+        return f"{observer.name} no longer says what it covers"
+    takes_all = not basis.moments or not all(need.kinds for need in basis.moments)
+    if takes_all or any(map(observer.detects, basis.kinds)):
+        return ""
+    wanted, listed = " or ".join(sorted(basis.kinds)), ", ".join(observer.kinds)
+    return f"{observer.name} detects no {wanted}, only {listed:.100}; use rename in its [floor.observers]"

@@ -1,0 +1,113 @@
+"""The part that lets a deciding device remember lost objects: stores them, names them, and releases them on request.
+
+They are stored in `lost-objects.json` in the state folder, since a restart must not release a robot either. The
+objects that stand nearby are stored with them, and at a stop the moving ones too, in case their observers do not return
+with this device.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ReleasedEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.lost import LostTrack
+from flockmq_broker.api.runtime import StoredValue
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+
+FILE: Final = "lost-objects.json"
+SAVE_S: Final = 1.0
+"""Time between two looks for a change. An object is stored once two looks have found it, standing or lost, which spares
+the SD card those that are found again at once."""
+MOVED_M: Final = 0.25
+"""An object that has moved by less, half the width of a person, is not stored again."""
+STANDING_S: Final = 5.0
+"""Least time between two writes for a change of the objects that stand nearby: at most 17,000 small writes a day."""
+LASTS_S: Final = 10.0
+"""The object of a failed observer is a problem once it has lasted this long, unlike a dead spot of the radio."""
+
+
+class LostObjectsPart(Part):
+    """The lost objects of a device that has a command with `safe`, or a rule about the floor."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._floor, self._device = context.world.floor_state, context.here.device
+        self._is_robot = bool(context.config.floor and context.config.floor.pose_reading)
+        path = Path(context.config.state) / FILE
+        self._file = StoredValue(path, list[LostTrack], [], "lost objects are forgotten")
+        self._lost = self._floor.remember_lost(
+            self._file.stored, time.monotonic_ns(), reach_age_ms=context.config.reach_age_ms
+        )
+
+    def listens(self) -> Listeners:
+        return {ReleasedEvent: self._on_release}
+
+    def runs(self) -> PartTasks:
+        return {"lost objects": self._keep_saving}
+
+    async def stop(self) -> None:
+        await self._file.save(self._lost.failed() + self._lost.nearby())
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        lost = {
+            (each.track.object, detected_place(each.track)): each for each in self._lost.failed()
+        }
+        checked = self._floor.checked(time.monotonic_ns())
+        for (_, (x, y)), each in lost.items():
+            place = f"({x:z.1f}, {y:z.1f})"
+            release = f"check the place and run `flockmq release {self._device}`"
+            if self._is_robot and not (checked and checked.has(each)):
+                release = f"check all such places and run `flockmq release {self._device} --all`"
+            yield ProblemFinding(
+                "lost_object", f"a {each.track.kind} is assumed at {place}",
+                f"{each.observer} saw it there last, and no longer sees that place",
+                f"restore {each.observer}; or {release}",
+                about=f"{each.track.object} at {place}", after_s=LASTS_S,
+            )  # fmt: skip
+
+    def _on_release(self, release: ReleasedEvent) -> None:
+        if release.is_everywhere or not self._is_robot:
+            self._floor.release_lost()
+        elif checked := self._floor.checked(time.monotonic_ns()):
+            self._floor.release_lost(checked)
+
+    async def _keep_saving(self) -> None:
+        standing: list[LostTrack] = []
+        due_s = 0.0
+        while True:
+            before = set(map(_identity, self._lost.failed() + standing))
+            await asyncio.sleep(SAVE_S)
+            if time.monotonic() >= due_s:
+                found = [each for each in self._lost.nearby() if each.has_stood]
+                if not _are_alike(standing, found):
+                    standing, due_s = found, time.monotonic() + STANDING_S
+            failed = [each for each in self._lost.failed() if _identity(each) in before]
+            await self._file.save(failed + standing)
+
+
+def _identity(lost: LostTrack) -> tuple[str, str]:
+    return lost.observer, lost.track.object
+
+
+def _are_alike(old: list[LostTrack], new: list[LostTrack]) -> bool:
+    """Return whether two lists have the same tracks at about the same places, without a new miss."""
+    pairs = zip(sorted(old, key=_identity), sorted(new, key=_identity), strict=True)
+    return len(old) == len(new) and all(
+        _identity(one) == _identity(other)
+        and math.dist(one.track.position, other.track.position) < MOVED_M
+        and other.missed_by <= one.missed_by
+        for one, other in pairs
+    )

@@ -1,0 +1,385 @@
+"""Keeps the history of every observer's tracks, from which `lost.py` learns which objects are lost.
+
+For each track it knows when it has ended, which other observers had the same object, and which track continues it.
+
+A tracker only guesses which detection belongs to which track. When it misses a person, it may move their track to a
+neighbour. So a detection replaces the one before only if it lies on the track's course. Otherwise the track has
+*jumped*, and keeps the earlier detection as an additional position for a while. A track that ends beside another passes
+its detection to that one in the same way, since it is most often a second box on the same person.
+"""
+
+from __future__ import annotations
+
+import math
+from copy import copy
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from flockmq_agent.world.floor.cautious import (
+    SAME_PLACE_M,
+    detected_ns,
+    detected_place,
+    gap_m,
+    is_recent,
+    predicted_place,
+    with_shifted,
+)
+from flockmq_agent.world.floor.coverage import is_within
+from flockmq_agent.world.floor.observing import POSE_REPORT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from flockmq_agent.contract.payloads.floor import Point
+    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.index import Patch
+    from flockmq_agent.world.floor.observing import Observing
+
+SUSTAINED_NS: Final = 300_000_000
+"""For how long a track must be detected to count as a real object: three scans of a camera."""
+JITTER_NS: Final = 30_000_000
+"""By how much the time of one detection may differ between two reports, from rounding and the network."""
+SAME_ID_M: Final = 1.0
+"""How far two observers may disagree about an object that they follow under one id."""
+BEGUN_M_MAX: Final = 2.0
+"""A track that has begun further from an ended one is not compared with it."""
+COURSE_M: Final = 0.3
+"""A detection that is further than this from the course of the one before may be of a neighbour."""
+JUMPS_MAX: Final = 32
+"""Maximum additional positions of a track: one for each scan of a second. The oldest are evicted."""
+EDGE_M: Final = 0.2
+"""The jitter of a coverage's edge, from the noise of poses and ranges."""
+
+
+class Others(NamedTuple):
+    """Which other observers had a track's object at its last detection, and which had missed it."""
+
+    seen_by: frozenset[str]
+    missed_by: frozenset[str]
+    """The observers that covered its place and did not have it, at that time or just before a failure."""
+    ids: frozenset[str] = frozenset()
+    """The ids under which the others had it."""
+    beside: frozenset[str] = frozenset()
+    """The ids of the other objects that its own observer had."""
+    failed: frozenset[str] = frozenset()
+    """The observers that missed the object and may have failed since. They are unreliable until they detect it."""
+
+    def after_failure(self) -> Others:
+        """Return a copy in which every miss lasts. While no track follows an object, other failures go unnoticed."""
+        return self._replace(failed=self.missed_by)
+
+
+@dataclass(slots=True)
+class Followed:
+    """One observer's track, from its first report to its last."""
+
+    first: Member
+    began_at: Point
+    last: Member
+    detected_ns: int
+    """When it was last detected. With an ambiguous age this is the later time, so that it is remembered for longer."""
+    patches: Mapping[str, Patch]
+    """The reports of all observers at its last detection."""
+    on_course_ns: int
+    """When it began, or last jumped."""
+    rest: Member
+    """The report since which it has stayed within `COURSE_M`."""
+    has_heir: bool = False
+    """Whether it has ended, and a neighbour's track keeps its detection."""
+    renamed_ns: float = -math.inf
+    """When a merge last gave it another id. Its course until then may be that of a bystander."""
+    former_id: str = ""
+    """The id of the track that was last merged into this one; empty if none was."""
+    shifted_rest: Member | None = None
+    """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
+    other_interpretation: Member | None = None
+    """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
+    missed_by: frozenset[str] = frozenset()
+    """The observers that were missing it when they or its observer failed, and have not reported its id since."""
+
+    @property
+    def is_sustained(self) -> bool:
+        """Whether it was detected for at least SUSTAINED_NS."""
+        return self.detected_ns - detected_ns(self.first) >= SUSTAINED_NS - JITTER_NS
+
+    @property
+    def speed_max_mps(self) -> float:
+        """A bound of its recent mean speed. Unlike its velocity, this is low for a noisy track that stands."""
+        return COURSE_M * 1e9 / max(self.detected_ns - detected_ns(self.rest), 1)
+
+    @property
+    def observer(self) -> Observing:
+        """Its observer, with the report of its last detection."""
+        observer = self.patches[self.last.observer].observer
+        assert observer is not None
+        return observer
+
+    def has_trail_from(self, lost: Member) -> bool:
+        """Return whether it has kept its id and course since a lost detection, has begun at its place, or is there."""
+        place = detected_place(lost.track)
+        return (
+            max(self.on_course_ns, self.renamed_ns) <= detected_ns(lost)
+            or math.dist(detected_place(self.last.track), place) <= COURSE_M
+            or (
+                self.on_course_ns == detected_ns(self.first)
+                and math.dist(self.began_at, place) <= SAME_PLACE_M
+            )
+        )
+
+    def interpretations(self) -> list[Followed]:
+        """Return this track, or an unshifted and a shifted copy if it has a `shift`. Each is remembered separately."""
+        if not self.last.track.shift:
+            return [self]
+        first, second = copy(self), copy(self)
+        first.last, second.last = with_shifted([self.last])
+        first.other_interpretation, second.other_interpretation = second.last, first.last
+        second.rest = self.shifted_rest or self.rest
+        return [first, second]
+
+    def note_rest(self, member: Member) -> None:
+        """Update `rest` and `shifted_rest` with a new detection. An object may stand in only one interpretation."""
+        if member.track.shift or self.shifted_rest:
+            rest, shifted = self.shifted_rest or self.rest, with_shifted([member])[-1]
+            moved_m = math.dist(detected_place(rest.track), detected_place(shifted.track))
+            self.shifted_rest = shifted if moved_m > COURSE_M else rest
+        if math.dist(self.rest.track.position, member.track.position) > COURSE_M:
+            self.rest = member
+
+    def others(self) -> Others:
+        """Return which other observers had the track's object, and which had missed it.
+
+        If observers detected the object only at `other_interpretation`, none counts as having missed it.
+        """
+        others = self._others_of(self.last)
+        if (
+            self.other_interpretation
+            and not others.seen_by
+            and self._others_of(self.other_interpretation).seen_by
+        ):
+            return others._replace(missed_by=frozenset(), failed=frozenset())
+        return others
+
+    def _others_of(self, last: Member) -> Others:
+        own, place = self.observer, detected_place(last.track)
+        beside = self.patches[last.observer].members.keys() - {last.track.object}
+        seen_by, missed_by, ids = set(), set(self.missed_by), set()
+        for name, patch in self.patches.items():
+            other, (centre, radius_m) = patch.observer, patch.extent
+            if math.dist(centre, place) > radius_m + SAME_ID_M or other is None or other is own:
+                continue
+            if other.report.frame != own.report.frame:
+                continue
+            twins = {
+                i for i, each in patch.members.items() if i not in beside and _is_twin(last, each)
+            }
+            if twins:
+                seen_by.add(name)
+                ids |= twins
+            elif other.report.covers and is_within(other.report.covers, place, EDGE_M):
+                missed_by.add(name)
+        missed_by -= seen_by
+        return Others(
+            *map(frozenset, (seen_by, missed_by, ids, beside, missed_by & self.missed_by))
+        )
+
+
+class Step(NamedTuple):
+    """The changes that one report makes to its observer's tracks."""
+
+    ended: list[Followed]
+    jumped: list[Followed]
+    """As they were before the jump."""
+    patch: Patch
+    """The report's patch, with the additional positions of the tracks that have jumped."""
+
+
+class Following:
+    """The tracks of all observers whose reports have not expired.
+
+    Args:
+        evidence_ns: How long a track keeps a detection from which it has jumped; 0 if trackers are trusted.
+    """
+
+    def __init__(self, evidence_ns: int) -> None:
+        self._evidence_ns = evidence_ns
+        self.patches: Mapping[str, Patch] = {}
+        """By observer: its report. Each change makes a new mapping."""
+        self._tracks: dict[str, dict[str, Followed]] = {}
+        """By observer and object id."""
+
+    def __iter__(self) -> Iterator[Followed]:
+        """Yield all tracks."""
+        return (each for tracks in self._tracks.values() for each in tracks.values())
+
+    def on_silence(self, name: str) -> Iterable[Followed]:
+        """Note that an observer's report has expired, and return its tracks."""
+        if before := self.patches.get(name):
+            self.patches = {other: each for other, each in self.patches.items() if other != name}
+            self._on_view_changed(name, before)
+        return self._tracks.pop(name, {}).values()
+
+    def on_report(self, observer: Observing, patch: Patch) -> Step:
+        """Note a report."""
+        name, report = observer.name, observer.report
+        before = self.patches.get(name)
+        left: list[Followed] = []
+        if before and before.observer and before.observer.report.frame != report.frame:
+            left += self.on_silence(name)
+        self.patches = patches = {**self.patches, name: patch}
+        is_other_view = (
+            before and before.observer and before.observer.report.covers != report.covers
+        )
+        # A robot's view moves with each report, which is no failure.
+        if before and is_other_view and not (report.covers and self.is_on_robot(observer)):
+            self._on_view_changed(name, before)
+        ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
+        may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
+        ambiguity = report.ambiguity
+        ambiguous_ns = int((report.delay_ms - ambiguity.delay_ms) * 1e6) if ambiguity else 0
+        for object_id, member in patch.members.items():
+            if member.track.age_ms and not is_recent(member.track, report.period_ms):
+                continue
+            at_ns = detected_ns(member)
+            known = ended.pop(object_id, None) or _renamed(member, ended, patch)
+            if known is None:
+                known = Followed(
+                    member, detected_place(member.track), member, at_ns, patches, at_ns, member
+                )
+            earlier = known.last.jumped_from
+            if may_jump and _has_jumped(known.last, member):
+                known.former_id = _former_id(member, ended, patch) or known.former_id
+                jumped.append(copy(known))
+                earlier = _detections(known.last)
+                known.on_course_ns = at_ns
+            if at_ns + ambiguous_ns > known.detected_ns + JITTER_NS:
+                known.detected_ns, known.patches = at_ns + ambiguous_ns, patches
+                known.note_rest(member)
+            known.last = self._with_places(member, earlier) if earlier else member
+            if known.missed_by:
+                known.missed_by -= {n for n in known.missed_by if self._has_object(n, member)}
+            tracks[object_id] = known
+        if tracks:
+            self._tracks[name] = tracks
+        for each in ended.values() if may_jump else ():
+            self._bequeath(each, tracks.values())
+        wider = [each.last for each in tracks.values() if each.last.jumped_from]
+        return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
+
+    def keep_misses(self, followed: Followed, others: Others) -> None:
+        """Remember those observers that have missed a track's object, and may since have failed at its place.
+
+        Otherwise a failure would make an observer look reliable. A working one shows its miss in each report.
+        """
+        failed = {name for name in others.missed_by if self._has_failed_at(name, followed)}
+        followed.missed_by |= (others.failed | failed) - {followed.last.observer}
+
+    def _has_failed_at(self, name: str, followed: Followed) -> bool:
+        """Return whether an observer is silent, covers nothing, or is fixed and does not cover a track's place."""
+        patch = self.patches.get(name)
+        if not (patch and patch.observer and (covers := patch.observer.report.covers)):
+            return True
+        return patch.observer.report.frame != followed.observer.report.frame or not (
+            self.is_on_robot(patch.observer)
+            or is_within(covers, detected_place(followed.last.track), EDGE_M)
+        )
+
+    def _on_view_changed(self, name: str, before: Patch) -> None:
+        """Keep an observer's misses on the ground that it has stopped covering."""
+        if not (before.observer and (covers := before.observer.report.covers)):
+            return
+        for each in self:
+            place = detected_place(each.last.track)
+            if (
+                each.last.observer != name
+                and before.extent.touches(place, EDGE_M)
+                and self._has_failed_at(name, each)
+                and is_within(covers, place, EDGE_M)
+            ):
+                self.keep_misses(each, each.others())
+
+    def _has_object(self, name: str, member: Member) -> bool:
+        twin = self.patches[name].members.get(member.track.object) if name in self.patches else None
+        return twin is not None and _is_twin(member, twin)
+
+    def _bequeath(self, ended: Followed, tracks: Iterable[Followed]) -> None:
+        """Pass the detections of an ended track to the nearest one of its kind, if that may be the same object."""
+        old = ended.last.track
+        alike = (each for each in tracks if each.last.track.kind == old.kind)
+        heir = min(
+            alike, key=lambda each: math.dist(each.last.track.position, old.position), default=None
+        )
+        if heir and gap_m(ended.last, heir.last) <= SAME_ID_M:
+            earlier = sorted([*heir.last.jumped_from, *_detections(ended.last)])
+            heir.last, ended.has_heir = self._with_places(heir.last, earlier), True
+            heir.missed_by |= ended.missed_by
+
+    def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
+        """Return a track with the earlier detections that are still evidence. Only a newer scan ends one."""
+        recent = [each for each in earlier if each[0] + self._evidence_ns > member.at_ns]
+        return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
+
+    def successors(self, name: str, lost: Member, others: Others) -> Iterator[Followed]:
+        """Yield an observer's tracks that continue a lost object, excluding those of passers-by and companions."""
+        old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
+        ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
+        place = detected_place(old)
+        for object_id, each in tracks.items():
+            is_known = object_id in ids
+            if not (is_known or old.is_held or math.dist(each.began_at, place) <= BEGUN_M_MAX):
+                continue
+            new = each.last.track
+            if new.kind != old.kind or each.detected_ns <= lost_ns or not each.is_sustained:
+                continue
+            has_source_id = name == lost.observer and old.is_held and new.obstacle == old.obstacle
+            has_begun_since = detected_ns(each.first) > lost_ns and object_id not in others.beside
+            limit_m = SAME_ID_M if object_id == old.object else SAME_PLACE_M
+            if (
+                is_known
+                or has_source_id
+                or (has_begun_since and gap_m(lost, each.first) <= limit_m)
+            ):
+                yield each
+
+    def has_track_at(self, name: str, place: Point, kind: str) -> bool:
+        """Return whether an observer has any object of a kind at a place."""
+        tracks = (each.last.track for each in self._tracks.get(name, {}).values())
+        return any(
+            each.kind == kind and math.dist(detected_place(each), place) <= SAME_PLACE_M
+            for each in tracks
+        )
+
+    def is_on_robot(self, observer: Observing) -> bool:
+        """Return whether an observer's device reports a pose that moves."""
+        return f"{observer.device}/{POSE_REPORT}" in self.patches
+
+
+def _detections(member: Member) -> tuple[tuple[int, Point], ...]:
+    return *member.jumped_from, (detected_ns(member), detected_place(member.track))
+
+
+def _has_jumped(earlier: Member, later: Member) -> bool:
+    expected = predicted_place(earlier, detected_ns(later))
+    return math.dist(expected, detected_place(later.track)) > COURSE_M
+
+
+def _is_twin(one: Member, other: Member) -> bool:
+    limit_m = SAME_ID_M if one.track.object == other.track.object else SAME_PLACE_M
+    return one.track.kind == other.track.kind and gap_m(one, other) <= limit_m
+
+
+def _former_id(member: Member, ended: Mapping[str, Followed], patch: Patch) -> str:
+    """Return the id of the ended track that a merge has turned into `member`; empty if there is none."""
+    for object_id, each in ended.items():
+        if object_id not in patch.members and _is_twin(each.last, member):
+            return object_id
+    return ""
+
+
+def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Followed | None:
+    """Take the track that a merge has given a new id out of `ended`."""
+    former_id = _former_id(member, ended, patch)
+    if renamed := ended.pop(former_id, None):
+        renamed.renamed_ns, renamed.former_id = member.at_ns, former_id
+    return renamed

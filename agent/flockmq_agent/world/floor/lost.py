@@ -1,0 +1,499 @@
+"""Remembers *lost* objects: those that are no longer detected, although no observer has seen them leave.
+
+A person who is hidden, or whose camera has failed, may still be there. So a device that makes decisions keeps each
+track that ends without a successor, at any distance, through three stages:
+
+1. The object is *held*. It stays in the cautious view at its last position, and stops a robot like a detected one.
+2. Its place is *possibly occupied*. The object no longer stops a robot, but the place counts as unwatched.
+3. The object is forgotten.
+
+    the object                  is held until                       its place is possibly occupied until
+    stood, observer failed      its place is seen empty             a witness has seen the place empty
+    stood, view moved on        its place is seen empty             the same, or for STOOD_NS
+    walked, observer failed     its place is seen empty             any observer has seen the place empty
+    walked, view moved on       the same, or for WALKED_NS          the same, or for `miss_ns`
+
+A *witness* is an observer that had detected the object, or a fixed camera that had not missed it. A place must look
+empty for EMPTY_NS to end the hold, and for `miss_ns` to count as free. While the object's own observer has failed, the
+scans of an observer that had missed the object do not count, so a failure never lets a robot drive on. No observer sees
+into a shelf or below this robot, so such a place counts as seen if the free ground next to it is. An operator's release
+forgets the places that the operator has checked.
+
+With `age_ns`, a tracker's association of detections with tracks is not trusted either (`following.py`). If an object
+stood, or was merged with a bystander, a track with its id ends the hold. The place stays possibly occupied unless that
+track has moved continuously from there. So when a track jumps, its previous position stays possibly occupied. A track
+that its tracker discards as a false detection, with no other track nearby, is held for as long as a missed one counts.
+
+Unlike the rest of the world, this memory depends on which messages one device has received, and in which order. Its
+only clock is the time of the newest report.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from functools import lru_cache
+from itertools import chain
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from flockmq_agent.contract.payloads.floor import Track  # noqa: TC001 - msgspec reads the annotation
+from flockmq_agent.world.floor.cautious import (
+    SAME_PLACE_M,
+    CautiousObject,
+    detected_ns,
+    detected_place,
+    from_tracks,
+    reach_m,
+)
+from flockmq_agent.world.floor.coverage import distance_m, hides, is_within
+from flockmq_agent.world.floor.following import EDGE_M, SAME_ID_M, Followed, Following, Others
+from flockmq_agent.world.floor.fusion import Member
+from flockmq_agent.world.floor.index import Circle
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.scatter import Scatter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Point, Unplaced
+    from flockmq_agent.world.floor.index import Patch
+    from flockmq_agent.world.floor.observing import Observing
+
+EMPTY_NS: Final = 1_000_000_000
+"""How long a place must look empty to end a hold, which is as long as a missed track counts."""
+MISS_NS: Final = 8_000_000_000
+"""How long a detector may overlook somebody in plain view. SSD's longest miss in PETS 2009 lasts 7 s."""
+WALKED_NS: Final = 5_000_000_000
+"""How long a walker who has left the view is held. By then they are several metres away, or have stopped."""
+STOOD_NS: Final = 300_000_000_000
+"""How long a place stays possibly occupied if only observers other than witnesses see it empty: a robot's round."""
+STANDING_MPS: Final = 0.3
+"""The speed below which an object stands."""
+UNREPORTED_NS: Final = 200_000_000
+"""How long a detection may have been repeated in scans that its observer left out, since they said nothing new."""
+LOST_MAX: Final = 512
+"""Maximum lost tracks: those of two full observers. Distant ones are evicted first, then those no longer held."""
+_SUSTAINED: Final = 3
+_NOBODY: Final = Others(frozenset(), frozenset())
+
+
+class Decider(Protocol):
+    """Says which objects matter to a device's models and rules."""
+
+    def takes(self, member: Member) -> bool:
+        """Return whether an input or a rule takes a track's kind, and the track is not the device itself."""
+
+    def is_near(self, frame: str, place: Point) -> bool:
+        """Return whether an input or a rule may depend on a place within the next seconds."""
+
+    def depth_m(self, frame: str, place: Point) -> float:
+        """Return how far a place is from free ground: in a shelf, outside of the walls, or below the device."""
+
+
+class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The last detection of a lost object, as it is stored across restarts."""
+
+    frame: str
+    device: str
+    sensor: str
+    track: Track
+    outside_m: float
+    """How far outside of its observer's coverage it was detected; usually 0."""
+    reports: int
+    """3 if the track was sustained, and less if it was detected only briefly."""
+    seen_by: frozenset[str]
+    """The other witnesses."""
+    missed_by: frozenset[str]
+    """The observers that covered its place, and did not have it."""
+    is_doubted: bool = False
+    """Whether the hold has ended, so that the place is only possibly occupied. The field keeps its stored name."""
+
+    @property
+    def has_stood(self) -> bool:
+        """Whether the object is known to have stood still."""
+        return self.reports >= _SUSTAINED and math.hypot(*self.track.velocity) < STANDING_MPS
+
+    @property
+    def observer(self) -> str:
+        """The observer's name: `device` or `device/sensor`."""
+        return f"{self.device}/{self.sensor}" if self.sensor else self.device
+
+
+class PossiblyOccupied(NamedTuple):
+    """The last position of a lost object whose track was sustained. The ground there counts as unwatched."""
+
+    place: Point
+    kind: str
+    observer: str
+
+
+class Remembered(NamedTuple):
+    """The held objects and the possibly occupied places of one frame."""
+
+    held: Scatter[CautiousObject] = Scatter()
+    possibly_occupied: Scatter[PossiblyOccupied] = Scatter()
+
+
+@dataclass(slots=True, eq=False)
+class _Lost:
+    stored: LostTrack
+    last: Member
+    place: Point
+    others: Others
+    has_failed: bool = True
+    """Whether its observer is silent or blind, or is fixed and has lost that part of its view."""
+    hold_ended_ns: int = 0
+    """When the hold ended."""
+    discarded_ns: int | None = None
+    """When it is forgotten, if its tracker has discarded it as a false detection or has merged it."""
+    empty: dict[str, tuple[int, Observing]] = field(default_factory=dict)
+    """By observer whose scans count: since when it has seen the place empty, and the last report that did."""
+
+    @classmethod
+    def of(cls, followed: Followed, others: Others) -> _Lost:
+        last, report, place = (
+            followed.last,
+            followed.observer.report,
+            detected_place(followed.last.track),
+        )
+        outside_m = SAME_PLACE_M if report.covers is None else distance_m(report.covers, place)
+        reports = _SUSTAINED if followed.is_sustained else 1
+        track = (_standing(last) if followed.speed_max_mps < STANDING_MPS else last).track
+        stored = LostTrack(
+            report.frame, last.device, last.sensor, track, outside_m, reports, *others[:2]
+        )
+        return cls(stored, last, place, others)
+
+
+class LostObjects:
+    """The lost objects of one device.
+
+    Args:
+        device: This device's id.
+        decider: Says which objects matter to it.
+        miss_ns: How long a place stays possibly occupied although it looks empty; 0 if detectors are trusted.
+        age_ns: How long a scan is evidence; 0 if trackers are trusted. A hold lasts at least as long.
+    """
+
+    def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
+        self._hold_ns = max(EMPTY_NS, age_ns)
+        self._device, self._decider, self._miss_ns = device, decider, miss_ns
+        self._evidence_ns = age_ns and max(EMPTY_NS, age_ns + UNREPORTED_NS)
+        self._following = Following(self._evidence_ns)
+        self._unplaced: dict[str, tuple[str, Unplaced]] = {}
+        """By observer that has such detections: their frame and ground."""
+        self._lost: list[_Lost] = []
+        self._expiry_ns = math.inf
+        """No lost object reaches its next stage by a time-out before this time."""
+        self._by_frame: dict[str, Remembered] | None = None
+        self._index: tuple[Scatter[_Lost], dict[str, list[_Lost]]] | None = None
+        """`_lost` by place and by observer; None after a change."""
+
+    def by_frame(self) -> Mapping[str, Remembered]:
+        """Return the held objects and the possibly occupied places of each frame."""
+        if self._by_frame is None:
+            frames: dict[str, list[_Lost]] = {}
+            for each in self._lost:
+                frames.setdefault(each.stored.frame, []).append(each)
+            self._by_frame = {frame: _remembered(frame, each) for frame, each in frames.items()}
+        return self._by_frame
+
+    def failed(self) -> list[LostTrack]:
+        """Return the lost tracks whose observers have failed."""
+        return [each.stored for each in self._lost if each.has_failed]
+
+    def nearby(self) -> list[LostTrack]:
+        """Return the other lost tracks nearby, and the sustained ones as they would be lost if this device ended."""
+        lost = [
+            each.stored
+            for each in self._lost
+            if not (each.has_failed or each.discarded_ns) and self._is_near(each)
+        ]
+        followed = [
+            _Lost.of(each, each.others()).stored
+            for each in _by_each_interpretation(self._following)
+            if self._decider.is_near(each.observer.report.frame, each.last.track.position)
+            and each.is_sustained
+            and self._decider.takes(each.last)
+        ]
+        return lost + followed[:LOST_MAX]
+
+    def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
+        """Add the tracks that were lost before the device's start. No observer has been heard since."""
+        for each in tracks:
+            last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
+            others = Others(each.seen_by, each.missed_by).after_failure()
+            self._add(_Lost(each, last, detected_place(each.track), others, hold_ended_ns=now_ns))
+
+    def lasting(self) -> list[LostTrack]:
+        """Return the lost tracks that have no time-out."""
+        return [each.stored for each in self._lost if self._end_ns(each) == math.inf]
+
+    def release(self, is_checked: Callable[[LostTrack], bool]) -> None:
+        """Forget the lost objects whose places an operator has checked."""
+        self._forget([each for each in self._lost if is_checked(each.stored)])
+
+    def on_silence(self, name: str) -> None:
+        """Note that an observer's report has expired."""
+        self._unplaced.pop(name, None)
+        for each in _by_each_interpretation(self._following.on_silence(name)):
+            self._lose(each, None, None)
+
+    def on_report(self, observer: Observing, patch: Patch) -> Patch:
+        """Note an observer's report. Return its patch of the spatial index, with the places that tracks have left."""
+        name, report = observer.name, observer.report
+        earlier = self._following.patches.get(name)
+        before = earlier.observer if earlier else None
+        self._unplaced.pop(name, None)
+        if report.unplaced is not None:
+            self._unplaced[name] = report.frame, report.unplaced
+        step = self._following.on_report(observer, patch)
+        for each in _by_each_interpretation(step.ended):
+            self._lose(each, observer, before)
+        for each in _by_each_interpretation(step.jumped):
+            self._keep_previous_place(each, observer)
+        if self._lost:
+            concerned = self._concerned(name, patch.extent)
+            self._forget([each for each in concerned if not self._stays(each, observer, before)])
+        if observer.published_ns >= self._expiry_ns:
+            self._expire(observer.published_ns)
+        return step.patch
+
+    def _lose(
+        self, followed: Followed, observer: Observing | None, before: Observing | None
+    ) -> None:
+        """Remember a track that has ended. `observer` has the report that lacks it; None if there is none."""
+        if not self._decider.takes(followed.last):
+            return
+        alone, track = _Lost.of(followed, _NOBODY), followed.last.track
+        sees = observer is not None and not track.is_held and self._sees(observer, alone)
+        has_failed = not sees and (observer is None or not self._has_moved_on(observer, alone))
+        # Its tracker has then missed it for as long as a hold would last, or has merged it. After a pause the observer
+        # may have restarted instead.
+        has_vanished = sees and observer and before and observer.published_ns <= before.due_ns
+        is_discarded = has_vanished and not (
+            self._miss_ns and followed.is_sustained and track.age_ms
+        )
+        if is_discarded and (followed.has_heir or not self._evidence_ns):
+            return
+        if not (has_failed or alone.stored.has_stood or self._is_near(alone)):
+            return
+        others = followed.others()
+        lost = _Lost.of(followed, others.after_failure() if has_failed else others)
+        lost.has_failed = has_failed
+        if self._is_found(lost, lost.others.seen_by, lost.last.at_ns):
+            return
+        if is_discarded:
+            lost.discarded_ns = followed.detected_ns + self._evidence_ns
+        if has_vanished and before:
+            lost.empty[lost.last.observer] = followed.detected_ns, before
+        self._add(lost)
+
+    def _keep_previous_place(self, followed: Followed, observer: Observing) -> None:
+        """Keep the previous position of a track that has jumped as possibly occupied.
+
+        That applies only if the object stood or was merged, and no observer has followed it from there.
+        """
+        now_ns = observer.published_ns
+        may_be_guess = followed.former_id or _Lost.of(followed, _NOBODY).stored.has_stood
+        if may_be_guess and self._decider.takes(followed.last):
+            lost = _Lost.of(followed, followed.others())
+            lost.has_failed = False
+            if not self._is_found(lost, (observer.name, *lost.others.seen_by), now_ns):
+                self._end_hold(lost, now_ns)
+                self._add(lost)
+
+    def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
+        """Update a lost object with a report, and return whether it is still remembered."""
+        name, stored = observer.name, lost.stored
+        if observer.report.frame != stored.frame:
+            return True
+        if self._is_found(lost, [name], observer.published_ns):
+            return False
+        if name == lost.last.observer and lost.has_failed and self._has_moved_on(observer, lost):
+            lost.has_failed, self._expiry_ns, self._by_frame = False, 0, None
+        since_ns, seen_empty_in = lost.empty.pop(name, (0, None))
+        if observer.scanned_ns <= lost.last.at_ns or not self._sees_empty(observer, lost):
+            return True
+        if seen_empty_in is None or seen_empty_in is not before:
+            since_ns = observer.scanned_ns
+        lost.empty[name], empty_ns = (since_ns, observer), observer.scanned_ns - since_ns
+        two_misses_ns = 2e6 * observer.report.period_ms
+        if empty_ns < max(self._hold_ns, two_misses_ns):
+            return True
+        self._end_hold(lost, observer.published_ns)
+        is_conclusive = self._is_witness(observer, lost) or not stored.has_stood
+        return stored.reports >= _SUSTAINED and not (is_conclusive and empty_ns >= self._miss_ns)
+
+    # Which observers count as evidence
+
+    def _is_found(self, lost: _Lost, names: Iterable[str], now_ns: int) -> bool:
+        """Return whether one of these observers tracks a lost object. An uncertain match only ends the hold."""
+        last = lost.last
+        distrusts_ids = self._evidence_ns and not last.track.is_held
+        for name in names:
+            for each in self._following.successors(name, last, lost.others):
+                self._following.keep_misses(each, lost.others)
+                is_bystander = each.former_id in lost.others.beside
+                is_guess = distrusts_ids and (lost.stored.has_stood or is_bystander)
+                if not is_guess or each.last.sensor == POSE_REPORT or each.has_trail_from(last):
+                    return True
+                self._end_hold(lost, now_ns)
+        return False
+
+    def _sees(self, observer: Observing, lost: _Lost) -> bool:
+        """Return whether an observer looks at a lost object's place. Its own one must see it as well as before."""
+        stored, covers = lost.stored, observer.report.covers
+        if observer.is_blind or observer.report.frame != stored.frame:
+            return False
+        for frame, unplaced in self._unplaced.values():
+            if frame == stored.frame and hides(unplaced, lost.place, stored.track.kind):
+                return False
+        if covers is None:
+            return not stored.track.is_held
+        margin_m = EDGE_M if observer.name in stored.seen_by else 0.0
+        if observer.name == lost.last.observer:
+            margin_m = stored.outside_m + EDGE_M
+        if is_within(covers, lost.place, margin_m):
+            return True
+        depth_m = self._decider.depth_m(stored.frame, lost.place)
+        return depth_m > 0 and is_within(covers, lost.place, depth_m + EDGE_M)
+
+    def _sees_empty(self, observer: Observing, lost: _Lost) -> bool:
+        """Return whether an observer that is believed looks at a lost object's place, and finds nobody of its kind."""
+        name, stored, covers = observer.name, lost.stored, observer.report.covers
+        if name != lost.last.observer and name not in stored.seen_by:
+            if covers is None or not observer.detects(stored.track.kind):
+                return False
+            # Another device's range says nothing about what hides the place from it.
+            is_unreliable = name in stored.missed_by or (
+                covers.is_nominal and observer.device != self._device
+            )
+            if is_unreliable and lost.has_failed and stored.reports >= _SUSTAINED:
+                return False
+        return self._sees(observer, lost) and not self._following.has_track_at(
+            name, lost.place, stored.track.kind
+        )
+
+    def _is_witness(self, observer: Observing, lost: _Lost) -> bool:
+        """Return whether an observer had an object, or is a fixed camera that has not overlooked it."""
+        name, covers = observer.name, observer.report.covers
+        if name == lost.last.observer or name in lost.stored.seen_by:
+            return True
+        is_scanner = covers is None or covers.is_nominal or self._following.is_on_robot(observer)
+        return not is_scanner and name not in lost.stored.missed_by
+
+    def _has_moved_on(self, observer: Observing, lost: _Lost) -> bool:
+        """Return whether a lost object's observer works, and its robot has turned or driven away from the place."""
+        return (
+            observer.report.covers is not None
+            and not (observer.is_blind or observer.report.unplaced or lost.stored.track.is_held)
+            and self._following.is_on_robot(observer)
+            and not self._sees(observer, lost)
+        )
+
+    # The list
+
+    def _is_near(self, lost: _Lost) -> bool:
+        return self._decider.is_near(lost.stored.frame, lost.place)
+
+    def _concerned(self, observer: str, extent: Circle) -> Iterable[_Lost]:
+        """Return the lost objects that an observer may see or have, and those that its failure has left."""
+        if self._index is None:
+            self._index = (
+                Scatter([(Circle(each.place, SAME_ID_M), each) for each in self._lost]),
+                {},
+            )
+            for each in [each for each in self._lost if each.has_failed]:
+                self._index[1].setdefault(each.last.observer, []).append(each)
+        by_place, by_observer = self._index
+        return dict.fromkeys([*by_observer.get(observer, ()), *by_place.touching(*extent)])
+
+    def _add(self, lost: _Lost) -> None:
+        self._lost.append(lost)
+        self._index = None
+        self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
+        if len(self._lost) > LOST_MAX:
+            self._lost.sort(key=lambda each: (not self._is_near(each), each.stored.is_doubted))
+            del self._lost[LOST_MAX * 7 // 8 :]  # so that not each new one needs sorting
+
+    def _forget(self, ended: Sequence[_Lost]) -> None:
+        if gone := set(ended):
+            self._index = None
+            self._lost, self._by_frame = [each for each in self._lost if each not in gone], None
+
+    def _end_hold(self, lost: _Lost, now_ns: int) -> None:
+        if not lost.stored.is_doubted:
+            lost.stored, lost.hold_ended_ns = replace(lost.stored, is_doubted=True), now_ns
+            self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
+
+    def _end_ns(self, lost: _Lost) -> float:
+        """Return when a lost object's present stage times out; infinite if it does not."""
+        if lost.has_failed:
+            return math.inf
+        if lost.discarded_ns:
+            return lost.discarded_ns
+        if lost.stored.is_doubted:
+            return lost.hold_ended_ns + (STOOD_NS if lost.stored.has_stood else self._miss_ns)
+        return math.inf if lost.stored.has_stood else detected_ns(lost.last) + WALKED_NS
+
+    def _expire(self, now_ns: int) -> None:
+        due = [each for each in self._lost if self._end_ns(each) <= now_ns]
+        for each in due:
+            self._end_hold(each, now_ns)
+        self._forget([each for each in due if self._end_ns(each) <= now_ns])
+        self._expiry_ns = min(map(self._end_ns, self._lost), default=math.inf)
+
+
+def _by_each_interpretation(tracks: Iterable[Followed]) -> Iterator[Followed]:
+    return chain.from_iterable(map(Followed.interpretations, tracks))
+
+
+def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
+    groups: dict[str, tuple[tuple[Member, bool], ...]] = {}
+    for each in losts:
+        if not each.stored.is_doubted:
+            object_id = each.last.track.object
+            groups[object_id] = (*groups.get(object_id, ()), (each.last, each.has_failed))
+    possibly_occupied = [
+        (
+            Circle(each.place, 0.0),
+            PossiblyOccupied(each.place, each.last.track.kind, each.last.observer),
+        )
+        for each in losts
+        if each.stored.reports >= _SUSTAINED
+    ]
+    held = [each for group in groups.values() for each in _held(frame, group)]
+    return Remembered(Scatter(held), Scatter(possibly_occupied))
+
+
+@lru_cache(maxsize=LOST_MAX)
+def _held(
+    frame: str, tracks: tuple[tuple[Member, bool], ...]
+) -> list[tuple[Circle, CautiousObject]]:
+    """Return the objects that the lost tracks of one id make, given whether each one's observer has failed.
+
+    Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
+    """
+    members, held = [last if has_failed else _standing(last) for last, has_failed in tracks], []
+    for fused in from_tracks(frame, members, is_id_taken=True):
+        x, y = detected_place(fused.members[0].track)
+        radius_m = max(
+            math.dist((x, y), each.track.position) + reach_m(each.track, each.jumped_from)
+            for each in fused.members
+        )
+        standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
+        held.append(
+            (Circle((x, y), radius_m), CautiousObject(standing, fused.members, is_lost=True))
+        )
+    return held
+
+
+def _standing(last: Member) -> Member:
+    track = replace(
+        last.track, position=detected_place(last.track), velocity=(0.0, 0.0), detected_at=None
+    )
+    return replace(last, track=track)

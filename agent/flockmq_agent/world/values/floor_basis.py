@@ -1,0 +1,106 @@
+"""`FloorBasis`: the scans and the pose at the moment at which a curve or a model has read its inputs."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.world.floor.ground import REACH_M, Sector
+from flockmq_agent.world.values.floor_values import FloorMoment
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from flockmq_agent.world.floor.ground import Ground, Need
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.floor.own_pose import OwnPose
+    from flockmq_agent.world.floor.view import Floor
+
+NEAR_M: Final = 5.0
+"""The ground of an input without a range. A slow camera beyond this braking distance causes no fallback."""
+
+
+class FloorBasis:
+    """The floors as they were at one moment. They stay as they are, so no later scan renews a result.
+
+    Args:
+        floors: The floors by frame.
+        device: This device's id.
+        own: The robot's newest pose.
+        at_ns: The moment.
+        needs: What the inputs read; nothing for a result without floor inputs.
+
+    Attributes:
+        moments: By need: the view from which it is read. The needs of one frame share a view, and so its geometry.
+    """
+
+    def __init__(
+        self,
+        floors: Mapping[str, Floor],
+        device: str,
+        own: OwnPose | None,
+        at_ns: int,
+        needs: Iterable[Need] = (),
+    ) -> None:
+        self.floors, self.own, self.at_ns, self._device = floors, own, at_ns, device
+        self._by_frame: dict[str, FloorMoment] = {}
+        self.moments = {need: self.moment_of(need.frame) for need in needs}
+
+    @property
+    def kinds(self) -> frozenset[str]:
+        """The kinds that the inputs name."""
+        return frozenset(kind for need in self.moments for kind in need.kinds)
+
+    def moment_of(self, frame: str) -> FloorMoment:
+        """Return the view of a frame, as a path spells it; of the pose's frame for the empty text."""
+        if frame not in self._by_frame:
+            new = FloorMoment(self.floors, frame, self._device, self.at_ns, self.own, decides=True)
+            self._by_frame[frame] = self._by_frame.setdefault(new.floor.frame, new)
+        return self._by_frame[frame]
+
+    def age_max_ns(self) -> int:
+        """Return the age of the oldest scan or pose on the inputs' floors, whether or not the inputs depend on it."""
+        moments = self._by_frame.values()
+        patches = [each for one in moments for each in one.floor.track_index.patches.values()]
+        scans = [self.at_ns - each.observer.scanned_ns for each in patches if each.observer]
+        return max([*scans, *(each.pose_age_ns for each in moments)], default=0)
+
+    def newest_scan_ns(self) -> int:
+        """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
+        circles = {
+            (moment.floor, moment.circle(need.where)) for need, moment in self.moments.items()
+        }
+        observers = (
+            each for floor, circle in circles if circle for each in floor.observers_near(circle)
+        )
+        return max((each.scanned_ns for each in observers), default=0)
+
+
+def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
+    """Return the time and the observer of the oldest point of an input's ground that is covered; None if none is."""
+    where = need.where
+    tried = [where]
+    if isinstance(where, Sector) and where.range_m == math.inf:
+        tried = [where.limited(NEAR_M), where.limited(REACH_M)]
+    scans = []
+    for grounds in zip(*map(moment.grounds, tried), strict=True):  # those of one pose
+        found = [
+            next(filter(None, (_oldest_on(each, kind, moment) for each in grounds)), None)
+            for kind in need.kinds or [None]
+        ]
+        if not any(found):
+            return None
+        scans += [(each.scanned_ns, each.name) for each in found if each]
+    return min(scans, default=None)
+
+
+def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observing | None:
+    """Return the oldest observer that is needed. One that states no coverage counts only if no other covers any."""
+    if oldest := moment.floor.survey(ground, kind).oldest:
+        return oldest
+    unstated = (
+        each
+        for each in moment.floor.observers_near(ground.circle)
+        if not (each.report.covers or each.is_blind) and (kind is None or each.detects(kind))
+    )
+    return max(unstated, key=lambda each: each.scanned_ns, default=None)

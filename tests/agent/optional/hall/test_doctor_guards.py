@@ -1,0 +1,116 @@
+"""`flockmq doctor` recommends the guards that a device lacks, and only those."""
+
+import pytest
+from msgspec.structs import replace
+
+from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.optional.hall.cli.guards import check_guards
+from flockmq_agent.optional.hall.demo.fleet import FILES
+from sim.loop.robot_file import FILE
+from tests.support.paths import DATA
+from tests.support.program import device_toml
+
+BODY = 'body = { kind = "robot" }'
+WATCHED = "watched = { range_m = 4 }"
+NEAREST = "{ nearest = 4, view_deg = 180 }"
+SOLID = "solid = [[[0, 0], [1, 0], [1, 1]]]"
+SAFE = 'safe = "low"'
+GUARDED = f"""
+[floor]
+pose = "pose"
+observers.lidar.range_m = 8
+{BODY}
+{SOLID}
+
+[model]
+name = "speed"
+unsigned = true
+inputs.near = {NEAREST}
+
+[[command]]
+topic = "speed"
+min = 0.1
+max = 1.5
+fallback = 0.2
+{SAFE}
+{WATCHED}
+"""
+
+
+@pytest.mark.parametrize(
+    ("changes", "warnings"),
+    [
+        ({}, []),
+        ({SAFE: ""}, ["no safe direction"]),
+        ({WATCHED: ""}, ["requires no ground"]),
+        ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["inputs.near has no sector"]),
+        ({"180": "360"}, []),
+        ({BODY: ""}, ["no body"]),
+        ({BODY: "", "180": '180, kinds = ["Person"]'}, []),
+        ({BODY: "", NEAREST: '"floor/map/nearest.cart.distance_m"'}, ["no body"]),
+        ({SOLID: ""}, ["range_m of lidar"]),
+        ({SOLID: f"{SOLID}\nwalls = [[5, 0], [9, 0], [9, 9]]"}, ["5.0 m outside of the walls"]),
+        ({SOLID: "walls = [[0, 0], [9, 0], [9, 9]]"}, []),
+        ({SAFE: "", "0.2": "2"}, ["no safe direction", "above max"]),
+        ({SAFE: "", "0.2": "0"}, ["no safe direction", "below min"]),
+        ({"0.2": "0"}, []),
+        ({'"pose"': "[5, 5, 0]", BODY: "", WATCHED: "", NEAREST: "{ nearest = 4 }"}, []),
+        ({NEAREST: '"sensor/a/gap/m"', BODY: "", WATCHED: ""}, []),
+        ({NEAREST: "{ nearest = 0 }"}, []),
+    ],
+)
+def test_missing_guard_is_a_warning(tmp_path, changes, warnings):
+    text = GUARDED
+    for old, new in changes.items():
+        text = text.replace(old, new)
+    for finding, warning in zip(
+        check_guards(load(device_toml(tmp_path, text))), warnings, strict=True
+    ):
+        assert warning in finding.what
+
+
+def test_doctor_shows_the_recommendation_and_does_not_fail(tmp_path):
+    findings = list(check_device_toml(device_toml(tmp_path, GUARDED.replace(SAFE, ""))))
+    assert any('safe = "low"' in each.advice for each in findings)
+    assert {each.state for each in findings} == {"ok", "warn"}
+
+
+def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_hall(tmp_path):
+    findings = check_guards(load(DATA / "release-0.5.0" / "device.toml"))
+    assert {each.state for each in findings} == {"warn"}
+    robot = replace(load(FILES / "robot-1.toml"), state=str(tmp_path))
+    (finding,) = check_guards(robot)
+    assert "flockmq hall set" in finding.advice
+    (tmp_path / "settings.json").write_text('{"past": {"flockmq-hall-hall": []}}')
+    assert list(check_guards(robot)) == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "what", "advice"),
+    [
+        (', "robot"], reach', "], reach", "poses alone", 'add "robot" to kinds'),
+        (', "robot"], view_deg', "], view_deg", "does not brake", 'add "robot"'),
+        (', "robot"]\n', "]\n", 'no sensor of this device detects "robot"', "poses alone"),
+        ("range_m = 8", "range_m = 3", "do not cover the ground", "range_m = 2.9 in watched"),
+        (
+            "range_m = 8",
+            "range_m = 8\nview_deg = 87",
+            "0.3 m ahead and 0.5 m to the left",
+            "view_deg = 80",
+        ),
+        (
+            "range_m = 8",
+            "range_m = 8\nview_deg = 180\nmount = [0.8, 0, 0]",
+            "do not cover",
+            "radius_m",
+        ),
+    ],
+)
+@pytest.mark.slow
+def test_what_the_own_sensors_leave_out_is_named_with_its_key(tmp_path, old, new, what, advice):
+    text = FILE.read_text().replace(old, new).replace("[floor]", f"[floor]\n{SOLID}")
+    (file := tmp_path / "device.toml").write_text(text)
+    (finding,) = check_guards(load(file))
+    assert what in finding.what
+    assert advice in finding.advice
