@@ -14,10 +14,11 @@ from bench.common.figures import percentile, ratio
 from bench.common.waiting import until
 from bench.models.tflite_file import convolutions
 from flockmq_agent.inference.engine.failover_client import FailoverClient
+from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.versions import ModelFile
-from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
+from flockmq_agent.inference.loop import Decision, InferenceLoop
 from flockmq_agent.inference.models.manifest import RolloutPolicy, manifest_from_draft
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_agent.inference.models.rollout.trial import run_trial

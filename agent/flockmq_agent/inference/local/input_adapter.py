@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.inference.engine.input_age import InputAge
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.local.picture_input import PictureSource
-    from flockmq_agent.inference.loop import InputAge
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from flockmq_agent.core.interfaces.features import FollowsValues, MeasuresOutcome
+from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter, Trigger
-from flockmq_agent.inference.loop import InputAge
 from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:

@@ -26,8 +26,9 @@ from weakref import WeakSet
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
+from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
-from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
+from flockmq_agent.inference.loop import Decision, InferenceLoop
 from flockmq_agent.optional.cameras.capture.libraries import opener_for
 from flockmq_agent.optional.cameras.capture.reader import Capture, Frame
 from flockmq_agent.optional.cameras.capture.rotation import RotatedSource

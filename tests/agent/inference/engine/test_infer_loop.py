@@ -9,6 +9,7 @@ import pytest
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
 from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
 from flockmq_agent.inference.engine.inference_client import InferenceClient
+from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import (
     InferenceResult,
@@ -18,7 +19,7 @@ from flockmq_agent.inference.engine.results import (
     NoModel,
     WorkerLost,
 )
-from flockmq_agent.inference.loop import DropCause, InferenceLoop, InputAge
+from flockmq_agent.inference.loop import DropCause, InferenceLoop
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
 
@@ -502,7 +503,7 @@ async def test_scans_are_surveyed_after_the_command_unless_they_may_be_too_old(
     loop = InferenceLoop(
         ScriptedClient(),
         lambda *_: InputAge(
-            0, 0, runs_anyway=True, oldest_scan=survey, scan_age_max_ns=bound_ms * 1_000_000
+            0, 0, runs_anyway=True, deferred=survey, deferred_max_ns=bound_ms * 1_000_000
         ),
         lambda decision: steps.append(decision.state_age_ns // 1_000_000),
         on_usable=on_usable,

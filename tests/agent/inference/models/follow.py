@@ -10,9 +10,10 @@ from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import MODEL
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
 from flockmq_agent.inference.engine.failover_client import FailoverClient
+from flockmq_agent.inference.engine.input_age import InputAge
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
-from flockmq_agent.inference.loop import InferenceLoop, InputAge
+from flockmq_agent.inference.loop import InferenceLoop
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import (
     RolloutPolicy,
