@@ -14,6 +14,7 @@ from flockmq_agent.cli.connection.defaults import use_defaults
 from flockmq_agent.cli.program import program
 from flockmq_agent.cli.start import main
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.optional_table import FEATURES
 from tests.support.paths import ROOT
 from tests.support.program import output_of
 from tests.support.users import written
@@ -30,7 +31,8 @@ def whole():
 
 def test_folders_match_the_shown_commands(whole):
     folders = (ROOT / "agent/flockmq_agent/cli/commands").glob("*/__init__.py")
-    assert {each.parent.name for each in folders} == set(shown(whole))
+    optional = {each.name for feature in FEATURES for each in feature.commands if not each.parent}
+    assert {each.parent.name for each in folders} | optional == set(shown(whole))
 
 
 def test_groups_hide_no_command(whole):
