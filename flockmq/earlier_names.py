@@ -34,7 +34,7 @@ _ALIASES: Final = {
     "agent.infer.model_features": "flockmq_agent.core.interfaces.features",
     "agent.interfaces.features": "flockmq_agent.core.interfaces.features",
     "agent.interfaces.sensor": "flockmq_agent.core.interfaces.sensor",
-    "agent.learn.label_space": "flockmq_agent.inference.learning.label_space",
+    "agent.learn.label_space": "flockmq_agent.optional.learning.label_space",
     "agent.messages": "flockmq_agent.contract.messages",
     "agent.sensors.capture": "flockmq_agent.optional.cameras.capture.reader",
     "agent.sensors.detections": "flockmq_agent.optional.cameras.detection.detections",
@@ -56,6 +56,8 @@ _ALIASES: Final = {
     "broker.topics": "flockmq_broker.topics.contract",
     "broker.trust": "flockmq_broker.security.trust",
     "broker.users": "flockmq_broker.security.users.users_file",
+    "flockmq_agent.inference.learning.label_space": "flockmq_agent.optional.learning.label_space",
+    "flockmq_agent.inference.learning.refit.messages": "flockmq_agent.optional.learning.refit.messages",
     # Factories that device.toml may name.
     "agent.forecast": "flockmq_agent.optional.junctions.forecast",
     "agent.infer.fields": "flockmq_agent.inference.local.field_inputs",

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
 from flockmq_agent.core.config.device_config import Config, load, require_features
+from flockmq_agent.core.optional_names.learning import NO_LEARNING
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
@@ -30,7 +31,6 @@ from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_f
 from flockmq_agent.fleet.operations.part import OperationsPart
 from flockmq_agent.fleet.operations.tables import SharedTables
 from flockmq_agent.fleet.status.part import StatusPart
-from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
 from flockmq_agent.optional_table import FEATURES, in_order
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.core.program_api.streams import MessageStreams
     from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
-    from flockmq_agent.inference.learning.learner import Learner
+    from flockmq_agent.inference.local.learner_interface import LearnsLabels
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.inference.part import InferencePart
     from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
@@ -126,8 +126,6 @@ _CORE_PARTS: Final = (
     _PartSpec("agreement", "fleet.agreement:AgreementPart"),
     _PartSpec("inference", "inference:InferencePart", _has_inference),
     _PartSpec("readers", "inference.reader_check:ReaderCheckPart", _may_read_results),
-    _PartSpec("learning", "inference.learning:LearningPart"),
-    _PartSpec("refit", "inference.learning.refit:RefitPart", lambda context: context.config.refits),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
     _PartSpec("merged values", "fleet.merged_values:MergedValuesPart"),
@@ -576,8 +574,9 @@ class Device(Startable):
         return self._parts.require(InferencePart)
 
     @property
-    def _learner(self) -> Learner | None:
-        return self._parts.require(LearningPart).learner
+    def _learner(self) -> LearnsLabels | None:
+        inference = self._inference if self._context.config.learning else None
+        return inference.own_model.learner if inference is not None else None
 
     def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return the messages that a new subscriber receives in addition to retained values."""

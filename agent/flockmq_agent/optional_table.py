@@ -214,6 +214,34 @@ FEATURES: Final = (
         factories={"sensor:make": ("directory",), "forecast:make": ("network",)},
     ),
     OptionalFeature(
+        "learning",
+        keys={
+            "[learn]": lambda config: config.learn,
+            "keep_answers in [ask]": lambda config: config.ask and config.ask.keep_answers,
+        },
+        parts=(
+            OptionalPart("learning", "part:LearningPart", "release"),
+            OptionalPart(
+                "label routes",
+                "page:LabelRoutes",
+                "learning",
+                lambda context: context.config.learning and context.config.http,
+            ),
+            OptionalPart(
+                "refit",
+                "refit.part:RefitPart",
+                "label routes",
+                lambda context: context.config.refits,
+            ),
+        ),
+        commands=(
+            OptionalCommand("teach", "cli.app", "detect", parent="model"),
+            OptionalCommand("labels", "cli.app", "teach", parent="model"),
+            OptionalCommand("refit", "cli.app", "labels", parent="model"),
+        ),
+        hooks={"--examples": "cli.labels:add_labels", "check labels": "cli.labels:check_labels"},
+    ),
+    OptionalFeature(
         "sites",
         keys={"sites in [[bridge]]": lambda config: any(each.sites for each in config.bridge)},
         parts=(

@@ -19,7 +19,6 @@ from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.page.saving import SaveRoute
 from flockmq_agent.http.server import HttpServer
-from flockmq_agent.inference.learning.part import LearningPart
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -63,11 +62,6 @@ class HttpPart(Part):
             SaveRoute(context, operator, history.journal).add_to,
             context.parts.routes,
         ]
-        learning = context.parts.require(LearningPart)
-        if learning.learner is not None:
-            from flockmq_agent.http.page.labels import LabelRoutes  # noqa: PLC0415 - few devices need it
-
-            routes.append(LabelRoutes(learning.learner).add_to)
         self._server = HttpServer(config.http, node, routes)
 
     @property

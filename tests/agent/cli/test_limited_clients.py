@@ -6,11 +6,11 @@ import pytest
 
 import flockmq
 from flockmq_agent.cli.commands.fleet.remove import remove
-from flockmq_agent.cli.commands.model import teach
 from flockmq_agent.cli.commands.status.report import fetch_report
 from flockmq_agent.cli.commands.trace import trace
 from flockmq_agent.cli.connection.connect import Target, listen
 from flockmq_agent.cli.connection.password import Login
+from flockmq_agent.optional.learning.cli import teach
 from tests.support.users import MOSQUITTO_7, MOSQUITTO_PASSWORD, written
 
 PLUGIN = "amqtt.plugins.topic_checking.TopicAccessControlListPlugin"

@@ -12,7 +12,7 @@ pytest.importorskip("onnx", reason="the model is built with onnx")
 if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
-from tests.agent.inference.learning import fleets
+from tests.agent.optional.learning import fleets
 
 TOML = """
 device = "pump"

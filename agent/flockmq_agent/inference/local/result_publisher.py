@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.interfaces.features import Features
-    from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.local.input_adapter import Trigger
+    from flockmq_agent.inference.local.learner_interface import LearnsLabels
     from flockmq_agent.inference.loop import Decision
     from flockmq_agent.inference.result_topic import ResultTopic
     from flockmq_agent.world.reducer import World
@@ -40,7 +40,7 @@ class ResultPublisher:
         self,
         decision: Decision[Trigger],
         version: str | None,
-        learner: Learner | None,
+        learner: LearnsLabels | None,
         about: DetectedObject | None = None,
         reading_id: object = None,
     ) -> None:

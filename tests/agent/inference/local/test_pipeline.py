@@ -272,7 +272,7 @@ async def test_output_that_is_too_large_to_publish_is_a_problem_unless_it_is_for
     learns, monkeypatch, tmp_path
 ):
     monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
-    monkeypatch.setattr("flockmq_agent.inference.learning.learner.Learner", lambda *_: None)
+    monkeypatch.setattr("flockmq_agent.optional.learning.learner.Learner", lambda *_: None)
     async with Rig() as rig:
         if learns:
             rig.own.learn(None, tmp_path)
@@ -392,7 +392,7 @@ async def test_learner_gets_each_input_and_labels_the_result(may_publish, monkey
         may_publish=lambda _: may_publish,
         summary=lambda: "one lesson",
     )
-    monkeypatch.setattr("flockmq_agent.inference.learning.learner.Learner", lambda *_: learner)
+    monkeypatch.setattr("flockmq_agent.optional.learning.learner.Learner", lambda *_: learner)
     rig = Rig()
     assert rig.own.learn(None, tmp_path) is learner
     async with rig:

@@ -8,7 +8,7 @@ import pytest
 
 from bench.models.onnx_file import dense, model, node, pooled, value
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.learning.label_space import LabelSpace
+from flockmq_agent.optional.learning.label_space import LabelSpace
 from tests.agent.inference.models.follow import DATA
 from tests.support.program import assert_one_line
 

@@ -10,7 +10,6 @@ import pytest
 from flockmq_agent.contract.errors import ModelMissing, NoDevice
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.learning.label_space import LabelSpace
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import (
     encode_manifest,
@@ -23,6 +22,7 @@ from flockmq_agent.inference.models.packages.package import (
     write_package,
 )
 from flockmq_agent.inference.models.publishing.upload import upload
+from flockmq_agent.optional.learning.label_space import LabelSpace
 from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
 from tests.agent.inference.models.devices import one, pair, running, state
 from tests.agent.inference.models.follow import DENSE, good, payload

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.http.page.labels import LabelRoutes
 from flockmq_agent.http.page.requests import PageRequests
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
+from flockmq_agent.optional.learning.page import LabelRoutes
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED
 from flockmq_broker.security.acl.rights import ClientKind, Right

@@ -40,8 +40,6 @@ from flockmq_agent.cli.commands.model.options import (
 from flockmq_agent.cli.connection.options import (
     ConnectionOptions,
     connects_to_any_device,
-    connects_to_device,
-    run_async,
 )
 from flockmq_agent.contract.text.typed_values import expanded
 
@@ -156,8 +154,7 @@ def pack(
     with which each device tests the version before running it.
     """
     from flockmq_agent.cli.commands.model import pack as model
-    from flockmq_agent.cli.commands.model.labels import ExampleOptions
-    from flockmq_agent.cli.commands.model.pack import DetectorOptions
+    from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions
     from flockmq_agent.cli.commands.model.usage import parse_usage
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -395,79 +392,6 @@ def history(
     from flockmq_agent.cli.commands.model.history import history as model_history
 
     model_history(connection.target(), name, as_json=json)
-
-
-@app.command()
-@connects_to_device
-def teach(
-    label: Annotated[str, typer.Argument(metavar="NAME", help="Label of the last readings.")],
-    connection: ConnectionOptions,
-    seconds: Annotated[
-        float, number_option(min=0.1, max=60, help="How many seconds of readings to label.")
-    ] = 5.0,
-    json: Json = False,
-) -> None:
-    """Label a device's last readings, so that it learns from them."""
-    from flockmq_agent.cli.commands.model.teach import teach as do_teach
-
-    run_async(do_teach(connection.target(), label, seconds, as_json=json))
-
-
-@app.command()
-@connects_to_device
-def labels(
-    connection: ConnectionOptions,
-    forget: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Delete the device's examples of this label.")
-    ] = None,
-    json: Json = False,
-) -> None:
-    """Show which labels a device knows, and who taught them."""
-    from flockmq_agent.cli.commands.model.teach import forget as do_forget
-    from flockmq_agent.cli.commands.model.teach import labels as do_labels
-
-    target = connection.target()
-    if forget is None:
-        run_async(do_labels(target, as_json=json))
-    else:
-        run_async(do_forget(target, forget, as_json=json))
-
-
-@app.command()
-@connects_to_any_device
-def refit(
-    package: Annotated[
-        str, typer.Argument(metavar="PACKAGE", help="Folder of the version that the devices run.")
-    ],
-    connection: ConnectionOptions,
-    version: Annotated[str, typer.Option(help="Name of the new version, up to 32 characters.")],
-    examples: Annotated[
-        Path | None,
-        path_option(
-            help="Folder with a subfolder of examples for each class, as for `pack`. No device then takes part."
-        ),
-    ] = None,
-    out: Annotated[
-        Path | None,
-        path_option("-o", "--out", help="Folder to create; by default NAME-VERSION."),
-    ] = None,
-    within: Annotated[
-        float, number_option(min=0.1, max=86_400, help="Seconds that a device may take for a step.")
-    ] = 600,
-    json: Json = False,
-) -> None:
-    """Improve a classifier with examples from devices or a folder.
-
-    Each device fits the last layer on its teacher's answers and taught labels, and no example leaves it. The package is
-    written only if most devices improve on examples that they have held back. It is not published.
-
-    In a fleet with certificates, this requires an operator's --identity, except with --examples.
-    """
-    from flockmq_agent.cli.commands.model.refit import refit as run
-    from flockmq_agent.cli.output.text import print_result
-
-    source = examples or connection.target()
-    print_result(lambda: run(package, version, out, source, within), as_json=json)
 
 
 @app.command("list")

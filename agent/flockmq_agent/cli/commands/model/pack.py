@@ -14,13 +14,6 @@ from msgspec.structs import replace
 
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.cuts import parse_stage, print_stages
-from flockmq_agent.cli.commands.model.labels import (
-    ExampleOptions,
-    PackedLabels,
-    add_labels,
-    check_labels,
-    print_labels,
-)
 from flockmq_agent.cli.commands.model.package_names import find_package
 from flockmq_agent.cli.commands.model.usage import (
     check_pixels,
@@ -70,6 +63,15 @@ class DetectorOptions(NamedTuple):
     labels: Path | None = None
     size: tuple[int, int] | None = None
     """Width and height of the input images, if the model file does not fix them."""
+
+
+class ExampleOptions(NamedTuple):
+    """The command-line options for example inputs."""
+
+    folder: Path | None = None
+    """The folder with a subfolder of example inputs for each label."""
+    output: str = ""
+    """Name of the model output that has the features; may be empty if there is only one output."""
 
 
 def pack(
@@ -133,6 +135,7 @@ def pack(
             parts = cut(draft, described, named, cuts, plans, compiled)
             draft = parts.draft
         if examples is not None and any(examples):
+            add_labels = load_hook("--examples")
             draft, labels = add_labels(draft, contents, examples, described.low, described.high)
     with waiting("comparing it with earlier versions"):
         tried = make_deltas(draft, contents, earlier)
@@ -150,14 +153,14 @@ def pack(
     if parts is not None:
         print_stages(parts)
     if labels is not None:
-        print_labels(labels)
+        labels.print_results()
     _print_created(draft, out, contents.get(Kind.ONNX, b""), describe_usage(draft, backend))
     if replaced is not None:
         print_line(
             f"{out} had version {replaced.version} of {replaced.name}, so a rollback cannot upload its files any more; "
             "keep each version in a folder of its own"
         )
-    return _described(draft, out, labels)
+    return _described(draft, out) | {"labels": labels.described() if labels is not None else {}}
 
 
 def _with_classes(
@@ -171,7 +174,7 @@ def _with_classes(
     return draft, backend
 
 
-def _described(draft: Draft, out: Path, labels: PackedLabels | None) -> dict[str, Any]:
+def _described(draft: Draft, out: Path) -> dict[str, Any]:
     """Describe the contents of a package for `--json`."""
     return {
         "folder": str(out),
@@ -186,7 +189,6 @@ def _described(draft: Draft, out: Path, labels: PackedLabels | None) -> dict[str
             for stage in draft.stages
         ],
         "cases": [case.name for case in draft.cases],
-        "labels": labels.described() if labels is not None else {},
     }
 
 
@@ -293,6 +295,7 @@ def verify(package: str, target: Target | None) -> dict[str, Any]:
                 trial = check_sample(part, variant.kind, data, f"stage {stage.name}")
             print_line(f"stage {stage.name}, {variant.kind}: digest correct, {trial}")
     if loaded.draft.labels is not None:
+        check_labels = load_hook("check labels", "a package that was packed with --examples")
         check_labels(loaded.draft, loaded.read_content(loaded.draft.labels.sha256))
     published = None if target is None else _verify_published(loaded.draft, target)
     return {"name": loaded.draft.name, "version": loaded.draft.version, "published": published}

@@ -77,15 +77,3 @@ class ModelConfig(ConfigTable, frozen=True):
         inputs = self.options.get("inputs") if is_built_in else None
         named = inputs.items() if isinstance(inputs, dict) else ()
         return {name: table for name, table in named if is_picture_table(table)}
-
-
-class LearnConfig(ConfigTable, frozen=True):
-    """`[learn]`: lets users teach this device labels for its model's feature vectors."""
-
-    share: bool = False
-    """Publish the mean of each label's examples to the other devices of the site."""
-    output: Annotated[str, Meta(max_length=128)] = ""
-    """The output with the features, if the model has several."""
-    refit: bool | None = None
-    """Whether the device takes part in `flockmq model refit`, whose updates reveal which classes were taught. By
-    default it does, but uses the labels of an earlier release only with `share` or `keep_answers`."""

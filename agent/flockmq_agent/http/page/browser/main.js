@@ -7,7 +7,6 @@ import { Clients } from "./clients.js";
 import { h, moment, write } from "./dom.js";
 import { follow } from "./feed.js";
 import { Fleet } from "./fleet.js";
-import { Labels } from "./labels.js";
 import { Latency } from "./latency.js";
 import { Caption, FloorMap } from "./map.js";
 import { Mesh } from "./mesh.js";
@@ -29,7 +28,6 @@ const sheet = new Sheet(at("sheet"), fleet, {
   findReadings: (device) => readings.filter(device),
   reading: (path) => chosen.known.get(path) ?? readings.known.get(path),
 });
-const labels = new Labels(at("labels"));
 const clients = new Clients(at("clients"));
 const backlogs = new Backlogs(at("backlogs"));
 const rules = new Rules(at("rules"));
@@ -94,7 +92,6 @@ function onEnter(reader) {
   fleet.reader = reader.other ? { ...reader, site: reader.other, device: "" } : reader;
   for (const panel of optional) panel.enter?.(reader);
   showOther(reader);
-  labels.enter(reader);
   map.enter(reader);
   topics.acts = reader.acts;
   readings.records = chosen.records = reader.records;
@@ -122,7 +119,7 @@ function onState(state, words) {
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
   const asked = [readings, chosen, ...optional].map((part) => part.pause?.(isPaused));
-  asked.push(...[clients, backlogs, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
+  asked.push(...[clients, backlogs, rules].map((part) => part.pause(isPaused || isElsewhere)));
   if (!isPaused) reveal(asked);
   if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict
   if (state === "lost") {

@@ -1,0 +1,1 @@
+"""The commands that teach labels and refit models, and `flockmq model pack --examples`."""

@@ -1,0 +1,182 @@
+"""Creates and checks a package's label file, with which devices classify a model's feature vectors."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.cli.output.text import count_of, print_line
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS
+from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.packing.builder import load
+from flockmq_agent.optional.learning.cli.examples import find_examples, read_examples
+from flockmq_agent.optional.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
+from flockmq_agent.optional.learning.votes import MAKER, LabelVotes
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from flockmq_agent.cli.commands.model.pack import ExampleOptions
+    from flockmq_agent.core.interfaces.backend import Array, Backend, FloatArray
+    from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.models.manifest import Draft
+
+HELD_OUT: Final = 5
+"""One in HELD_OUT examples is held out for testing. The last examples of each label are chosen, since consecutive
+examples of a recording are similar."""
+
+
+class LabelTestResult(NamedTuple):
+    """The test result for one label, on examples held out from learning."""
+
+    label: str
+    examples: int
+    held_out: int
+    predicted_labels: Counter[str]
+    """How often each label was predicted for the held-out examples."""
+
+    @property
+    def recognised(self) -> int:
+        """The number of held-out examples that were classified correctly."""
+        return self.predicted_labels[self.label]
+
+
+class PackedLabels(NamedTuple):
+    """An encoded label file, with its test results."""
+
+    data: bytes
+    tested: tuple[LabelTestResult, ...]
+
+    def described(self) -> dict[str, dict[str, int]]:
+        """Return the test results for `--json`."""
+        return {
+            each.label: {
+                "examples": each.examples,
+                "held_out": each.held_out,
+                "recognised": each.recognised,
+            }
+            for each in self.tested
+        }
+
+    def print_results(self) -> None:
+        """Print how many held-out examples are recognised for each label."""
+        for each in self.tested:
+            examples = count_of(each.examples, "example")
+            if not each.held_out:
+                print_line(f"label {each.label}: {examples}; a test needs at least {HELD_OUT}")
+                continue
+            others = [
+                (name, n) for name, n in each.predicted_labels.most_common() if name != each.label
+            ]
+            wrong = ", ".join(f"{number} mistaken for {name}" for name, number in others)
+            print_line(
+                f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held out are recognised"
+                + (f"; {wrong}" if wrong else "")
+            )
+
+
+def add_labels(
+    draft: Draft, files: Mapping[Kind, bytes], options: ExampleOptions, low: float, high: float
+) -> tuple[Draft, PackedLabels]:
+    """Learn labels from examples. Return the draft with the label file added, and the labels.
+
+    Args:
+        draft: The version being packed.
+        files: The version's model files.
+        options: The folder of examples, and the output to use.
+        low: The input value of a black pixel.
+        high: The input value of a white pixel.
+
+    Raises:
+        ModelUnusable: An example does not fit the model, or the output cannot serve as features.
+        ModelMissing: An example cannot be read.
+    """
+    if options.folder is None:
+        raise ModelUnusable("--features needs --examples, a folder of example inputs")
+    if draft.detection.format:
+        raise ModelUnusable(
+            "--examples is for models that give features, not for those with --format"
+        )
+    kind = next(kind for kind in SOURCE_KINDS if kind in files)
+    backend = load(files[kind], f"the {kind} file", kind, draft.usage)
+    at = _output(backend, options.output)
+    features = {
+        label: np.array(
+            [
+                _run(backend, example, at, path)
+                for path in paths
+                for example in read_examples(path, backend.inputs, (low, high))
+            ]
+        )
+        for label, paths in find_examples(options.folder).items()
+    }
+    labels = PackedLabels(LabelSpace.fitted(features).encode(), _test(features))
+    return msgspec.structs.replace(draft, labels_file=content_of(labels.data)), labels
+
+
+def _output(backend: Backend, name: str) -> int:
+    """Return the index of the output that has the features. Raises ModelUnusable."""
+    names = [each.name for each in backend.outputs]
+    if name not in names if name else len(names) > 1:
+        raise ModelUnusable(
+            f"--features must name the output with the features; the model has: {', '.join(names)}"
+        )
+    at = names.index(name) if name else 0
+    values = 0 if backend.outputs[at].is_text else math.prod(backend.outputs[at].shape)
+    if not 1 <= values <= FEATURES_MAX:
+        raise ModelUnusable(
+            f"--examples: {names[at]} has {values} values, and 1 to {FEATURES_MAX} can be features; export the model "
+            "with an earlier layer as its output"
+        )
+    return at
+
+
+def _run(backend: Backend, example: list[Array], at: int, path: Path) -> FloatArray:
+    """Compute the features of an example, in the same way as a device."""
+    try:
+        features = backend.run(example)[at].astype(np.float32).ravel()
+    except InferenceError as error:
+        raise ModelUnusable(f"{path}: the model fails: {error.reason}") from None
+    if not np.isfinite(features).all():
+        raise ModelUnusable(f"{path}: the model gives NaN or infinity; leave this example out")
+    return features
+
+
+def _test(features: Mapping[str, FloatArray]) -> tuple[LabelTestResult, ...]:
+    """Learn from most examples, and classify the held-out ones."""
+    training = {
+        label: each[: len(each) - len(each) // HELD_OUT] for label, each in features.items()
+    }
+    space, votes = LabelSpace.fitted(training), LabelVotes()
+    votes.teach(MAKER, space.means)
+    tested = []
+    for label, each in features.items():
+        predictions = [votes.nearest(space.vector(one)) for one in each[len(training[label]) :]]
+        names = Counter(one.label for one in predictions if one is not None)
+        tested.append(LabelTestResult(label, len(each), len(predictions), names))
+    return tuple(tested)
+
+
+def check_labels(draft: Draft, data: bytes) -> None:
+    """Check a version's label file, and print its labels.
+
+    Raises:
+        ModelUnusable: The file is corrupt, or does not fit the model.
+    """
+    try:
+        space = LabelSpace.decode(data)
+    except LabelFileError as error:
+        raise ModelUnusable(f"the labels of {draft.name}: {error}; pack it again") from None
+    outputs = draft.outputs if draft.tensors is None else draft.tensors.outputs
+    if space.features not in {each.values for each in outputs}:
+        raise ModelUnusable(
+            f"the labels of {draft.name} are for {space.features} features, which no output has; pack it again"
+        )
+    print_line(f"labels: digest correct, {', '.join(space.means)}")

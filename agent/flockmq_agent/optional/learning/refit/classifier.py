@@ -1,0 +1,55 @@
+"""Decides whether a version can be refitted, and opens the last layer of its files."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable, StateKind
+from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, Kind
+from flockmq_agent.inference.engine.usage import AS_DECLARED
+from flockmq_agent.optional.learning.refit.layers.linear import NoLinearLayerError
+from flockmq_agent.optional.learning.refit.layers.onnx_layer import onnx_layer
+from flockmq_agent.optional.learning.refit.layers.tflite_layer import tflite_layer
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.engine.usage import Usage
+    from flockmq_agent.inference.models.manifest import Draft, Variant
+    from flockmq_agent.optional.learning.refit.layers.linear import LinearLayer
+
+
+def cpu_variants(draft: Draft) -> list[Variant]:
+    """Return the files that a refit rewrites. Devices fit on the first."""
+    return [each for kind in SOURCE_KINDS if (each := draft.variant(kind))]
+
+
+def version_id(draft: Draft) -> str:
+    """Return a digest of what decides a version's answers. Its name and a compiled file do not count."""
+    files = [each.content.sha256 for each in cpu_variants(draft)]
+    return sha256(msgspec.json.encode((files[:1], draft.declared or AS_DECLARED))).hexdigest()
+
+
+def scores_output(usage: Usage) -> int:
+    """Return the position of the output with the scores."""
+    return usage.classes.output if usage.classes else 0
+
+
+def open_layer(data: bytes, kind: Kind, usage: Usage) -> LinearLayer:
+    """Return the last layer of a classifier's file, which a runtime has loaded before. Raises NoLinearLayerError."""
+    if usage.state is StateKind.KEPT or any(usage.bindings):
+        raise NoLinearLayerError("it has state, a --constant or an open length")
+    try:
+        layer = (onnx_layer if kind is Kind.ONNX else tflite_layer)(data, scores_output(usage))
+    except RuntimeUnavailable:
+        raise NoLinearLayerError(
+            "its layers can only be read with LiteRT, which needs a 64-bit system"
+        ) from None
+    if layer.classes < 2:
+        raise NoLinearLayerError("it has a single score, and a refit needs one for each class")
+    if not (layer.gives_probabilities or usage.classes or usage.softmax is not None):
+        raise NoLinearLayerError(
+            "it has neither a softmax nor class names; if it is a classifier, pack it with --labels"
+        )
+    return layer
