@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import load as load_config
     from flockmq_agent.core.interfaces.observer import Observer
     from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sensor, Sighting
+    from flockmq_agent.core.optional_names.fleet_models import Answered
     from flockmq_agent.core.program_api.messages import Message, MessageStream, QoS, Will
     from flockmq_agent.device import Device
-    from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.world.changes import Change, ChangeKind, ChangeStream
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.view import Floor, Zone
@@ -120,7 +120,7 @@ __all__ = [
 _MODULES: Final = {
     "flockmq_agent.core.config.device_config": ("Config",),
     "flockmq_agent.core.interfaces.observer": ("Observer",),
-    "flockmq_agent.inference.offload.fleet_models": ("Answered",),
+    "flockmq_agent.core.optional_names.fleet_models": ("Answered",),
     "flockmq_agent.world.values.newest_readings": ("NewestReadings",),
     "flockmq_agent.device": ("Device",),
     "flockmq_agent.contract.errors": (

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike
 
     from flockmq.member import FleetClient
+    from flockmq_agent.core.optional_names.fleet_models import Answered
     from flockmq_agent.core.program_api.messages import Message, QoS
-    from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.world.changes import Change, ChangeKind
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.runtime import Payload

@@ -30,6 +30,7 @@ from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.fleet.settings.halls import Halls
+from flockmq_agent.optional_table import load_hook
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import CallFailed, NotBelieved
@@ -52,8 +53,8 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike
 
     from flockmq_agent.contract.operations import OperationMessage
+    from flockmq_agent.core.optional_names.fleet_models import Answered, FleetModels
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
-    from flockmq_agent.inference.offload.fleet_models import Answered, SharedModels
     from flockmq_agent.world.changes import ChangeKind, ChangeStream
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.node import node as broker_node
@@ -107,22 +108,10 @@ class FleetClient:
         inner.limit_history()
 
     @cached_property
-    def _models(self) -> SharedModels:
+    def _models(self) -> FleetModels:
         """The models that devices share."""
-        from flockmq_agent.inference.models.published_models import PublishedModels  # noqa: PLC0415 - numpy takes 12 MB
-        from flockmq_agent.inference.offload.fleet_models import SharedModels  # noqa: PLC0415 - numpy takes 12 MB
-        from flockmq_agent.inference.offload.other_models.interfaces import HelperInterfaces  # noqa: PLC0415 - numpy takes 12 MB
-        from flockmq_agent.inference.offload.runner import JobRunner  # noqa: PLC0415 - numpy takes 12 MB
-        from flockmq_agent.inference.offload.scheduling.worker_selection import (  # noqa: PLC0415 - numpy takes 12 MB
-            RemoteWorkerSelector,
-            SelectionPenalties,
-        )
-
-        runner = JobRunner(
-            self._here, self.calls, self.world, RemoteWorkerSelector(SelectionPenalties()), []
-        )
-        published = PublishedModels(self._here)
-        return SharedModels(published, runner, HelperInterfaces(published, self.calls))
+        models: FleetModels = load_hook("Fleet.infer")(self._here, self.calls, self.world)
+        return models
 
     def learn(self, report: dict[str, Any]) -> None:
         """Seed the world from a device's report on WORLD_TOPIC, which has values that the mesh does not resend."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
 from flockmq_agent.core.config.device_config import Config, load, require_features
+from flockmq_agent.core.optional_names.fleet_models import HasFleetModels
 from flockmq_agent.core.optional_names.learning import NO_LEARNING
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
@@ -51,12 +52,12 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.observer import Observer
     from flockmq_agent.core.interfaces.sensor import Sensor
+    from flockmq_agent.core.optional_names.fleet_models import Answered
     from flockmq_agent.core.program_api.link_watch import LinkWatch
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.core.program_api.streams import MessageStreams
     from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
     from flockmq_agent.inference.local.learner_interface import LearnsLabels
-    from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.inference.part import InferencePart
     from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
     from flockmq_broker.api.runtime import Payload
@@ -124,7 +125,12 @@ _CORE_PARTS: Final = (
     ),
     _PartSpec("settings", "fleet.settings:SettingsPart"),
     _PartSpec("agreement", "fleet.agreement:AgreementPart"),
-    _PartSpec("inference", "inference:InferencePart", _has_inference),
+    # With offloading, a subclass from `optional/` takes its place.
+    _PartSpec(
+        "inference",
+        "inference:InferencePart",
+        lambda context: context.config.model and not context.config.uses_offloading,
+    ),
     _PartSpec("readers", "inference.reader_check:ReaderCheckPart", _may_read_results),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
     _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
@@ -486,11 +492,11 @@ class Device(Startable):
         Raises:
             AgentError: There is no answer, or device.toml has neither [ask] nor [share].
         """
-        shared = self._inference.shared_inference if self._inference is not None else None
+        shared = self._parts.find(HasFleetModels)
         if shared is None:
             raise ConfigError(f"to use {model} of other devices, add [ask] to device.toml")
         allowed_ms = timeout_ms(timeout) if deadline_ms is None else deadline_ms
-        return await shared.models.infer(model, values, deadline_ms=allowed_ms)
+        return await shared.fleet_models.infer(model, values, deadline_ms=allowed_ms)
 
     async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:
         """Label the readings of the last few seconds. The device recognises the label from the next reading on.

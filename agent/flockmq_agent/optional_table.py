@@ -242,6 +242,19 @@ FEATURES: Final = (
         hooks={"--examples": "cli.labels:add_labels", "check labels": "cli.labels:check_labels"},
     ),
     OptionalFeature(
+        "offloading",
+        keys={"[ask]": lambda config: config.ask, "[share]": lambda config: config.share},
+        parts=(
+            OptionalPart(
+                "shared inference",
+                "part:OffloadingPart",
+                "inference",
+                lambda context: context.config.uses_offloading,
+            ),
+        ),
+        hooks={"Fleet.infer": "fleet_models:models_of_others"},
+    ),
+    OptionalFeature(
         "sites",
         keys={"sites in [[bridge]]": lambda config: any(each.sites for each in config.bridge)},
         parts=(

@@ -24,14 +24,15 @@ from bench.together.traffic import windows
 from bench.together.unique_inputs import UniqueInputs
 from flockmq_agent.contract.messages import Obstacle, encode
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, ModelConfig
-from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import InputOrigin
+from flockmq_agent.core.optional_names.offloading import AskConfig, ShareConfig
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.results import InferenceResult
-from flockmq_agent.inference.offload.runner import InferenceJob
-from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
-from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo, pack
+from flockmq_agent.optional.offloading.part import OffloadingPart
+from flockmq_agent.optional.offloading.runner import InferenceJob
+from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
+from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo, pack
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics import contract, topic_names
 
@@ -40,8 +41,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.runner import JobResult
-    from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
+    from flockmq_agent.optional.offloading.runner import JobResult
+    from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.topics.delivered import Delivered
 
@@ -101,8 +102,7 @@ class SharingDevice(BenchRole):
         self._device = Device(config)
         self._invoked_ms: list[float] = []
         inference = self._device._inference
-        assert inference is not None, "it shares or asks"
-        assert inference.shared_inference is not None, "the same"
+        assert isinstance(inference, OffloadingPart), "it shares or asks"
         self._together, self._own_model = inference.shared_inference, inference._own_model
         for served in self._together._served:
             self._watch(served, slow_ms / 1000, lies=lies)

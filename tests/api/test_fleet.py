@@ -17,12 +17,12 @@ import pytest
 import flockmq
 from flockmq import member
 from flockmq.loop_thread import LoopThread
-from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.core.config.tables.sensors import SensorConfig
+from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.topics.topic_names import model_topic
 from tests.agent.inference.models.follow import SITE, good, payload
-from tests.agent.inference.offload.fleet import MODEL, devices
+from tests.agent.optional.offloading.fleet import MODEL, devices
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.paths import ROOT
 from tests.support.ports import closed_port, free_ports

@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager
 import aiomqtt
 import pytest
 
-from tests.agent.inference.offload.classifiers import (
+from tests.agent.inference.workbench import Workbench
+from tests.agent.optional.offloading.classifiers import (
     CAMERA,
     COLOURS,
     SIGNED,
@@ -21,8 +22,7 @@ from tests.agent.inference.offload.classifiers import (
     student,
     teacher,
 )
-from tests.agent.inference.offload.fleet import offered
-from tests.agent.inference.workbench import Workbench
+from tests.agent.optional.offloading.fleet import offered
 from tests.support.program import started
 from tests.support.releases import environment
 from tests.support.waiting import DEADLINE_S, until

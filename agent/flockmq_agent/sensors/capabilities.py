@@ -8,15 +8,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
+    from flockmq_agent.core.optional_names.fleet_models import FleetModels
     from flockmq_agent.core.problems.finding import ProblemFinding
-    from flockmq_agent.inference.offload.fleet_models import SharedModels
 
 
 @runtime_checkable
 class AsksOthers(Protocol):
     """A sensor that uses the fleet's shared models. Optional."""
 
-    def use(self, models: SharedModels) -> None:
+    def use(self, models: FleetModels) -> None:
         """Receive the shared models' client. Called once before `observations`, if device.toml has [ask] or [share]."""
 
 

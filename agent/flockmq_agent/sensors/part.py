@@ -29,6 +29,7 @@ from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
+from flockmq_agent.core.optional_names.fleet_models import HasFleetModels
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ProgramReadingEvent, SilentReadingsEvent
 from flockmq_agent.core.parts.protocols import OverridesConfig, ReadsClientTopics
@@ -116,14 +117,10 @@ class SensorsPart(Part, ReadsClientTopics):
         if keep_s := max((each.keep_s for each in context.config.sensors), default=0):
             ReadingsLog(context.node, context.calls, keep_s)
         self._install_cameras()
-        if context.config.uses_offloading:
-            from flockmq_agent.inference.part import InferencePart  # noqa: PLC0415 - other devices lack this part
-
-            shared = context.parts.require(InferencePart).shared_inference
-            assert shared is not None, "there is [share] or [ask]"
+        if (shared := context.parts.find(HasFleetModels)) is not None:
             for sensor in context.sensors.values():
                 if isinstance(sensor, AsksOthers):
-                    sensor.use(shared.models)
+                    sensor.use(shared.fleet_models)
 
     def listens(self) -> Listeners:
         alerts = {"alert": self._keep_field} if self._forgetting else {}

@@ -21,14 +21,14 @@ from flockmq_agent.core.config.device_config import (
     HttpConfig,
     NeighbourConfig,
 )
-from flockmq_agent.core.config.tables.offload import ShareConfig
+from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_agent.device import Device
 from flockmq_agent.http.metrics.agent_metrics import report_metrics
 from flockmq_agent.http.part import HttpPart
 from flockmq_broker.base.values.histogram import Histogram
 from tests.agent.http.servers import ask
 from tests.agent.inference.models.follow import good, payload
-from tests.agent.inference.offload.fleet import MODEL, devices, runner
+from tests.agent.optional.offloading.fleet import MODEL, devices, runner
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 

@@ -55,13 +55,13 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.core.problems.finding import ProblemFinding
-    from flockmq_agent.inference.offload.fleet_models import SharedModels
     from flockmq_agent.optional.cameras.best_images import CameraImages
     from flockmq_agent.optional.cameras.capture.libraries import Open
     from flockmq_agent.optional.cameras.detection.detections import Detection
     from flockmq_agent.optional.cameras.detection.local_detector import Detector
     from flockmq_agent.optional.cameras.detection.model import DetectionModel
     from flockmq_agent.optional.cameras.tracking.tracker import Track
+    from flockmq_agent.optional.offloading.fleet_models import SharedModels
 
 
 __all__ = ["CameraSensor", "Options", "make"]

@@ -13,9 +13,9 @@ import msgspec
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.inference.part import InferencePart
 from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
 from flockmq_agent.optional.inference_server.service import OpenInference
+from flockmq_agent.optional.offloading.part import OffloadingPart
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -32,8 +32,7 @@ class KServePart(Part):
     """
 
     def __init__(self, context: PartContext) -> None:
-        shared = context.parts.require(InferencePart).shared_inference
-        assert shared is not None, "there is [share] or [ask]"
+        shared = context.parts.require(OffloadingPart).shared_inference
         self._service = OpenInference(context.here, shared.runner)
         self._grpc = _grpc_server(context, self._service)
 

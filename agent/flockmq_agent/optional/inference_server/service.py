@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq.version import version
 from flockmq_agent.inference.models.manifest import NOT_SHARED
 from flockmq_agent.inference.models.published_models import PublishedModels
-from flockmq_agent.inference.offload.runner import InferenceJob
-from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
-from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.optional.inference_server.limits import DEADLINE_S, DEADLINE_S_MAX
 from flockmq_agent.optional.inference_server.tensors import FLOAT, datatype_of
+from flockmq_agent.optional.offloading.runner import InferenceJob
+from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
+from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.models.manifest import Manifest, Tensor, TensorForm
-    from flockmq_agent.inference.offload.runner import JobRunner
-    from flockmq_agent.inference.offload.serving.served_model import ServedModel
-    from flockmq_agent.inference.offload.wire.messages import Failure, StageReport
     from flockmq_agent.optional.inference_server.tensors import RequestTensor
+    from flockmq_agent.optional.offloading.runner import JobRunner
+    from flockmq_agent.optional.offloading.serving.served_model import ServedModel
+    from flockmq_agent.optional.offloading.wire.messages import Failure, StageReport
 
 EXTENSIONS: Final = ("binary_tensor_data",)
 PLATFORM: Final = "flockmq"

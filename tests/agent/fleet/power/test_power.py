@@ -8,8 +8,8 @@ from flockmq.testing import LocalFleet, until
 from flockmq_agent.fleet.power import hwmon
 from flockmq_agent.fleet.power.part import PowerPart
 from tests.agent.inference import model_kinds as kinds
-from tests.agent.inference.offload.fleet import shown
 from tests.agent.inference.workbench import MODEL, Workbench
+from tests.agent.optional.offloading.fleet import shown
 
 INA226 = {"name": "ina226", "power1_input": 5_000_000, "curr1_input": 1_000, "in1_input": 5_000}
 JETSON = {"name": "ina3221", "in1_label": "VDD_IN", "in1_input": 5_000, "curr1_input": 840}

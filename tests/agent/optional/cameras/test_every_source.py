@@ -14,11 +14,11 @@ from onnx.helper import make_node
 from flockmq_agent.optional.cameras.capture import scaling
 from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
 from tests.agent.inference.model_kinds import FLOAT, build
-from tests.agent.inference.offload.classifiers import asking, camera_and_gateway
-from tests.agent.inference.offload.fleet import PATIENT_MS
 from tests.agent.inference.workbench import MODEL, Workbench
 from tests.agent.optional.cameras import picamera2_stand_in
 from tests.agent.optional.cameras.scripted import DETECTOR, film
+from tests.agent.optional.offloading.classifiers import asking, camera_and_gateway
+from tests.agent.optional.offloading.fleet import PATIENT_MS
 
 cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 RtspCamera = pytest.importorskip("bench.cameras.rtsp").RtspCamera

@@ -11,23 +11,23 @@ import pytest
 
 from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.core.config.device_config import SensorConfig
-from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.core.optional_names.offloading import AskConfig, ShareConfig
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
-from flockmq_agent.inference.offload.fleet_models import SharedModels
-from flockmq_agent.inference.offload.runner import JobResult
-from flockmq_agent.inference.offload.wire.messages import StageReport
-from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
-from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 from flockmq_agent.optional.cameras.detection import shared_worker
 from flockmq_agent.optional.cameras.sensor import CameraSensor, Options
-from tests.agent.inference.offload.fleet import devices, offered
+from flockmq_agent.optional.offloading.fleet_models import SharedModels
+from flockmq_agent.optional.offloading.runner import JobResult
+from flockmq_agent.optional.offloading.wire.messages import StageReport
+from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
+from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
 from tests.agent.optional.cameras.detection_graphs import GRAPHS
 from tests.agent.optional.cameras.scripted import DETECTOR, GREEN, SIDE, Scripted, endless, scene
+from tests.agent.optional.offloading.fleet import devices, offered
 from tests.support.program import output_of
 from tests.support.waiting import DEADLINE_S, until
 

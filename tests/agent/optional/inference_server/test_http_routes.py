@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.core.config.tables.offload import ShareConfig
+from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
 from flockmq_agent.optional.inference_server.limits import (
@@ -24,7 +24,7 @@ from flockmq_agent.optional.inference_server.service import InferenceResponse
 from tests.agent.http.servers import ask as http
 from tests.agent.http.servers import serving
 from tests.agent.inference.models.follow import good, payload
-from tests.agent.inference.offload.fleet import MODEL, devices, inputs, offered, runner
+from tests.agent.optional.offloading.fleet import MODEL, devices, inputs, offered, runner
 from tests.support.waiting import until
 
 LENGTH = "Inference-Header-Content-Length"

@@ -5,11 +5,11 @@ import msgspec
 import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
+from flockmq_agent.core.optional_names.offloading import AskConfig, ShareConfig
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.optional.inference_server.part import KServePart
 from tests.agent.inference.models.follow import good, payload
-from tests.agent.inference.offload.fleet import MODEL, devices, offered
+from tests.agent.optional.offloading.fleet import MODEL, devices, offered
 from tests.support.waiting import DEADLINE_S
 
 grpc = pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import RolloutPolicy
@@ -17,7 +17,7 @@ from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, I
 from flockmq_agent.optional.inference_server.part import KServePart
 from flockmq_agent.optional.inference_server.tensors import RequestTensor, as_bytes, datatype_of
 from tests.agent.inference.models.follow import payload
-from tests.agent.inference.offload.fleet import MODEL, devices, runner
+from tests.agent.optional.offloading.fleet import MODEL, devices, runner
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="the model is built with onnx")

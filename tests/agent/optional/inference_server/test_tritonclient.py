@@ -9,14 +9,14 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.core.config.tables.offload import ShareConfig
+from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_agent.optional.inference_server.part import KServePart
 from tests.agent.inference.models.follow import good, payload
-from tests.agent.inference.offload.fleet import MODEL, devices, runner
+from tests.agent.optional.offloading.fleet import MODEL, devices, runner
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
 

@@ -10,8 +10,8 @@ import pytest
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_agent.optional.learning.refit import fitter_process
-from tests.agent.inference.offload.fleet import offered
 from tests.agent.optional.learning.refit import classifiers
+from tests.agent.optional.offloading.fleet import offered
 from tests.project.docs.pages import blocks, commands
 from tests.support.program import output_of, run_cli
 from tests.support.waiting import until

@@ -12,7 +12,8 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_agent.http.part import HttpPart
 from tests.agent.inference.models.follow import good, payload
-from tests.agent.inference.offload.classifiers import (
+from tests.agent.inference.workbench import Workbench
+from tests.agent.optional.offloading.classifiers import (
     COLOURS,
     SIGNED,
     camera_and_gateway,
@@ -20,8 +21,7 @@ from tests.agent.inference.offload.classifiers import (
     classify,
     teacher,
 )
-from tests.agent.inference.offload.fleet import helpers, offered
-from tests.agent.inference.workbench import Workbench
+from tests.agent.optional.offloading.fleet import helpers, offered
 from tests.project.docs.pages import blocks
 
 HELPER, CALLER, STUDENT = (each.text for each in blocks("docs/features/together.md"))

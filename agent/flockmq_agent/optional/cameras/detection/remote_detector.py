@@ -23,11 +23,11 @@ from flockmq_agent.inference.engine.tensors.image_input import PixelConverter, P
 from flockmq_agent.inference.engine.tensors.picture_tensor import picture_as_input
 from flockmq_agent.inference.models.label_files.label_notations import Labels
 from flockmq_agent.inference.models.label_files.reader import read_label_file
-from flockmq_agent.inference.offload.fleet_models import packed_input
-from flockmq_agent.inference.offload.wire.model_interface import ModelInterface
 from flockmq_agent.optional.cameras.detection.formats import JOINED, Format
 from flockmq_agent.optional.cameras.detection.local_detector import Detector
 from flockmq_agent.optional.cameras.detection.model import ClassSelection, DetectionModel
+from flockmq_agent.optional.offloading.fleet_models import packed_input
+from flockmq_agent.optional.offloading.wire.model_interface import ModelInterface
 from flockmq_broker.api.runtime import log_failure
 
 if TYPE_CHECKING:
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.fleet_models import SharedModels
-    from flockmq_agent.inference.offload.wire.tensors import PackedTensor
     from flockmq_agent.optional.cameras.detection.local_detector import LocalDetector
     from flockmq_agent.optional.cameras.options import Options
+    from flockmq_agent.optional.offloading.fleet_models import SharedModels
+    from flockmq_agent.optional.offloading.wire.tensors import PackedTensor
 
 M = TypeVar("M")
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import Array
-    from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
+    from flockmq_agent.optional.offloading.teacher_answer import TeacherAnswer
 
 WAITING_MAX: Final = 16
 """Maximum number of answers that wait for the disk: 10 MB of pictures. Further ones are not kept."""

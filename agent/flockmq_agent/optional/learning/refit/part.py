@@ -32,10 +32,13 @@ class RefitPart(Part):
         self._keeper: AnswerKeeper | None = None
         answers, teacher_share = None, 0.0
         if ask is not None and ask.keep_answers:
+            from flockmq_agent.optional.offloading.part import OffloadingPart  # noqa: PLC0415 - only with [ask]
+
             answers, teacher_share = Path(config.state) / "answers", ask.teacher_share
             self._keeper = AnswerKeeper(answers, ask.keep_answers)
-            assert inference.shared_inference is not None, "a teacher is named in [ask]"
-            inference.shared_inference.on_teacher_answer = self._keeper.keep
+            context.parts.require(
+                OffloadingPart
+            ).shared_inference.on_teacher_answer = self._keeper.keep
         self._service = RefitService(
             context.here,
             tls.seals.models if tls is not None and tls.seals is not None else None,

@@ -7,13 +7,13 @@ from contextlib import asynccontextmanager
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.offload.teacher_answer import TeacherAnswer
 from flockmq_agent.optional.learning.examples import ExampleFolder
 from flockmq_agent.optional.learning.refit import answer_folder
 from flockmq_agent.optional.learning.refit.answer_folder import AnswerFolder
 from flockmq_agent.optional.learning.refit.classifier import version_id
 from flockmq_agent.optional.learning.refit.keeper import AnswerKeeper
 from flockmq_agent.optional.learning.refit.messages import Count
+from flockmq_agent.optional.offloading.teacher_answer import TeacherAnswer
 from tests.agent.optional.learning.refit.classifiers import (
     SHAPE,
     input_of,

@@ -1,0 +1,85 @@
+"""Finds the interface (input, pixel scaling and classes) of the model version that a helper runs.
+
+That is usually the published version, whose manifest every device has. During a rollout, or after a failed trial, the
+helper runs an earlier one. The caller then uses what it has seen before, or asks the helper. Helpers up to release
+0.8.0 cannot tell.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import msgspec
+
+from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
+from flockmq_agent.optional.offloading.wire.model_interface import INTERFACE_SERVICE, ModelInterface
+from flockmq_broker.api.errors import CallError, Refused
+from flockmq_broker.api.runtime import start_task
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.models.published_models import PublishedModels
+    from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
+    from flockmq_broker.api.node import Calls
+
+KNOWN_MAX: Final = 256
+"""Maximum number of remembered versions: four for each of the 64 experts that `[ask]` may name."""
+FETCH_S: Final = 10.0
+"""Time-out for fetching an interface. The names of 6,500 classes take 3 s at 250 kbit/s."""
+
+_Key: TypeAlias = tuple[str, str, str]
+"""A model's name, its version, and the digest of its file."""
+
+
+class HelperInterfaces:
+    """The interfaces of the versions that helpers offer."""
+
+    def __init__(self, published: PublishedModels, calls: Calls) -> None:
+        self._published = published
+        self._calls = calls
+        self._known: dict[_Key, ModelInterface] = {}
+        self._fetching: dict[tuple[str, str], asyncio.Task[None]] = {}
+        """The running fetches, by device and model. One may outlast its request, and then serves the next."""
+
+    async def of(self, worker: RemoteWorker, due_s: float) -> ModelInterface | None:
+        """Return the interface of a worker's offer; None if the worker does not tell it.
+
+        Raises:
+            JobRefusedError: The deadline has passed first.
+        """
+        offer = worker.offer
+        manifest = self._published.manifest(offer.name)
+        if manifest is not None and manifest.plain:
+            published = offer.name, manifest.version, manifest.variants[0].content.sha256
+            self._remember(published, ModelInterface.of(manifest))
+        key, source = (offer.name, offer.version, offer.id), (worker.device, offer.name)
+        if key not in self._known:
+            if source not in self._fetching:
+                fetch = self._fetch(worker.device, key)
+                self._fetching[source] = start_task(fetch, f"the interface of {offer.name}")
+            left_s = max(0.0, due_s - time.monotonic())
+            done, _ = await asyncio.wait({self._fetching[source]}, timeout=left_s)
+            if not done:
+                raise JobRefusedError("late", f"{worker.device} has not described its version yet")
+        return self._known.get(key)
+
+    async def _fetch(self, device: str, key: _Key) -> None:
+        name, version, _ = key
+        try:
+            reply = await self._calls.call(
+                device, INTERFACE_SERVICE, name.encode(), timeout=FETCH_S, binary=True
+            )
+            interface = msgspec.json.decode(reply, type=ModelInterface)
+        except (CallError, Refused, ValueError, RecursionError):  # msgspec raises ValueErrors
+            return
+        finally:
+            del self._fetching[device, name]
+        if interface.version == version:
+            self._remember(key, interface)
+
+    def _remember(self, key: _Key, interface: ModelInterface) -> None:
+        self._known.pop(key, None)
+        self._known[key] = interface
+        if len(self._known) > KNOWN_MAX:
+            del self._known[next(iter(self._known))]

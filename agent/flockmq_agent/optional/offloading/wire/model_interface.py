@@ -1,0 +1,54 @@
+"""What a caller must know about a shared model's version. The service `infer-interface` returns it as JSON."""
+
+from typing import Final, Self
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.contract.payloads.base import Version
+from flockmq_agent.core.interfaces.backend import Array, TensorInfo
+from flockmq_agent.inference.engine.tensors.image_input import PictureLayout, picture_layout
+from flockmq_agent.inference.engine.tensors.named_arrays import array_for
+from flockmq_agent.inference.engine.tensors.picture_tensor import (
+    picture_as_input,
+    says_how_to_scale,
+)
+from flockmq_agent.inference.engine.usage import Classes, PixelScaling
+from flockmq_agent.inference.models.manifest import Detection, Manifest, Tensor
+from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo
+
+INTERFACE_SERVICE: Final = "infer-interface"
+
+
+class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The parts of a plain model's manifest that give its input and its output a meaning."""
+
+    version: Version
+    input: Tensor
+    output: Tensor
+    pixels: PixelScaling | None = None
+    classes: Classes | None = None
+    detection: Detection = Detection()
+
+    @classmethod
+    def of(cls, manifest: Manifest) -> Self:
+        """Return the interface of a plain model."""
+        (taken,), (given,), usage = manifest.inputs, manifest.outputs, manifest.usage
+        return cls(manifest.version, taken, given, usage.pixels, usage.classes, manifest.detection)
+
+    @property
+    def input_info(self) -> TensorInfo:
+        """The input, with the scaling of pictures."""
+        return self.input.info._replace(pixels=self.pixels or ())
+
+    @property
+    def layout(self) -> PictureLayout | None:
+        """The form in which the model takes a picture; None if it takes none, or does not say how to scale it."""
+        tensor = self.input_info
+        return picture_layout(tensor) if says_how_to_scale(tensor) else None
+
+    def tensor_of(self, picture: Array) -> PackedTensor:
+        """Return an RGB picture as the input of a model that has a `layout`. Raises InputRefused."""
+        tensor = self.input_info
+        values = array_for(picture_as_input(picture, tensor), tensor, "the picture")
+        return PackedTensor(WireTensorInfo.of(tensor), values=np.asarray(values, np.float32))
