@@ -57,6 +57,11 @@ class OtherReadings(_Subset[Fields]):
         return heard
 
 
+def earlier_fields(all_readings: Mapping[Key, Heard[Fields]]) -> dict[str, Any]:
+    """Return the two fields of a `Snapshot` that are derived from its readings."""
+    return {"readings": JunctionReadings(all_readings), "measurements": OtherReadings(all_readings)}
+
+
 def report_entry(fields: Fields, age_ms: int) -> tuple[str, dict[str, Any]]:
     """Return the section of a device in the world's report that lists a reading, and the reading's entry there."""
     if is_junction(fields):

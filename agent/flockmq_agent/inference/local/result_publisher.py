@@ -76,7 +76,7 @@ class ResultPublisher:
             self._objects.add(message, self._results.newest_outputs)
         self.forecast = message.forecast
         if label and not may_publish:
-            self._world.own_labels[message.name] = message.at_ms, label
+            self._world.handlers.withheld_labels[message.name] = message.at_ms, label
 
     def publish_no_object(self, version: str) -> None:
         """Publish a result without an object, which ends the alerts about objects."""
