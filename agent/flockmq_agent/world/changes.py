@@ -10,9 +10,10 @@ import asyncio
 import time
 from collections import deque
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias, cast
 from weakref import WeakSet
 
+from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.snapshot import Heard, Seen
 from flockmq_agent.world.values.newest_readings import fields_of
 
@@ -43,8 +44,7 @@ _FIELDS: Final[dict[ChangeKind, str]] = {
     "alert": "alerts",
     "status": "status",
     "model": "models",
-    "count": "counts",
-    "task": "tasks",
+    **{cast("ChangeKind", kind.classes[0]): kind.field for kind in MERGED_KINDS.values()},
     "setting": "settings",
 }
 """The field of `Snapshot` with the values of each kind."""

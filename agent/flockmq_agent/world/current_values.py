@@ -16,7 +16,7 @@ from flockmq_agent.contract.messages import encode, fields_of
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.world.earlier_views import report_entry
 from flockmq_agent.world.floor.summary import floor_summary
-from flockmq_agent.world.retained_values import decode_value
+from flockmq_agent.world.kinds.registry import NAMED_KINDS
 from flockmq_broker.api.topics import obstacle_topic, topic_matcher
 
 if TYPE_CHECKING:
@@ -90,16 +90,11 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             for frame, floor in world.floors.items()
         },
         "models": {name: msgspec.to_builtins(model) for name, model in world.models.items()},
-        "counts": dict(world.counts),
+        **{kind.field: kind.report(getattr(world, kind.field)) for kind in NAMED_KINDS.values()},
         "hourly": [
             {"device": device, "name": name, **msgspec.to_builtins(counted)}
             for (device, name), counted in sorted(world.hourly.items())
         ],
-        "tasks": {name: sorted(tasks) for name, tasks in world.tasks.items()},
-        "tables": {
-            name: {"size": each.size, "first": {key: decode_value(one) for key, one in each.first}}
-            for name, each in sorted(world.tables.items())
-        },
         "agents": {"/".join(key): state for key, state in sorted(world.agents(now_ns).items())},
         "settings": dict(sorted(world.settings.items())),
         "retained": dict(sorted(world.retained.items())),

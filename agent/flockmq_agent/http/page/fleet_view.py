@@ -6,6 +6,8 @@ values per microsecond. A record is sent only if it differs from the one that th
 
 from __future__ import annotations
 
+from collections import ChainMap
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from flockmq_agent.core.interfaces.sensor import silent_sensors
@@ -14,8 +16,9 @@ from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.commands import command_records
 from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S, SHARED_MAX
 from flockmq_agent.http.page.results import result_record
-from flockmq_agent.http.page.shared_state import count_record, set_record, table_record
+from flockmq_agent.http.page.shared_state import shared_record
 from flockmq_agent.world.agreement import AgreementCheck
+from flockmq_agent.world.kinds.registry import NAMED_KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -122,19 +125,20 @@ class FleetView:
             "decisions": ViewSection(_decision),
             "results": ViewSection(result_record),
             "readings": ViewSection(_reading),
-            "counts": ViewSection(count_record, SHARED_MAX),
-            "sets": ViewSection(set_record, SHARED_MAX),
-            "tables": ViewSection(table_record, SHARED_MAX),
         }
+        self._shared: dict[str, ViewSection[str, Any]] = {
+            name: ViewSection(partial(shared_record, name), SHARED_MAX) for name in NAMED_KINDS
+        }
+        """By kind of shared state. Each has a limit of its own, but the page gets them as one section."""
 
     @property
     def left_out(self) -> dict[str, int]:
         """By section: the number of values that are not sent to the page."""
-        limited = {
-            name: self._sections[name].left_out
-            for name in ("obstacles", "counts", "sets", "tables")
+        return {
+            "obstacles": self._sections["obstacles"].left_out,
+            "objects": self._floors.left_out,
+            "shared": sum(section.left_out for section in self._shared.values()),
         }
-        return limited | {"objects": self._floors.left_out}
 
     def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Steps[Changes]:
         """Return the records that have changed since the last call.
@@ -165,18 +169,21 @@ class FleetView:
             "decisions": recent,
             "results": recent,
             "readings": world.all_readings,
-            "counts": {name: total for name, total in world.counts.items() if total},
-            "sets": {name: elements for name, elements in world.tasks.items() if elements},
-            "tables": world.tables,
         }
         for name, source in sources.items():
             yield
             changes[name] = yield from self._sections[name].update(source)
+        for name, kind in NAMED_KINDS.items():
+            yield
+            values = getattr(world, kind.field)
+            in_use = {key: value for key, value in values.items() if value != kind.empty}
+            changes.setdefault("shared", {}).update((yield from self._shared[name].update(in_use)))
         return {name: changed for name, changed in changes.items() if changed}
 
     def everything(self) -> Changes:
         """Return all records."""
         records = {name: section.records for name, section in self._sections.items()}
+        records["shared"] = dict(ChainMap(*(each.records for each in self._shared.values())))
         return {"states": self._states, "since": self._since, **records}
 
     def _update_states(self, states: dict[str, str]) -> dict[str, str | None]:

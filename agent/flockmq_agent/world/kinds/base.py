@@ -72,3 +72,5 @@ class Kind(NamedTuple):
     unlisted: tuple[str, ...] = ()
     """The names whose merged values are not published."""
     paths: Paths | None = None
+    report: Callable[[Mapping[str, Any]], dict[str, Any]] = dict
+    """Converts the entries of `field` to JSON values, for the world's report and `flockmq status --world`."""

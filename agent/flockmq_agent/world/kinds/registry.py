@@ -22,6 +22,8 @@ KINDS: Final = {
 }
 MERGED_KINDS: Final = {name: kind for name, kind in KINDS.items() if kind.merge}
 """The kinds that have one merged value for each name."""
+NAMED_KINDS: Final = {name: kind for name, kind in KINDS.items() if kind.field}
+"""The kinds that the world's report, `flockmq status --world` and the live page list name by name."""
 _FORMS: Final = {
     (name, verb): form for name, kind in KINDS.items() for verb, form in kind.operations.items()
 }

@@ -134,4 +134,5 @@ KIND: Final = Kind(
     merge=Sets,
     empty=frozenset(),
     paths=_PATHS,
+    report=lambda sets: {name: sorted(elements) for name, elements in sets.items()},
 )

@@ -26,6 +26,7 @@ from flockmq_agent.contract.operations import (
 from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.world.kinds.base import Kind, Paths
+from flockmq_agent.world.retained_values import decode_value
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_agent.world.tables import TableQuery
 from flockmq_agent.world.values.fields import split_field
@@ -111,4 +112,8 @@ KIND: Final = Kind(
     },
     field="tables",
     paths=Paths("table", _FORMS, _split_path, _find),
+    report=lambda tables: {
+        name: {"size": each.size, "first": {key: decode_value(one) for key, one in each.first}}
+        for name, each in sorted(tables.items())
+    },
 )

@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.http.page.limits import ELEMENTS_SHOWN, SHARED_MAX
-from flockmq_agent.http.page.shared_state import count_record
+from flockmq_agent.http.page.shared_state import shared_record
 from flockmq_agent.world.tables import RECORDS_SHOWN
 from flockmq_broker.topics.topic_names import count_topic, task_topic
 from tests.agent.http.page.pages import SITE
@@ -26,7 +26,7 @@ def replica(name, elements, additions):
 
 
 def test_total_that_a_browser_would_round_is_sent_as_text():
-    assert count_record("bytes", 2**53 + 1) == ("bytes", "9007199254740993")
+    assert shared_record("count", "bytes", 2**53 + 1) == ("count/bytes", "9007199254740993")
 
 
 @pytest.mark.slow

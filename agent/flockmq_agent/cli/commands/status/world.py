@@ -5,7 +5,7 @@ Reads the topic `local/flockmq/world`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from rich.table import Table
@@ -19,6 +19,7 @@ from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.core.optional_names.junctions import summarise_junction
+from flockmq_agent.world.kinds.registry import NAMED_KINDS
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -56,7 +57,15 @@ def read_world(target: Target, payload: bytes) -> WorldView:
         NoDevice: The payload is invalid.
     """
     problem = f"{WORLD_TOPIC} on {target} is not a device's world: {{}}; does another program publish there?"
-    return decoded(payload, WorldView, problem)
+    fields: list[Any] = [(field, dict[str, Any], {}) for field in _further_kinds().values()]
+    view_type = msgspec.defstruct("WorldView", fields, bases=(WorldView,))
+    return cast("WorldView", decoded(payload, view_type, problem))
+
+
+def _further_kinds() -> dict[str, str]:
+    """Return the field of each kind of shared state that `render` prints as JSON, for lack of a format of its own."""
+    formatted = WorldView.__struct_fields__
+    return {name: kind.field for name, kind in NAMED_KINDS.items() if kind.field not in formatted}
 
 
 def render(view: WorldView, console: Console) -> None:
@@ -104,8 +113,8 @@ def render(view: WorldView, console: Console) -> None:
         if more := table.size - len(table.first):
             topics = f"flock/v1/{view.site}/table/{name}/+"
             console.print(f"  {more:,} more on {escaped(topics)}")
-    for kind, values in ("setting", view.settings), ("retained", view.retained):
-        for name, value in values.items():
+    for kind, field in (_further_kinds() | {"setting": "settings", "retained": "retained"}).items():
+        for name, value in getattr(view, field, {}).items():
             console.print(f"{kind} {escaped(name)}: {escaped(_as_text(value))}")
 
 

@@ -3,8 +3,8 @@
 import { byDevices, count, moment, names, rounded } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "scanned", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "readings", "counts", "sets", "tables"];
-const NONE_LEFT_OUT = { obstacles: 0, objects: 0, counts: 0, sets: 0, tables: 0 };
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "scanned", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "readings", "shared"];
+const NONE_LEFT_OUT = { obstacles: 0, objects: 0, shared: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
 

@@ -53,7 +53,7 @@ const parts = [
   [{ update: showObstacles }, ["obstacles", "objects"]],
   [new Models(at("models"), (model) => sheet.showRollback(model)), ["models", "running", "states"]],
   [new Devices(at("devices"), showDevice), DEVICE],
-  [new SharedState(at("shared")), ["counts", "sets", "tables"]],
+  [new SharedState(at("shared")), ["shared"]],
   [new Events(at("events")), ["events"]],
   [sheet, [...DEVICE, "commands"]],
 ];

@@ -3,6 +3,8 @@
 import { count, h, show, whole, write, writeAll } from "./dom.js";
 import { textOf } from "./readings.js";
 
+const ENTRIES = { set: "element", table: "record" }; // every other kind is shown as one value
+
 export class SharedState {
   constructor(section) {
     this.section = section;
@@ -10,17 +12,17 @@ export class SharedState {
     this.list = section.querySelector("ul");
   }
 
-  update({ counts, sets, tables, more }) {
-    const items = [
-      ...[...counts].sort().map(([name, total]) => [`count/${name}`, name, textOf(total), name === "obstacles" ? "appearances so far" : ""]),
-      ...[...sets].sort().map(([name, [size, first]]) => [`set/${name}`, name, count(size, "element"), listed(first, size)]),
-      ...[...tables].sort().map(([name, [size, first]]) => [`table/${name}`, name, count(size, "record"), listed(first, size)]),
-    ];
-    const left = more.counts + more.sets + more.tables;
+  update({ shared, more }) {
+    const items = [...shared].sort().map(([key, record]) => {
+      const [kind, name] = key.split(/\/(.*)/s);
+      if (kind in ENTRIES) return [key, name, count(record[0], ENTRIES[kind]), listed(...record)];
+      return [key, name, textOf(record), key === "count/obstacles" ? "appearances so far" : ""];
+    });
+    const left = more.shared;
     this.section.hidden = !items.length;
     write(this.about, `merged from all devices${left ? `; ${whole(left)} more are left out` : ""}`);
     show(this.list, items, ([key]) => key, () => h("li", {}, h("span"), h("b"), h("small")), (item, [, ...texts]) => writeAll(item.children, texts));
   }
 }
 
-const listed = (first, size) => [...first, ...(size > first.length ? [`${whole(size - first.length)} more`] : [])].join(" · ");
+const listed = (size, first) => [...first, ...(size > first.length ? [`${whole(size - first.length)} more`] : [])].join(" · ");
