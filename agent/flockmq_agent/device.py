@@ -383,7 +383,7 @@ class Device(Startable):
         await self._operate("count", name, "set", total)
 
     async def add_to_set(self, name: str, element: str) -> None:
-        """Add a text of up to 64 characters to a fleet-wide set. The elements are in `Snapshot.tasks`."""
+        """Add a text of up to 64 characters to a fleet-wide set. The elements are in `Snapshot.sets`."""
         await self._operate("set", name, "add", element)
 
     async def remove_from_set(self, name: str, element: str) -> None:

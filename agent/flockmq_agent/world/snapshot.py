@@ -66,7 +66,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     hourly: Mapping[tuple[str, str], Hourly] = {}
     """By (device, name): the device's count for its last hour, with noise added."""
     tasks: Mapping[str, frozenset[str]]
-    """By name: the elements of each set."""
+    """For programs of earlier releases: the same as `sets`."""
     model_status: Mapping[tuple[str, str], ModelStatus]
     """By (device, name): the model version that the device runs, and the reason if that is not the newest."""
     all_readings: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
@@ -104,6 +104,11 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     catch_up: str = CAUGHT_UP
     """Whether the device is `catching_up`, has `caught_up` with a neighbour, or is `alone`."""
+
+    @property
+    def sets(self) -> Mapping[str, frozenset[str]]:
+        """By name: the elements of each set."""
+        return self.tasks
 
     @property
     def objects(self) -> Mapping[str, FloorObject]:

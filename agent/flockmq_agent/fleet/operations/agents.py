@@ -4,7 +4,7 @@ Their heartbeats stay on the device, and only their states travel, in `Resources
 agent that does not return after a restart of its device is lost, too.
 """
 
-# ruff: noqa: D102 - `Writer` documents the overridden methods
+# ruff: noqa: D102 - `StateWriter` documents the overridden methods
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.parts.events import LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.fleet.operations.part import HarmlessRefusal, Writer
+from flockmq_agent.fleet.operations.part import HarmlessRefusal, StateWriter
 from flockmq_agent.world.kinds.agents import KIND
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class _Agent(msgspec.Struct, frozen=True, omit_defaults=True):
     """Its name, if that is no id."""
 
 
-class LocalAgents(Writer):
+class LocalAgents(StateWriter):
     """The agents that have sent heartbeats to one device, and no goodbye."""
 
     def __init__(self, context: PartContext) -> None:

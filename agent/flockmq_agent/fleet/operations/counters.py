@@ -19,7 +19,7 @@ device adds and another subtracts, no single one may go. The device then first s
 the shares that this reset replaces, and the share with the reset goes last.
 """
 
-# ruff: noqa: D102 - `Writer` documents the overridden methods
+# ruff: noqa: D102 - `StateWriter` documents the overridden methods
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ from flockmq_agent.contract.releases import Feature
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
-from flockmq_agent.fleet.operations.older_devices import misreading_negative_resets
-from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.fleet.operations.earlier_devices import misreading_negative_resets
+from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.kinds.counters import (
@@ -102,7 +102,7 @@ class _Change(NamedTuple):
     correction: Sums = (0, 0)
 
 
-class FleetCounters(Writer):
+class FleetCounters(StateWriter):
     """The fleet-wide counters that one device contributes to."""
 
     def __init__(self, context: PartContext) -> None:

@@ -19,7 +19,7 @@ A removed obstacle gives up its place in the limit, since a full world evicts re
 the oldest event instead, which may be that of a present obstacle. So beside them, removed obstacles count.
 """
 
-# ruff: noqa: D102 - `Writer` documents the overridden methods
+# ruff: noqa: D102 - `StateWriter` documents the overridden methods
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.age_readers import AgeReaders
-from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.world.kinds.counters import OBSTACLES_COUNT
 from flockmq_agent.world.kinds.obstacles import KIND, ReportObstacle
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
@@ -85,7 +85,7 @@ class _Reported(NamedTuple):
         return self.report is not None and replace(self.report, at_ms=event.at_ms) == event
 
 
-class ReportedObstacles(Writer):
+class ReportedObstacles(StateWriter):
     """The obstacles that agents have reported to one device."""
 
     def __init__(self, context: PartContext) -> None:

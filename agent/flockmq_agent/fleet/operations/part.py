@@ -1,4 +1,4 @@
-"""The part that passes each operation of an agent to the `Writer` of its kind, which changes this device's replica.
+"""The part that passes each operation of an agent to the writer of its kind, which changes this device's replica.
 
 The node calls it while it publishes the agent's message, so the effect is part of the same turn and the same commit.
 The acknowledgement follows that commit, and at QoS 2 the session's record of the message is in it, too. While the mesh
@@ -28,9 +28,9 @@ from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.catch_up.part import CatchUpPart
+from flockmq_agent.fleet.operations.earlier_devices import older_device_problems
 from flockmq_agent.fleet.operations.held import HeldOperations
 from flockmq_agent.fleet.operations.input_warnings import InputWarnings
-from flockmq_agent.fleet.operations.older_devices import older_device_problems
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import PendingOperation, seconds_to_tick
@@ -43,14 +43,14 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.world.kinds.base import Kind
+    from flockmq_agent.world.kinds.base import StateKind
     from flockmq_broker.api.node import Request
     from flockmq_broker.api.topics import Delivered
 
 logger = get_logger(__name__)
 
 CHECK_S: Final = 1.0
-"""The interval of `Writer.check`."""
+"""The interval of `StateWriter.check`."""
 RETRY_S: Final = 0.05
 """The pause before a program's operation is tried again, while the mesh is full."""
 REFUSALS_MAX: Final = 8
@@ -63,14 +63,14 @@ class HarmlessRefusal(OperationRefused):
     """A refusal that Python's methods report without raising, since programs of 0.9.0 expect no exception there."""
 
 
-class Writer(Part):
+class StateWriter(Part):
     """A part that publishes this device's replica of one kind of shared state. It has a method for each verb.
 
     That method publishes the effect with `LocalDevice.publish_effect`, and the world has it a turn later. Or it changes
     nothing, and raises `OperationRefused`, or `Refused` while the mesh is full.
     """
 
-    def __init__(self, context: PartContext, kind: Kind) -> None:
+    def __init__(self, context: PartContext, kind: StateKind) -> None:
         self._here, self._world, self._emit = context.here, context.world, context.parts.emit
         site, device = self._here.site, self._here.device
         self._prefix = f"flock/v1/{site}/{kind.classes[0]}/{device}/" if kind.classes else ""
@@ -99,7 +99,7 @@ class OperationsPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._node, self._world = context.node, context.world
         self._is_secured = context.tls is not None
-        self.writers: dict[str, Writer] = {}
+        self.writers: dict[str, StateWriter] = {}
         """By the name of their kind."""
         self._refusals: dict[str, ProblemFinding] = {}
         """By topic, the latest last."""

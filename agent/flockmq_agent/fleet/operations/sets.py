@@ -11,7 +11,7 @@ An empty set gives up its place in a device's quota. A removed element may still
 added it, so each device drops such elements once the set is empty. When no replica has any, each may be deleted.
 """
 
-# ruff: noqa: D102 - `Writer` documents the overridden methods
+# ruff: noqa: D102 - `StateWriter` documents the overridden methods
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import TASKS_MAX
 from flockmq_agent.contract.messages import PayloadInvalid, encode
 from flockmq_agent.contract.typed_names import id_for, normal_text
-from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.kinds.sets import KIND, Sets, prune_context, to_task_set
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS
@@ -49,7 +49,7 @@ DELETED_MAX: Final = 1_024
 _QUOTA: Final = CLASS_QUOTAS["task"]
 
 
-class SharedSets(Writer):
+class SharedSets(StateWriter):
     """The sets that one device writes."""
 
     def __init__(self, context: PartContext) -> None:

@@ -7,7 +7,7 @@ Clearing removes the records that the device knows at that moment. A large table
 other messages pass, and a record that is written again meanwhile stays.
 """
 
-# ruff: noqa: D102 - `Writer` documents the overridden methods
+# ruff: noqa: D102 - `StateWriter` documents the overridden methods
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.core.parts.events import RecordsChangedEvent
 from flockmq_agent.fleet.operations.held import STOPPED
-from flockmq_agent.fleet.operations.part import Writer
+from flockmq_agent.fleet.operations.part import StateWriter
 from flockmq_agent.fleet.operations.record_feed import RecordFeed
 from flockmq_agent.world.kinds.tables import KIND
 from flockmq_broker.api.errors import Refused, StoreFailed
@@ -51,7 +51,7 @@ class _Clearing(NamedTuple):
     done: PendingOperation
 
 
-class SharedTables(Writer):
+class SharedTables(StateWriter):
     """The tables, for the agents of one device."""
 
     def __init__(self, context: PartContext) -> None:

@@ -23,7 +23,7 @@ from flockmq_agent.core.reports.fields import (
     ServedModelStatus,
 )
 from flockmq_agent.core.reports.process_usage import battery_percent, memory_free_mb
-from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
@@ -291,7 +291,7 @@ class OffloadManager:
     def _serve_others(self, share: ShareConfig) -> None:
         for name in share.models or (self._main_name,):
             model, _, stage = name.partition("/")
-            wish = EdgeTpuWish(f"the shared model {name}", Priority.SHARED)
+            wish = EdgeTpuWish(f"the shared model {name}", TpuPriority.SHARED)
             edge_tpu = wish if share.edge_tpu == "auto" else None
             self._serve(model, stage, share.threads, edge_tpu, share.waiting_max, shared=True)
 

@@ -22,7 +22,7 @@ from flockmq_agent.contract.position_keys import (
 )
 from flockmq_agent.contract.text.non_finite import is_non_finite, non_finite_fields
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
-from flockmq_agent.sensors.floor.former_keys import ambiguous_in_pose, former_stamps, says_invalid
+from flockmq_agent.sensors.floor.earlier_keys import ambiguous_in_pose, former_stamps, says_invalid
 from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.hall import NO_HALL, Hall

@@ -1,7 +1,7 @@
 """Applies the safer interpretation of the keys in a message that releases interpret differently.
 
 Release 0.6.0 gave a meaning to keys such as `age_s`, which other releases left to the sending program
-(`former_keys.py`). A device cannot know which the sender means, until the user *settles* the key with `ambiguous_keys`
+(`earlier_keys.py`). A device cannot know which the sender means, until the user *settles* the key with `ambiguous_keys`
 in `[floor]`. While a key is unsettled, commands assume the worse case:
 
 - If the key names another frame, the detection counts at both positions.

@@ -25,7 +25,7 @@ from flockmq_agent.contract.position_keys import (
     read_stamp,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation, Sighting
-from flockmq_agent.sensors.floor.former_keys import (
+from flockmq_agent.sensors.floor.earlier_keys import (
     ambiguous_in,
     ambiguous_in_pose,
     ambiguous_in_sighting,

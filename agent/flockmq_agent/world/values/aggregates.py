@@ -20,7 +20,7 @@ _NUMBER_MAX: Final = 1e300
 """Greater numbers are left out, so that no sum overflows."""
 
 
-class Statistics(NamedTuple):
+class AggregateValues(NamedTuple):
     """The result of each function. Without a number, only `values` has one."""
 
     values: int = 0
@@ -63,14 +63,14 @@ class RunningStatistics:
             del self._numbers[bisect_left(self._numbers, number)]
             self._scaled_sum -= _scaled(number)
 
-    def frozen(self) -> Statistics:
+    def frozen(self) -> AggregateValues:
         """Return the present results."""
         numbers, scaled_sum = self._numbers, self._scaled_sum
         if not numbers:
-            return Statistics(self._values)
+            return AggregateValues(self._values)
         mean = scaled_sum / (len(numbers) << _FRACTION_BITS)
         total = scaled_sum / (1 << _FRACTION_BITS)
-        return Statistics(self._values, numbers[0], numbers[-1], mean, total)
+        return AggregateValues(self._values, numbers[0], numbers[-1], mean, total)
 
 
 def number_in(value: object) -> float | None:

@@ -36,8 +36,8 @@ from flockmq_agent.world.kinds.registry import KINDS
 from flockmq_agent.world.tables import TableQuery
 from flockmq_agent.world.values.aggregates import (
     FUNCTIONS,
+    AggregateValues,
     RunningStatistics,
-    Statistics,
     number_in,
 )
 from flockmq_agent.world.values.fields import value_at
@@ -271,7 +271,7 @@ class ValuePath(NamedTuple):
             # A count of the records with a field, such as the claimed ones, may well be 0.
             if key != "+" or self.function == "count" or table not in world.tables:
                 return ""
-            has_numbers = world.table_values.get(query, Statistics()).sum is not None
+            has_numbers = world.table_values.get(query, AggregateValues()).sum is not None
             return (
                 ""
                 if has_numbers
@@ -296,9 +296,9 @@ class ValuePath(NamedTuple):
             self.function == "sum" and self.kind in {"table", "count"}
         )
 
-    def _statistics(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Statistics:
+    def _statistics(self, world: Snapshot, now_ns: int, fresh_ms: int) -> AggregateValues:
         if self.kind == "table" and (query := self.table_query).key == "+":
-            statistics: Statistics = world.table_values.get(query, Statistics())
+            statistics: AggregateValues = world.table_values.get(query, AggregateValues())
             return statistics
         matches = self.fresh_matches(world, now_ns, fresh_ms)
         return RunningStatistics(each.value for each in matches).frozen()

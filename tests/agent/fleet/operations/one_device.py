@@ -36,7 +36,7 @@ class Disk(dict):
 
 
 def lone_writer(cls, here):
-    """Return a `Writer` without other parts, for a stand-in of `LocalDevice` that also has the world."""
+    """Return a `StateWriter` without other parts, for a stand-in of `LocalDevice` that also has the world."""
     here.node.operation_values = Disk()
     parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
     return cls(SimpleNamespace(here=here, node=here.node, world=here.world, parts=parts))

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flockmq_agent.inference.engine.edge_tpu import hardware, runner
-from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 
 
@@ -22,7 +22,7 @@ class StubTpu:
         for name in ("opens", "dev/bus/usb/002/003"):
             (folder / name).touch()
 
-    def wish(self, priority=Priority.MODEL, device=""):
+    def wish(self, priority=TpuPriority.MODEL, device=""):
         return EdgeTpuWish(priority.name.lower(), priority, device, self.library)
 
     def plug_in(self, port="2-1", speed=5000):

@@ -9,7 +9,7 @@ import pytest
 from flockmq_agent.core.interfaces.backend import InvokeFailed, ModelRejected, RuntimeUnavailable
 from flockmq_agent.inference.engine.edge_tpu import runner
 from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
-from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
@@ -224,7 +224,7 @@ async def test_exception_in_the_supervision_is_logged_and_retried(tpu, caplog):
     [({}, "has no file"), ({Kind.EDGETPU: file(DENSE)}, "was not compiled")],
 )
 async def test_edge_tpu_is_not_opened_without_a_file_for_it(tpu, files, reason):
-    async with FailoverClient(edge_tpu=tpu.wish(Priority.CAMERA)) as idle:
+    async with FailoverClient(edge_tpu=tpu.wish(TpuPriority.CAMERA)) as idle:
         await take(idle, {Kind.TFLITE: file(DENSE), **files})
         async with FailoverClient(edge_tpu=tpu.wish()) as client:
             await take(client, same_width())
@@ -244,7 +244,7 @@ async def test_new_version_is_loaded_without_opening_the_edge_tpu_again(tpu):
     assert tpu.opens() == ["2-1"]
 
 
-@pytest.mark.parametrize("priority", [Priority.CAMERA, Priority.MODEL])
+@pytest.mark.parametrize("priority", [TpuPriority.CAMERA, TpuPriority.MODEL])
 async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priority):
     """Of two models with the same priority, the one that comes first in device.toml wins."""
     first = FailoverClient(edge_tpu=tpu.wish(priority))
@@ -266,7 +266,7 @@ async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priorit
 async def test_two_models_get_an_edge_tpu_each(tpu):
     tpu.plug_in("2-2")
     async with (
-        FailoverClient(edge_tpu=tpu.wish(Priority.NAMED, "usb:1")) as named,
+        FailoverClient(edge_tpu=tpu.wish(TpuPriority.NAMED, "usb:1")) as named,
         FailoverClient(edge_tpu=tpu.wish()) as other,
     ):
         for client in (named, other):
@@ -377,7 +377,7 @@ async def test_refused_compiled_file_is_a_problem(tpu):
 
 async def test_yielding_the_edge_tpu_to_another_model_is_no_problem(tpu):
     async with (
-        FailoverClient(edge_tpu=tpu.wish(Priority.CAMERA)) as first,
+        FailoverClient(edge_tpu=tpu.wish(TpuPriority.CAMERA)) as first,
         FailoverClient(edge_tpu=tpu.wish()) as second,
     ):
         await take(first, same_width())

@@ -11,7 +11,7 @@ from flockmq_agent.cli.commands.messages.message_line import MessageLine
 from flockmq_agent.cli.commands.messages.recording import HEADER
 from flockmq_agent.cli.commands.model import comparison
 from flockmq_agent.cli.commands.model.comparison import Comparison
-from flockmq_agent.cli.commands.model.recorded_device import Decision, Moment
+from flockmq_agent.cli.commands.model.recorded_device import Moment, ReplayedResult
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.device import Device
 from flockmq_agent.inference.models.packing.builder import load
@@ -145,7 +145,9 @@ def compared(*differences):
     """Compare two versions whose outputs differ by these (second, amount)."""
     result = Comparison(tolerance=0.1)
     for at_s, by in differences:
-        result.add(Moment(at_s, [Decision({}, {"y": np.array([each])}) for each in (0.0, by)]))
+        result.add(
+            Moment(at_s, [ReplayedResult({}, {"y": np.array([each])}) for each in (0.0, by)])
+        )
     return result
 
 

@@ -14,7 +14,7 @@ import numpy as np
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq_agent.cli.commands.model.recorded_device import Decision, Moment
+    from flockmq_agent.cli.commands.model.recorded_device import Moment, ReplayedResult
     from flockmq_agent.core.interfaces.backend import Array
 
 PROBLEMS_MAX: Final = 20
@@ -45,7 +45,7 @@ class VersionSummary(msgspec.Struct):
     no_result: dict[str, int] = {}
     """How often the version gave no result, by reason."""
 
-    def add(self, at_s: float, decision: Decision) -> None:
+    def add(self, at_s: float, decision: ReplayedResult) -> None:
         """Count a decision."""
         if decision.problem:
             is_counted = decision.problem in self.no_result or len(self.no_result) < PROBLEMS_MAX
@@ -118,7 +118,7 @@ def plain_values(arrays: Mapping[str, Array]) -> dict[str, Any]:
     }
 
 
-def _distance(one: Decision, other: Decision) -> float:
+def _distance(one: ReplayedResult, other: ReplayedResult) -> float:
     """Return the largest difference between two decisions. Outputs are paired by name, or else by position."""
     if len(one.outputs) != len(other.outputs):
         return math.inf

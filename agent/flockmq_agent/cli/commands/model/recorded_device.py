@@ -48,7 +48,7 @@ SILENCE_MAX_NS: Final = 60_000_000_000
 time in a file must not cost years of inferences."""
 
 
-class Decision(NamedTuple):
+class ReplayedResult(NamedTuple):
     """One version's result for one recorded moment. Inputs and outputs are empty if there is a `problem`."""
 
     inputs: Mapping[str, Array]
@@ -62,7 +62,7 @@ class Moment(NamedTuple):
 
     at_s: float
     """Seconds since the recording's first message."""
-    decisions: list[Decision]
+    decisions: list[ReplayedResult]
     """The decision of each version."""
     at_ms: int = 0
     """The recording's time, in milliseconds since 1970."""
@@ -235,25 +235,25 @@ class RecordedDevice:
                 decisions.append(self._infer(fields, backend))
             except InferenceError as error:
                 self._continued.discard(fields)
-                decisions.append(Decision({}, {}, error.reason))
+                decisions.append(ReplayedResult({}, {}, error.reason))
         self._run_ns, self._floors = now_ns, self._world.floors()
         return Moment((now_ns - self._start_ns) / 1e9, decisions, now_ns // 1_000_000)
 
-    def _infer(self, fields: ValueFields, backend: Backend | None) -> Decision:
+    def _infer(self, fields: ValueFields, backend: Backend | None) -> ReplayedResult:
         """Run one version. Raises InferenceError."""
         inputs = fields.inputs()
         age_max_ms = self._model.state_age_max_ms
         if fields.state_age_ns() > age_max_ms * 1_000_000:
             raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
         if backend is None:
-            return Decision({name: np.ravel(each) for name, each in inputs.items()}, {})
+            return ReplayedResult({name: np.ravel(each) for name, each in inputs.items()}, {})
         arrays = arrays_of(inputs, backend.inputs)
         outputs = backend.step(arrays) if fields in self._continued else backend.run(arrays)
         if backend.state is StateKind.KEPT:
             self._continued.add(fields)
         if not all(np.isfinite(each).all() for each in outputs if each.dtype.kind == "f"):
             raise OutputNotFinite("the output contains NaN or infinity")
-        return Decision(
+        return ReplayedResult(
             {tensor.name: each for tensor, each in zip(backend.inputs, arrays, strict=True)},
             {tensor.name: each for tensor, each in zip(backend.outputs, outputs, strict=True)},
         )

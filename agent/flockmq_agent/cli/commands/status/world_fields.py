@@ -54,7 +54,7 @@ class FloorView(msgspec.Struct, frozen=True):
     poses: dict[str, tuple[float, float, float]] = {}
 
 
-class ReadingView(msgspec.Struct, frozen=True):
+class ReportedReading(msgspec.Struct, frozen=True):
     """A reading of a sensor."""
 
     values: dict[str, Any] = {}
@@ -109,7 +109,7 @@ class DeviceView(msgspec.Struct, frozen=True):
     resources: ResourcesView = ResourcesView()
     models: dict[str, RunningView] = {}
     inferences: dict[str, InferenceView] = {}
-    measurements: dict[str, ReadingView] = {}
+    measurements: dict[str, ReportedReading] = {}
     readings: dict[str, dict[str, Any]] = {}
     """Readings of junctions and cameras. Each has `age_ms` among its fields."""
     reading_names: dict[str, str] = {}

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator
 
 
-class Priority(enum.IntEnum):
+class TpuPriority(enum.IntEnum):
     """The order in which models get accelerators, from first to last."""
 
     NAMED = enum.auto()
@@ -37,7 +37,7 @@ class Owner(Protocol):
 
     name: str
     """The model's name in messages."""
-    rank: tuple[Priority, int]
+    rank: tuple[TpuPriority, int]
     """The model's priority and a number that orders models of the same priority. The lower rank wins."""
     accelerator: Accelerator | None
     """The accelerator that the model has open."""
@@ -77,7 +77,7 @@ class Owners:
 
     def is_named_by_a_model(self) -> bool:
         """Return whether a model has an accelerator because its `edge_tpu` names it."""
-        return any(each.rank[0] is Priority.NAMED and each.accelerator for each in self.members)
+        return any(each.rank[0] is TpuPriority.NAMED and each.accelerator for each in self.members)
 
     async def take(self, claimant: Owner, candidates: Sequence[Accelerator]) -> Accelerator:
         """Return the first candidate that is free, or else take one from its owner. Hold `opening` meanwhile.

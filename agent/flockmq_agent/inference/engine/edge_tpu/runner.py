@@ -24,7 +24,7 @@ from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator, find_a
 from flockmq_agent.inference.engine.edge_tpu.ownership import (
     AcceleratorsTakenError,
     Owners,
-    Priority,
+    TpuPriority,
 )
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind, kind_of
@@ -72,7 +72,7 @@ class EdgeTpuWish(NamedTuple):
 
     name: str
     """The model's name in messages, such as `[model]`."""
-    priority: Priority
+    priority: TpuPriority
     device: str = ""
     """The accelerators that suit, such as `usb` or `pci:1`; empty for any. They are tried even if the kernel lists
     none, as in a container without sysfs."""
@@ -143,7 +143,7 @@ class EdgeTpuRunner:
         if not has_file or self.reason in {"", PREPARING}:
             return
         is_named = self._owners is not None and self._owners.is_named_by_a_model()
-        if self._yields and is_named and self._wish.priority is Priority.CAMERA:
+        if self._yields and is_named and self._wish.priority is TpuPriority.CAMERA:
             remedy = (
                 "remove edge_tpu from [model], so that the detector comes first; if that model is to keep the Coral, "
                 "remove edge_tpu_model from [sensor]"

@@ -24,7 +24,7 @@ from flockmq_agent.contract.position_keys import (
     read_text,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
-from flockmq_agent.sensors.floor.former_keys import former_stamps
+from flockmq_agent.sensors.floor.earlier_keys import former_stamps
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError

@@ -8,7 +8,7 @@ from flockmq_agent.contract.position_keys import PlacementError, read_frame
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.optional_table import load_hook
-from flockmq_agent.sensors.floor.former_keys import (
+from flockmq_agent.sensors.floor.earlier_keys import (
     ambiguous_in_pose,
     former_frame,
     former_stamps,

@@ -44,7 +44,7 @@ def older_device_problems(world: World) -> Iterator[ProblemFinding]:
         return
     snapshot, now_ns = world.snapshot(), time.monotonic_ns()
     obstacles = snapshot.obstacles.values()
-    names = [*snapshot.counts, *snapshot.tasks, *(each.name for each in obstacles)]
+    names = [*snapshot.counts, *snapshot.sets, *(each.name for each in obstacles)]
     names += [name for _, name in (*snapshot.all_readings, *snapshot.agents(now_ns))]
     in_use = {
         "a counter's set there adds a difference": world.counts.with_resets,
