@@ -177,7 +177,7 @@ class HybridClock:
 
         Call `set_wall_clock` first. `rebooted` says that the machine is known to have been restarted. The time for
         which it was off counts as a step only if the clock may have lagged before, since the time is then unknown.
-        `slept_ms` is how long the machine was suspended meanwhile, which is no step. `has_new_boot` says that the
+        `slept_ms` is how long the machine was suspended meanwhile, which is not a step. `has_new_boot` says that the
         kernel's boot id has changed. Without it, only a lower uptime shows that the stored offset is outdated.
         """
         now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)

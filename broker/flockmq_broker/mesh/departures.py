@@ -59,7 +59,7 @@ class Departures:
             self._undated.add(origin)
 
     def is_news(self, header: Header) -> bool:
-        """Return whether `note` must be called for a bundle."""
+        """Return whether a bundle advances its origin's recorded activity, so that `note` must be called."""
         known = self.activity.get(header.origin)
         return header.origin not in self._undated if known is None else header.clock > known[0]
 
@@ -73,7 +73,7 @@ class Departures:
             changes.activity, self._unstored = self._unstored, {}
 
     def may_have_forgotten(self, origin: str) -> bool:
-        """Return whether an origin was ever forgotten. The answer may be a wrong yes, but never a wrong no."""
+        """Return whether an origin was ever forgotten. False positives are possible, false negatives are not."""
         names = self._forgotten.names
         return bool(names) and all(names[bit >> 3] >> (bit & 7) & 1 for bit in _bits(origin, names))
 
@@ -111,7 +111,7 @@ class Departures:
         return chosen
 
     def forget(self, origins: list[str], changes: MeshChanges) -> None:
-        """Replace what is known about origins by their marks in the filter."""
+        """Drop the recorded activity of origins, and add their names to the Bloom filter."""
         upto, names = self._forgotten.upto, self._forgotten.names or bytes(FORGOTTEN_BYTES)
         marked = bytearray(names)
         for origin in origins:
@@ -124,7 +124,7 @@ class Departures:
 
 
 def _excess(total: int) -> int:
-    """Return how many streams must give way: from nine tenths of STREAMS_MAX on, all beyond eight tenths."""
+    """Return how many streams to evict: from nine tenths of STREAMS_MAX on, all beyond eight tenths."""
     return total - STREAMS_MAX * 8 // 10 if total >= STREAMS_MAX * 9 // 10 else 0
 
 

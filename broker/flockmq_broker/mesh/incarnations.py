@@ -45,7 +45,7 @@ with a key that may be revoked."""
 def known_start(state: MeshState, peer: Peer) -> int:
     """Return the incarnation below which a neighbour's bundles would be dropped, for the hello to that neighbour.
 
-    The replay guard also counts a start that has only said hello. The hello on this link is of no lost start.
+    The replay guard also counts a start that has only said hello. The hello on this link is not from a lost start.
     """
     heard = state.origin_clocks.incarnation(peer.name)
     if peer.hello is not None and peer.hello.incarnation == heard:
@@ -101,7 +101,7 @@ def on_lost_start(state: MeshState, known: int, positions: dict[int, Position]) 
 
 
 def _above(known: int, present: int) -> int:
-    """Return an incarnation above both, which keeps the random part of the present one.
+    """Return an incarnation above `known` and `present`, which keeps the random part of `present`.
 
     A lost start that this neighbour has missed may have gone above `known` too. With the same number, each would take
     the positions of the other.
@@ -142,7 +142,7 @@ def _held_by_neighbours(state: MeshState, stream: Stream) -> Position:
 
 
 def _move(state: MeshState, moving: dict[Stream, list[EncodedBundle]], incarnation: int) -> None:
-    """Start an incarnation with the last bundles of each own stream, and store the result."""
+    """Renumber the last bundles of each own stream into a new incarnation, and store the result."""
     state.counters["incarnation_raised"] += 1
     end = (state.origin.incarnation + 1, 0)
     moved = state.origin.restart_above(incarnation, [s for rows in moving.values() for s in rows])

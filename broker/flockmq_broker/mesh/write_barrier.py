@@ -51,7 +51,7 @@ class WriteBarrier:
         self._held_bytes = 0
 
     def move(self, turn: int, written: int) -> bool:
-        """Set `turn` and `written`. Return whether held output may have become free."""
+        """Set the stalled turn and the last one on disk. Return whether waiting output may now be released."""
         self.turn = turn
         if written == self.written:
             return False
@@ -98,7 +98,7 @@ class HeldMessages(Generic[T]):
         self._written = barrier.written
 
     def hold(self, topic: str, message: T, turn: int = 0) -> bool:
-        """Keep a message if it must wait for its topic or for `turn`, and return whether it does."""
+        """Queue a message if it must wait for the commit of `turn` or of its topic. Return whether it was queued."""
         turn = max(turn, self.barrier.topics.get(topic, 0), self._turns.get(topic, 0))
         if turn:
             self._turns[topic] = turn

@@ -44,7 +44,7 @@ class CommandsClaim(msgspec.Struct):
 
 
 def may_be_leased(topic: str) -> bool:
-    """Return whether another device may own a topic. A fallback is published in this device's name, with its rights."""
+    """Return whether another device may own a topic. Reserved ones are barred: fallbacks use this device's rights."""
     return not topic.startswith(_RESERVED)
 
 
@@ -83,25 +83,25 @@ class Claims:
             self.on_retained(topic)
 
     def close(self) -> None:
-        """Repair nothing any more."""
+        """Stop repairing this device's claim, and cancel the timer."""
         self._topic = ""
         if self._timer is not None:
             self._timer.cancel()
 
     def reserve(self, topic: str) -> None:
-        """Claim a topic with its first message, unless it stays on this device."""
+        """Reserve a topic, to be claimed with its first message. Topics that stay on this device need no claim."""
         if may_be_leased(topic):
             self._pending.add(topic)
 
     def on_own_lease(self, topic: str, fallback: bytes) -> None:
-        """Take the first fallback on a reserved topic as its safest payload."""
+        """Claim a reserved topic at its first leased message, whose fallback becomes the safest payload."""
         if topic in self._pending:
             self._pending.remove(topic)
             self._own[topic] = fallback.decode()
             self._repair()
 
     def on_retained(self, topic: str) -> None:
-        """Follow a change of any retained value."""
+        """Handle a changed retained value: report other devices' claims, and repair this device's if needed."""
         if topic in self._own:
             self._repair_soon()
         if "/commands/" not in topic or classify(topic).name != "commands":

@@ -173,7 +173,7 @@ class NodeCore:
         self.request_flush()
 
     def set_fleet_size(self, devices: int) -> None:
-        """Say how many devices the mesh has. A small one floods all obstacles, and announces on all links."""
+        """Set the number of devices in the mesh. A small mesh floods all obstacles, and announces on all links."""
         self.fleet_size = devices
         self._publisher.floods_all = devices <= FLOODED_DEVICES_MAX
         self._mesh.set_fleet_size(devices)
@@ -481,7 +481,7 @@ class NodeCore:
     # For sending by interest (`mesh/interest/`).
 
     def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
-        """Let devices that do not read an own latest-value topic get only one message in each interval, and the last.
+        """Downsample an own topic: devices that do not read it get one message per interval, and the last one.
 
         With an interval of 0 they get all messages. With `is_news` they get the newest one now.
         """
@@ -495,7 +495,7 @@ class NodeCore:
         self.review_interest()
 
     def review_interest(self) -> None:
-        """Let a new wish, or a reader's new topic, take effect in this turn."""
+        """Re-evaluate in this turn which topics this device needs in full, after its readers' topics have changed."""
         self._publisher.review_interest()
 
     @property
@@ -554,7 +554,7 @@ class NodeCore:
         return self._publisher.defer_initial(topic_filter, then)
 
     def show_current(self, find: FindCurrent, clock_of: Callable[[str], int] = lambda _: 0) -> None:
-        """Send clients that subscribe what `find` returns for their filter, as if it were retained.
+        """Register `find`, whose results for a new subscription's filter are sent as if they were retained.
 
         `clock_of` returns the hybrid clock of a topic's value, or 0. Clients get it as the user property `at_ms`.
         """

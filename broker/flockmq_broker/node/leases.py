@@ -113,7 +113,7 @@ class Leases:
             self.exclusive.add(topic)
 
     def on_claim(self, topic: str, device: str, safest: bytes | None) -> None:
-        """Follow another device's claim, or its end."""
+        """Update a topic's ownership after another device has claimed it or, with None, withdrawn its claim."""
         held = self._held_of(topic)
         ownership = held.ownership
         ownership.on_claim(device, safest)
@@ -132,7 +132,7 @@ class Leases:
             )
 
     def _follow_claims(self, topic: str, held: _Held, silent_from_ms: int) -> None:
-        """Leave a topic to its claimants, or free it, unless its holder has been heard again."""
+        """Pass a topic to its claimants, or free it if it has none, unless its holder has published again."""
         ownership = held.ownership
         if ownership.is_own or ownership.silent_from_ms != silent_from_ms:
             return
@@ -151,7 +151,7 @@ class Leases:
     # Messages.
 
     def hold_own(self, topic: str, payload: bytes, lease: Lease) -> None:
-        """Hold a message that this device publishes."""
+        """Record a leased message that this device publishes, and renew the topic's lease."""
         held = self._held_of(topic)
         held.ownership.on_lease(self._device, _now_ms())
         if held.ownership.claimants.get(self._device) == b"":  # the first fallback is the safest
@@ -161,7 +161,7 @@ class Leases:
     def check_own(
         self, topic: str, payload: bytes, properties: bytes, via: int, *, is_will: bool
     ) -> bool:
-        """Check a message of this device on a held topic. Return False for a command's will that is not due here.
+        """Check an own message on a leased topic. Return False for a command's will that is not due on this device.
 
         Raises:
             NotBelieved: The topic is exclusive, or the message imitates a command.
@@ -180,7 +180,7 @@ class Leases:
         return True
 
     def admit(self, message: Message, event: DeliveryEvent) -> bool:
-        """Return whether subscribers get a message that the mesh delivers, and hold it if it has a lease."""
+        """Return whether subscribers get a message that the mesh delivers, and record its lease if it has one."""
         topic, properties = message.topic, message.properties
         is_kept = message.qos > 0 or message.retained
         if event.origin == self._device:  # checked before, unless it is older than the claim
@@ -203,7 +203,7 @@ class Leases:
     def matching(
         self, topic_filter: str, is_muted: Callable[[str, str], bool]
     ) -> list[tuple[str, bytes, int]]:
-        """Return topic, payload and QoS of what holds now on the leased topics that match a new subscription.
+        """Return topic, current payload and QoS of each leased topic that matches a new subscription.
 
         Of a muted topic only samples have come, so the lease that is known here may well have been replaced. The
         subscriber then gets the next message instead, or the fallback if none comes.
@@ -228,7 +228,7 @@ class Leases:
         return 0 if held is None else held.ends_ms * MS
 
     def properties(self, topic: str) -> bytes:
-        """Return the MQTT 5 properties of what holds now on a leased topic. A fallback has none: it does not expire."""
+        """Return the MQTT 5 properties of a leased topic's current value. A fallback never expires, so it has none."""
         held = self.held[topic]
         left_ms = held.ends_ms - _now_ms()
         if left_ms <= 0 or held.fallback is None:
@@ -248,7 +248,7 @@ class Leases:
             held.close()
 
     def _admit_lease(self, message: Message, lease: Lease, event: DeliveryEvent) -> bool:
-        """Hold a leased message. Return False if it is not the owner's, or has come too late."""
+        """Record a leased message. Return False if it is not the owner's, or has come too late."""
         topic, origin = message.topic, event.origin
         held, now_ms = self._held_of(topic), _now_ms()
         ownership = held.ownership
@@ -274,7 +274,7 @@ class Leases:
         return True
 
     def _admit_will(self, topic: str, held: _Held, payload: bytes) -> bool:
-        """Return whether the will of a command is due. Also an early one ends the lease once its holder is silent."""
+        """Return whether to deliver a command's will. Even an early will ends the lease once the holder is silent."""
         ownership = held.ownership
         if (
             not ownership.is_own
@@ -308,7 +308,7 @@ class Leases:
         held.timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer, topic, held)
 
     def _is_sample(self, topic: str, held: _Held) -> bool:
-        """Return whether a living holder may have sent newer messages that nothing here has asked for."""
+        """Return whether a topic is downsampled here, so that its live holder may have published newer messages."""
         ownership = held.ownership
         return ownership.is_live(_now_ms()) and self._is_unread(ownership.holder, topic)
 

@@ -52,11 +52,11 @@ class Ownership:
         return None if self.is_own else self.claimants.get(self.owner)
 
     def is_live(self, now_ms: int) -> bool:
-        """Return whether the holder is there."""
+        """Return whether the topic's holder is this device, or has published within SILENT_MS."""
         return self.is_own or now_ms < self.silent_from_ms
 
     def admits(self, device: str, incarnation: int, now_ms: int) -> bool:
-        """Return whether another device's lease counts."""
+        """Return whether to accept another device's leased message on this topic."""
         if device == self.holder:
             return True
         if self.is_own or (self.claimants and device not in self.claimants):
@@ -104,7 +104,7 @@ class Ownership:
 
 
 def describe_writer(device: str, properties: bytes, via: int, *, is_will: bool) -> str:
-    """Describe who has published a message that is no command."""
+    """Describe the publisher of a message that is not a command."""
     if via:
         return f"a bridge of {device}"
     if is_will:

@@ -92,7 +92,7 @@ class Subscribers:
         )
 
     def on_commit(self) -> None:
-        """Pass on what has waited for this commit or a stalled one, in its original batches."""
+        """Deliver the messages that have waited for this commit or a stalled one, in their original batches."""
         if free := self._held.release():
             for _, held in groupby(free, lambda each: each[0]):
                 self._call([], [message for _, message in held])

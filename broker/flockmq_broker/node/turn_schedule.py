@@ -66,7 +66,7 @@ class TurnSchedule:
         self._turns = self._messages = self._spent_ns = 0  # totals since `_since_ns`
 
     def drive(self, end_turn: Callable[[], None], on_timer: Callable[[], None]) -> None:
-        """Say what ends a turn, and what runs at the time given to `wake_at`. Call this before any request."""
+        """Set the callbacks for the end of a turn and for the timer of `wake_at`. Call this before any request."""
         self._end_turn, self._on_timer = end_turn, on_timer
 
     def request(self) -> None:

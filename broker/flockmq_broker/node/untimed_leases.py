@@ -24,7 +24,7 @@ class QuickestDelivery:
         self._sent_ms = self._wall_ms = 0
 
     def reset(self, publisher: tuple[str, int], sent_ms: int, wall_ms: int, seen_ms: int) -> None:
-        """Compare later messages with this one, whose age the mesh knows. They may take an untimed path."""
+        """Make a message of known age the reference for later ones, whose links may not measure their delay."""
         self._publisher, self._offset_ms = publisher, float(seen_ms - sent_ms)
         self._sent_ms, self._wall_ms = sent_ms, wall_ms
 
@@ -34,8 +34,8 @@ class QuickestDelivery:
         Args:
             publisher: The publisher's device and incarnation.
             sent_ms: The time of publishing on the publisher's monotonic clock.
-            wall_ms: The same on its wall clock.
-            seen_ms: The same on this device's clock, as far as the mesh knows it.
+            wall_ms: The time of publishing on the publisher's wall clock.
+            seen_ms: The time of publishing on this device's clock, as far as the mesh knows it.
         """
         offset_ms, passed_ms = float(seen_ms - sent_ms), sent_ms - self._sent_ms
         if publisher == self._publisher and wall_ms - self._wall_ms < passed_ms + SUSPENDED_MS:

@@ -1,1 +1,1 @@
-"""Sends latest values straight to the devices that wish for them, beside the links."""
+"""Sends latest values as datagrams straight to the devices that subscribe to them, bypassing the links."""

@@ -35,7 +35,7 @@ class Cipher(Protocol):
         """Return the ciphertext and its tag."""
 
     def decrypt(self, nonce: bytes, data: bytes) -> bytes | None:
-        """Return the plaintext; None if the other end has not made this."""
+        """Return the plaintext; None if authentication fails."""
 
 
 class Channel:
@@ -62,7 +62,7 @@ class Channel:
         return Datagram(self, nonce + self._cipher.encrypt(nonce, plain))
 
     def skip(self) -> None:
-        """Leave out a number, so that the other end notices a loss."""
+        """Skip a sequence number, so that the other end notices a loss."""
         self._sent += 1
 
     def open(self, data: bytes, address: Address) -> bytes:
@@ -93,12 +93,12 @@ class Datagram(NamedTuple):
 
 
 def channel_of(data: bytes) -> int:
-    """Return the channel that a datagram claims."""
+    """Return the channel number in a datagram's header, which is not authenticated yet."""
     return int.from_bytes(data[:4], "big")
 
 
 class Wish(NamedTuple):
-    """All that a receiver wants from an origin."""
+    """A receiver's subscription ("wish"): all topics that it wants from one origin as datagrams."""
 
     stamp: int
     """The receiver's monotonic time."""

@@ -46,7 +46,7 @@ class _Origin:
         self.parts = PartAssembler()
 
     def is_wish_due(self, now_ns: int) -> bool:
-        """Return whether to repeat an unchanged wish."""
+        """Return whether it is time to repeat an unchanged subscription."""
         if now_ns - self.value_ns < OVERDUE_MS * MS:
             return now_ns - self.wished_ns >= FLOWING_REPEAT_MS * MS
         is_unanswered = now_ns - HURRIED_MS * MS < self.heard_ns < self.wished_ns
@@ -75,7 +75,7 @@ class DatagramReceiver:
         return origin is not None and now_ns - origin.heard_ns < SILENT_MS * MS
 
     def due_wishes(self, now_ns: int) -> list[Datagram]:
-        """Return the wishes to send now."""
+        """Return the subscription datagrams ("wishes") to send now."""
         due = []
         for device, origin in self._origins.items():
             topics = self._wishes.topics(device)

@@ -36,7 +36,7 @@ BURST_MS: Final = 200
 
 
 class _Receiver:
-    """A device that has keys, and its last wish."""
+    """A device that has the keys of a channel, and its last subscription."""
 
     def __init__(self, channel: Channel, now_ns: int) -> None:
         self.channel = channel
@@ -108,7 +108,7 @@ class DatagramSender:
         return None if now_ns - receiver.value_ns < OVERDUE_MS * MS else channel.seal(b"")
 
     def offer(self, stored: EncodedBundle, now_ns: int) -> None:
-        """Send a new bundle of this device to all that wish for one of its topics, if it is best-effort and expires."""
+        """Send a new own bundle to the subscribers of its topics, if it is best-effort and expires."""
         remaining_ms, topics = stored.remaining_ms(now_ns), stored.header.topics
         if not (topics and 0 < remaining_ms < frame.NO_EXPIRY):
             return

@@ -1,4 +1,4 @@
-"""Watches the arrival of wished values: whether datagrams suffice for a topic, and whether a value is overdue."""
+"""Watches the arrival of subscribed values: whether datagrams suffice for a topic, and whether a value is overdue."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DISTRUST_MS: Final = 5_000
 
 
 class Arrivals:
-    """The deadlines of the wished topics, by `mute_key`. The table of wishes limits their number."""
+    """The arrival deadline of each subscribed topic, by `mute_key`. The table of `Wishes` limits their number."""
 
     def __init__(self) -> None:
         self._datagram_due_ns: dict[int, int] = {}

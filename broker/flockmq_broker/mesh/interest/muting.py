@@ -35,7 +35,7 @@ REPEATS: Final = 3
 
 
 class _Topic:
-    """A topic of which narrow bundles have arrived."""
+    """A topic that its origin downsamples, so that this device may mute it."""
 
     def __init__(self, origin: str, name: str, now_ns: int) -> None:
         self.origin, self.name, self.hash = origin, name, text_hash(name)
@@ -43,7 +43,7 @@ class _Topic:
 
 
 class Muting:
-    """The mutes of this device."""
+    """Decides which topics this device mutes: those of which it asks its neighbours for samples only."""
 
     def __init__(self, state: MeshState, tree: BroadcastTrees) -> None:
         self._state, self._tree = state, tree
@@ -78,7 +78,7 @@ class Muting:
         )
 
     def hear(self, header: Header, now_ns: int) -> bool:
-        """Note that the topics of a best-effort bundle are in use. Return whether it has some to `learn`."""
+        """Note that a best-effort bundle's topics are in use. Return whether `learn` must add unknown ones."""
         has_unknown = not self._topics
         if self._topics:
             for topic_hash in header.topics:
@@ -90,7 +90,7 @@ class Muting:
         return has_unknown and is_narrow(header)
 
     def on_datagram(self, origin: str, topic: str, now_ns: int, *, follows_loss: bool) -> None:
-        """Note a wished value that came as a datagram."""
+        """Note a subscribed value that came as a datagram."""
         topic_hash = text_hash(topic)
         if self._state.wishes.wants_twice(origin, topic_hash):
             return
@@ -110,18 +110,18 @@ class Muting:
                 self._state.timers_changed = True
 
     def learn(self, origin: str, messages: list[Message], now_ns: int) -> None:
-        """Add the topics of a narrow bundle."""
+        """Register the topics of a downsampled ("narrow") bundle as candidates for muting."""
         for message in messages[: MUTES_MAX - len(self._topics)]:
             topic = _Topic(origin, message.topic, now_ns)
             self._topics.setdefault(mute_key(origin, topic.hash), topic)
 
     def introduce(self, peer: Peer) -> None:
-        """Send the mutes behind a hello, so that a new neighbour does not fetch everything for this device."""
+        """Send the muted topics after the hello, so that a new neighbour does not fetch them all for this device."""
         if self.muted:
             peer.send(Mutes(is_whole=True, muted=sorted(self.muted), unmuted=[]))
 
     def on_mutes(self, peer: Peer, record: Mutes, now_ns: int) -> None:
-        """Apply a neighbour's mutes, and pass on at once what it wants again.
+        """Record which topics a neighbour has muted, and at once unmute those that it needs again.
 
         Raises:
             InvalidFrameError: The neighbour has sent too many.
@@ -133,18 +133,18 @@ class Muting:
         self._unmute([key for key in sorted(ended) if self._is_relayed(key)])
 
     def review(self, now_ns: int) -> None:
-        """End the mutes of the topics that are needed again."""
+        """Unmute the topics that are needed again."""
         self.needs_review = False
         self._unmute([key for key in sorted(self.muted) if self._is_needed(key, now_ns)])
 
     def follow_trees(self) -> None:
-        """End the mutes that a new child does not share."""
+        """Unmute the topics that a new child in their origin's broadcast tree has not muted."""
         grown, self._tree.grown = self._tree.grown, set()
         keys = [key for key in self.muted if self._topics[key].origin in grown]
         self._unmute([key for key in sorted(keys) if self._is_relayed(key)])
 
     def on_timer(self, now_ns: int) -> None:
-        """Decide on every topic anew, and tell the neighbours. This runs once a second."""
+        """Decide again which topics to mute, and tell the neighbours. This runs once a second."""
         for peer in self._state.peers.values():
             peer.mutes.expire(now_ns)
         self.arrivals.end_distrust(now_ns)
@@ -181,7 +181,7 @@ class Muting:
     def _is_relayed(self, key: int) -> bool:
         """Return whether a neighbour depends on this device for a topic.
 
-        One of an earlier release always counts: it announces every bundle, and a missing one would change the tree.
+        A neighbour of an earlier release always does: it announces every bundle, and missing one would change the tree.
         """
         origin = self._topics[key].origin
         for peer in self._state.peers.values():

@@ -25,7 +25,7 @@ def mute_key(origin: str, topic_hash: int) -> int:
 
 
 class PeerMutes:
-    """The mutes of one neighbour, which end with its link."""
+    """The topics that one neighbour has muted. They are forgotten when its link goes down."""
 
     def __init__(self) -> None:
         self.keys: set[int] = set()

@@ -43,7 +43,7 @@ class Sampler:
         self.skipped: dict[str, Skipped] = {}
 
     def set_interval(self, topic: str, interval_ms: int) -> None:
-        """Set the longest time between two samples of a topic. With 0, every message is one."""
+        """Set the longest time between two samples of a topic. With 0, every message is a sample."""
         if interval_ms > 0 and topic not in self._topics and len(self._topics) < TOPICS_MAX:
             self._topics[topic] = _Topic()
         if (known := self._topics.get(topic)) is not None:
@@ -52,17 +52,17 @@ class Sampler:
             known.interval_ms = interval_ms
 
     def hurry(self, topic: str) -> None:
-        """Make a topic's newest message a sample, unless it was one."""
+        """Schedule a topic's newest message to be sent to all devices, unless it already was."""
         if (skipped := self.skipped.get(topic)) is not None:
             self.skipped[topic] = skipped._replace(due_ns=0)
 
     def hurry_all(self) -> None:
-        """Make the newest message of every topic a sample."""
+        """Schedule the newest message of every topic to be sent to all devices."""
         for topic in list(self.skipped):
             self.hurry(topic)
 
     def may_skip(self, lane: int, message: Message, now_ns: int) -> bool:
-        """Note a timely message, and return whether devices without an interest may go without it."""
+        """Record a new latest value, and return whether devices that do not read its topic may skip it."""
         topic = self._topics.get(message.topic)
         if topic is None:
             return False

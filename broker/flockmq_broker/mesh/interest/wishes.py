@@ -1,4 +1,4 @@
-"""The latest-value topics that this device wants from each origin. A wish ends unless it is renewed."""
+"""This device's subscriptions ("wishes") to each origin's latest-value topics. They expire unless renewed."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ STALE_MS: Final = 3_000
 
 
 class Wishes:
-    """By origin and topic hash: when the wish ends."""
+    """The expiry time of each subscription, by origin and topic hash."""
 
     def __init__(self) -> None:
         self._until_ns: dict[str, dict[int, int]] = {}
         self._twice: set[tuple[str, int]] = set()
 
     def add(self, origin: str, topic: str, until_ns: int, *, twice: bool = False) -> bool:
-        """Make or renew a wish. Return False if there is no room for it, and no stale wish gives way.
+        """Add or renew a subscription. Return False if the table is full and has no stale entry to evict.
 
         With `twice`, the values always take the links too, since the reader cannot wait until a loss is noticed.
         """
@@ -47,7 +47,7 @@ class Wishes:
         return True
 
     def expire(self, now_ns: int) -> None:
-        """Remove the wishes that have ended."""
+        """Remove the subscriptions that have expired."""
         for origin, topics in list(self._until_ns.items()):
             for key in [key for key, until_ns in topics.items() if until_ns <= now_ns]:
                 del topics[key]
@@ -60,7 +60,7 @@ class Wishes:
         return topic_hash in self._until_ns.get(origin, ())
 
     def wants_twice(self, origin: str, topic_hash: int) -> bool:
-        """Return whether a wanted topic must take both ways even while no datagram is lost."""
+        """Return whether a topic must come both as datagrams and over the links, even while no datagram is lost."""
         return (origin, topic_hash) in self._twice
 
     def origins(self) -> list[str]:

@@ -66,7 +66,7 @@ class Attachments:
         self._lifeline: Peer | None = None
 
     def on_record(self, peer: Peer, record: Attachment, now_ns: int) -> None:
-        """Note a neighbour's record, unless a later one has overtaken it.
+        """Store a neighbour's ATTACHMENT record, unless a later one has overtaken it.
 
         Raises:
             InvalidFrameError: The neighbour has sent too many.
@@ -79,7 +79,7 @@ class Attachments:
                 self.review(now_ns)
 
     def on_ping_sent(self, peer: Peer, now_ns: int) -> None:
-        """Let a leaf take a regular ping for a probe."""
+        """On a wireless device, treat a regular ping as a liveness probe whose answer is awaited."""
         if self.medium == WIRELESS:
             self._expect_answer(peer, now_ns)
 
@@ -101,7 +101,7 @@ class Attachments:
             peer.role.rtt_ms, self.needs_review = rtt_ms, True
 
     def on_heard(self, peer: Peer) -> None:
-        """Note the first frame since a probe."""
+        """Record that a probed neighbour has sent a frame, so that its link is not overdue."""
         role = peer.role
         role.asked_ns, self._state.timers_changed = None, True
         if role.is_overdue:
@@ -114,18 +114,18 @@ class Attachments:
                 self._ping(peer, now_ns)
 
     def on_own_bundle(self, stored: EncodedBundle, now_ns: int) -> None:
-        """Add a probe to a latest value of this device that somebody behind an uplink reads."""
+        """Probe the uplinks when this device sends a latest value that a device behind them reads."""
         header = stored.header
         if header.topics and is_narrow(header) and not self.uplinks[0].mutes.covers(header):
             self.probe(now_ns)
 
     def on_new_bundle(self, stored: EncodedBundle) -> None:
-        """Learn from another device's bundle whether this leaf waits for its lane."""
+        """Check whether this leaf reads another device's bundle, so that uplinks must not batch its lane."""
         if self._awaited.hear(stored):
             self.needs_review = True
 
     def forget_unread(self) -> None:
-        """Let the lanes wait again that have lost their reader."""
+        """Allow batching again on the lanes that this leaf no longer reads."""
         if self._awaited.forget_unread():
             self.needs_review = True
 
@@ -223,7 +223,7 @@ class Attachments:
 
 
 def _tell(peer: Peer, plan: Plan, use: int, awaited: int, detours: tuple[str, ...]) -> None:
-    """Update the record for a neighbour. A mere change of distance is frequent, and waits for the next PONG."""
+    """Update and send a neighbour's ATTACHMENT. A mere change of distance is frequent, and waits for the next PONG."""
     sent, root = peer.role.sent, plan.roots.get(peer.name, "")
     before = (sent.root, sent.hops, sent.use, sent.awaited, sent.distance_ms is None, sent.detours)
     is_news = before != (root, plan.hops, use, awaited, plan.distance_ms is None, detours)

@@ -29,7 +29,7 @@ missing, and another must then announce that bundle."""
 
 
 def near_names(device: str, peers: list[Peer]) -> list[str]:
-    """Return the sorted ids below this device's of those `peers` whose links are short."""
+    """Return the sorted ids of the neighbours that have a short link, and a smaller id than this device."""
     return sorted([peer.name for peer in peers if peer.name < device and _is_short(peer)])
 
 
@@ -40,7 +40,7 @@ def candidates_for(name: str, near: list[str]) -> tuple[str, ...]:
 
 
 def is_redundant(role: LinkRole) -> bool:
-    """Return whether both ends of a link have named enough of the same candidates."""
+    """Return whether both ends of a link have named enough common neighbours as detours."""
     return len(set(role.sent.detours).intersection(role.received.detours)) >= DETOURS_NEEDED
 
 

@@ -67,7 +67,7 @@ def plan_wired(device: str, peers: list[Peer]) -> Plan:
 
 
 def plan_wireless(peers: list[Peer]) -> Plan:
-    """Choose a wireless device's uplink into each backbone, and the links that can rest beside it."""
+    """Choose a wireless device's uplink into each backbone, and the links that can stay idle as spares."""
     plan, measured = Plan(), _measured(peers)
     for members in _backbones(peers):
         uplink = _best_uplink(members)
@@ -86,7 +86,7 @@ def plan_wireless(peers: list[Peer]) -> Plan:
 
 
 def _rest_links_to_leaves(plan: Plan, peers: list[Peer], uplink: Peer) -> None:
-    """Offer to rest each link to another leaf that the uplinks reach about as fast. Both ends must offer it."""
+    """Offer to idle each link to a leaf that the uplinks reach about as fast. Both ends must make that offer."""
     root, distance_ms = uplink.role.received.root, _distance_over_ms(uplink)
     for peer in peers:
         if peer.role.received.hops >= HOPS_MAX and _may_rest(peer, distance_ms):

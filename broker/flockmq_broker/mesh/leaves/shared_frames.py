@@ -64,7 +64,7 @@ def is_bookkeeping(stored: EncodedBundle) -> bool:
 
 
 class SharedFrame:
-    """The bundles that a device holds for one neighbour."""
+    """The delay-tolerant bundles that are batched into one frame for a neighbour."""
 
     __slots__ = ("_count", "_outbox", "_sent_ns", "due_ns")
 
@@ -91,12 +91,12 @@ class SharedFrame:
         return self._outbox.count <= self._count and self._outbox.size_bytes < HELD_BYTES_MAX
 
     def release(self, now_ns: int) -> None:
-        """Hold nothing any more, because the tick has come or a frame is sent anyway."""
+        """End the current batch, because the tick has come or a frame is sent anyway."""
         self._count, self._sent_ns, self.due_ns = 0, now_ns, None
 
 
 class AwaitedLanes:
-    """The lanes on which a leaf reads some bookkeeping. Each of `readers` says whether a topic is read."""
+    """The lanes that must not be batched because a leaf reads them. Each of `readers` says if a topic is read."""
 
     def __init__(self, readers: list[Callable[[str], bool]]) -> None:
         self._readers = readers

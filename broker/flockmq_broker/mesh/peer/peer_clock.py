@@ -17,7 +17,7 @@ DRIFT_DIVISOR: Final = 1_000
 
 
 class PeerClock:
-    """The best stamp of one other device, and when it arrived."""
+    """Bounds another device's clock from below, by the most informative of its stamps and that stamp's arrival."""
 
     __slots__ = ("_heard_ns", "_stamp_ns")
 
@@ -34,6 +34,6 @@ class PeerClock:
             self.reset(stamp_ns, now_ns)
 
     def at_least_ns(self, at_ns: int) -> int:
-        """Return the least that the other clock shows at a time of this device's clock."""
+        """Return a lower bound of the other device's clock at the local time `at_ns`."""
         passed_ns = at_ns - self._heard_ns
         return max(0, self._stamp_ns + passed_ns - abs(passed_ns) // DRIFT_DIVISOR)

@@ -1,4 +1,4 @@
-"""The previews that wait for one neighbour, and those that it has had (`repair/previews.py`)."""
+"""The previews that wait for one neighbour, and those already sent to it (`repair/previews.py`)."""
 
 from __future__ import annotations
 

@@ -126,7 +126,7 @@ class SendWindow:
         ) and self.is_limiting
 
     def before_parts(self) -> None:
-        """Have a new link measured while it is empty, since the first part of a long record may take long."""
+        """Request a ping on an unmeasured link while it is empty, since a long record's first part may take long."""
         if not (self._least_rtts_ns or self._pings):
             self._is_ping_due = True
 

@@ -100,7 +100,7 @@ class Scheduler:
         return self.choose(ready)
 
     def charge(self, traffic_class: int, size_bytes: int) -> None:
-        """Take a record from the share of its class."""
+        """Charge a record's size to the share of its traffic class."""
         self._left_bytes[traffic_class] -= size_bytes
 
     def reset(self) -> None:

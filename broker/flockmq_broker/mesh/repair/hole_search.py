@@ -85,7 +85,7 @@ class HoleSearch:
     # This device's holes.
 
     def on_new_neighbour(self, peer: Peer) -> None:
-        """Ask a neighbour whose link has come up. The answer may be lost, so pauses begin anew."""
+        """Search for the holes at a new neighbour. Its answer may be lost, so the back-off is reset."""
         self._request([peer], self._missing_ranges(), SEARCH_HOPS_MAX)
         self._pause_ms, self._due_ns = SEARCH_PAUSE_MS, 0
 

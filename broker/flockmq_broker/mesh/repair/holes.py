@@ -66,7 +66,7 @@ class Holes:
         """Return whether a bundle fills a part of a hole.
 
         While half of the table is used, a bundle that would split its hole is refused, and is requested again later.
-        Otherwise answers over a lossy link could make other holes give way.
+        Otherwise answers over a lossy link could evict other holes.
         """
         position = header.position
         for after, upto, _ in self.by_stream.get(header.stream, ()):

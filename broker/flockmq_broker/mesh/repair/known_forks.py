@@ -51,7 +51,7 @@ class KnownForks:
         return has_room and self._raise(self.ends, stream, incarnation, end)
 
     def followed(self, stream: Stream, upto: Position) -> list[Span]:
-        """Return the ranges up to a stream's position that this device has not passed over."""
+        """Return the ranges up to a stream's position that this device has not skipped at a fork."""
         spans: list[Span] = []
         after = START
         for incarnation, left_at in sorted(self._entered_from.get(stream, {}).items()):
@@ -60,7 +60,7 @@ class KnownForks:
         return [span for span in [*spans, (after, upto)] if span[0] < span[1]]
 
     def take_passed_over(self, stream: Stream, end: Position) -> Span | None:
-        """Return the part of a branch that this device has passed over, and has not yet opened a hole for."""
+        """Return the part of a branch that this device has skipped, and has not yet opened a hole for."""
         for incarnation, after in self._entered_from.get(stream, {}).items():
             if after < end < (incarnation, 0):
                 self.enter(stream, incarnation, end)

@@ -78,7 +78,7 @@ def _incarnations(state: MeshState, stream: Stream) -> list[int]:
 
 
 def _admit(state: MeshState, first: Header) -> Position:
-    """Let a stream accept what precedes an incarnation, and no earlier start has fetched. Return where it begins."""
+    """Let a stream accept the branch before an incarnation, except what was fetched earlier. Return its start."""
     mine, start = state.kept[first.stream], (first.incarnation, 0)
     if (span := mine.branch_at(start)) is None:
         fetched = state.forks.entered_from(first.stream, first.incarnation)

@@ -69,7 +69,7 @@ def on_request(state: MeshState, peer: Peer, origin: str, first: Position, now_n
 
 
 def schedule_review(peer: Peer, origins: list[str], now_ns: int) -> None:
-    """Note that a neighbour may lack newest events of some origins, which it will not request."""
+    """Schedule a check for the origins' newest events that a neighbour lacks and will not request."""
     if peer.hello is not None and peer.hello.previews:
         for origin in origins:
             peer.frame_builder.previews.review_ns.setdefault(
@@ -97,7 +97,7 @@ def run_housekeeping(state: MeshState, now_ns: int) -> None:
 
 
 def _review(state: MeshState, peer: Peer, origin: str) -> None:
-    """Queue the bundles that a neighbour has passed without holding them, or that it cannot request from this log."""
+    """Queue previews of the bundles that a neighbour has passed but lacks, or cannot request from this log."""
     stream = (origin, EVENTS_LANE)
     passed, low_water = peer.progress.entries.get(stream, (START, START))
     own_low_water = state.log.low_water_marks.get(stream, START)
@@ -114,7 +114,7 @@ def _takes_previews(peer: Peer) -> bool:
 
 
 def _queue(state: MeshState, peer: Peer, origin: str, bundles: list[EventBundle]) -> None:
-    """Queue the bundles that this link has not had, with present obstacles first."""
+    """Queue previews of the bundles not yet sent on this link: present obstacles first, then removals."""
     queue, authenticator = peer.frame_builder.previews, state.authenticator
     current = {each.position for each in state.newest_events.bundles(origin)}
     sent = queue.sent[origin] = queue.sent.get(origin, set()) & current

@@ -121,7 +121,7 @@ def restore(
 
 
 def _note_earlier_stamps(state: MeshState, restored: RestoredState) -> None:
-    """After a boot, mark the own values whose stamps a lagging clock has yet to reach."""
+    """After a reboot, record that own values stamped ahead of a lagging clock were written before the boot."""
     since = state.clock.since
     if restored.clock_run is not None and restored.clock_run.since == since:
         return  # only the process has restarted

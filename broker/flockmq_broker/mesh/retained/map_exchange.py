@@ -145,7 +145,7 @@ class MapExchange:
         self.differences.on_compared(now_ns, are_equal=difference == 0)
 
     def check_convergence(self, rtt_ns: int, now_ns: int) -> None:
-        """Update `has_converged` after a comparison.
+        """Decide after a comparison whether both retained maps have converged, and update `has_converged`.
 
         In a busy fleet the hashes may never be equal, since some write is always in transit. So it is also enough that
         a reconciliation has fallen silent, at a time when the neighbour no longer holds values back for its recall.

@@ -41,7 +41,7 @@ def dated_values(restored: RestoredState) -> dict[str, tuple[RetainedEntry, int]
 
 
 def apply_dates(state: MeshState, now_ns: int) -> None:
-    """Let the dated values that nothing has replaced end at their dates. The clock must be synchronised."""
+    """Apply the stored expiry dates to the values that were not replaced. The clock must be synchronised."""
     retained, dated = state.retained, state.dated_values
     state.dated_values = {}
     for topic, (entry, expires) in dated.items():

@@ -85,7 +85,7 @@ class RangeTree:
         return None if row is None else row[0]
 
     def put(self, key: int, topic: str, mark: int) -> None:
-        """Add a topic, or replace its mark."""
+        """Add a topic, or replace the hash of its entry (`mark`)."""
         path = self._path(key)
         rows = path[-1].rows
         before = rows.get(key)

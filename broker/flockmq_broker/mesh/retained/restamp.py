@@ -53,7 +53,7 @@ def restamp_above(
 
 
 def _moved_to(stamp: int, wall_ms: int) -> int:
-    """Return a stamp with another time. Its logical part, which has marks, stays."""
+    """Return a stamp with another wall-clock time. Its logical part, which carries flags, is unchanged."""
     return stamp + ((wall_ms - wall_ms_of(stamp)) << LOGICAL_BITS)
 
 

@@ -33,7 +33,7 @@ class ReturnedValues:
         self.is_unstored = False
 
     def on_unknown_topic(self, topic: str, clock: int, present: int) -> None:
-        """Check a value that a neighbour's map has supplied for a topic without an entry."""
+        """Record a value that reconciliation has brought for an unknown topic, if its deletion may be forgotten."""
         retained = self._retained
         if clock >= retained.horizon or not is_of_users(share_of(topic)):
             return

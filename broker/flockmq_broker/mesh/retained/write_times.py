@@ -1,4 +1,4 @@
-"""Remembers when a lagging device has written the retained values whose stamps do not show that.
+"""Remembers when a device with a lagging clock wrote the retained values whose stamps are not their write times.
 
 Such a stamp is ahead of the clock: it was raised above that of the replaced value, or dates from before a boot with an
 older time. If `restamp.py` added the lag to it, the value would beat later writes of other devices. If it left a raised

@@ -20,7 +20,7 @@ _POSITION: Final = attrgetter("position")
 
 
 class Content(Enum):
-    """What a bundle in the log still has to offer."""
+    """What a logged bundle still contains: current messages, only retained values, or nothing of use."""
 
     MESSAGES = auto()
     """Messages that are still due, and that the retained map cannot supply."""

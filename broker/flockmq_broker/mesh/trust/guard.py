@@ -169,7 +169,7 @@ class BundleGuard:
         return self._is_revoked(self._state.retained.proof(topic))
 
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
-        """Return whether a revoked device has signed a value that could stand against later ones.
+        """Return whether a revoked device has signed a value that could win against later values.
 
         A rank can do that: one on a topic that has none, or that of a status which a successor could not refute. The
         rank of a model or a setting is signed by an operator. So can a stamp after the revocation, which voids a copy

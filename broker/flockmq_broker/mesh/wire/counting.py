@@ -24,7 +24,7 @@ def uncounted_stamp(clock: int) -> int:
 
 
 def counted_stamp(clock: int) -> int:
-    """Return `clock`, or the stamp before it if it has the mark. The last piece of a large message must count."""
+    """Return `clock`, or the stamp before it if it ends in `LARGE_MARK`. A large message's last piece must count."""
     return clock - 1 if clock & LARGE_MARK == LARGE_MARK else clock
 
 

@@ -25,7 +25,7 @@ _EITHER_MASK: Final = 0xFFFE
 
 
 def marked_stamp(clock: int, mark: int) -> int:
-    """Return the header's stamp for a bundle that expires. A counter that is beyond the mark leaves the bundle wide."""
+    """Encode `mark` in an expiring bundle's stamp. If the logical counter exceeds the mark, the bundle stays WIDE."""
     counter = clock & _COUNTER_MASK
     if mark and counter <= mark:
         return clock - counter + mark
@@ -33,11 +33,11 @@ def marked_stamp(clock: int, mark: int) -> int:
 
 
 def is_narrow(header: Header) -> bool:
-    """Return whether a bundle has either mark. Only bundles that expire can."""
+    """Return whether a bundle is marked as narrow or as an update. Only bundles that expire can be marked."""
     return header.lifetime_ms > 0 and header.clock & _EITHER_MASK == UPDATE
 
 
 def mark_of(header: Header) -> int:
-    """Return WIDE, NARROW or UPDATE."""
+    """Return the forwarding mode that a bundle's stamp encodes: WIDE, NARROW or UPDATE."""
     counter = header.clock & _COUNTER_MASK
     return counter if header.lifetime_ms and counter & _EITHER_MASK == UPDATE else WIDE
