@@ -111,7 +111,7 @@ class ChangeStream:
         raise StopAsyncIteration
 
     def _wait_s(self) -> float:
-        """Return how long nothing can expire unnoticed."""
+        """Return how long the stream may sleep before it must check for expired values."""
         expiry_ns = self._world.next_floor_expiry_ns
         return (
             EXPIRY_S
@@ -189,7 +189,7 @@ def _changes(
 
 
 def _floor_changes(kind: ChangeKind, before: Snapshot | None, now: Snapshot) -> Iterator[Change]:
-    """Yield the objects that have come, gone or moved, or the zones whose objects or watch have changed."""
+    """Yield the objects that have come, gone or moved, or the zones whose objects or coverage have changed."""
     of = _objects if kind == "object" else _zones
     old, new = {} if before is None else of(before), of(now)
     for key in old.keys() - new.keys():

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def newest_report(reports: Iterable[Seen]) -> Seen:
-    """Return the report that places a shared obstacle."""
+    """Return the newest report of a shared obstacle, which determines its position."""
     return max(reports, key=lambda each: (each.event.at_ms, each.device))
 
 

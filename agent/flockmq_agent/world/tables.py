@@ -32,7 +32,7 @@ class StoredRecord(Protocol):
 
 
 class TableSummary(NamedTuple):
-    """What a snapshot has of a table."""
+    """The summary of a table that a snapshot contains in place of its records."""
 
     size: int
     """The number of records."""

@@ -33,12 +33,12 @@ class Heard(NamedTuple, Generic[ValueT]):
 
     @property
     def made_ns(self) -> int:
-        """The monotonic time from which the age counts. For a reading or result, it includes the way here."""
+        """The monotonic time from which the age counts. For a reading or result, it includes the transit."""
         return self.heard_ns
 
 
 class _Travelled(Heard[ValueT]):
-    """A `Heard` with a time of publishing. That time is no fourth field, since programs unpack three."""
+    """A `Heard` with a time of publishing. That time is not a fourth field, since programs unpack three."""
 
     travelled_ns = 0
 
@@ -165,7 +165,7 @@ class ReadingView:
         return evicted
 
     def _show_typed(self, key: Key, reading: Heard[Mapping[str, Any]] | None) -> None:
-        """Show a reading under the name in its payload, and without that field, if its id is derived from it."""
+        """Store a reading in `newest`. If its id derives from a name in its payload, move that name into the key."""
         before, shown = self._typed.pop(key, key), key
         name = "" if reading is None else name_behind(key[1], reading.message.get(READING_NAME_KEY))
         if reading is not None and name != key[1]:

@@ -579,7 +579,7 @@ class RuleEngine:
                 yield rule, (rule.name, *about), moment.value(field)
 
     def _fleet_values(self, world: Snapshot, now_ns: int) -> Iterator[tuple[Rule, AlertKey, Any]]:
-        """Yield the same for each rule whose value no message carries: one to look up, or a count that is still 0."""
+        """Yield (rule, key, value) for the rules that must be polled: looked-up values, and counts that are still 0."""
         for rule in self._rules.values():
             path = rule.path
             is_unwritten = path.is_unwritten(world)

@@ -131,7 +131,7 @@ class ReadingsFile:
         await self._save(self._replica.versions(self._here.device))
 
     def _may_restore(self) -> bool:
-        """Return whether no stored reading can be taken for recent by mistake.
+        """Return whether the clock is reliable enough to restore readings without making old ones look recent.
 
         A clock without a battery omits the time of a power cut until it is set, or has a neighbour to follow. That
         neighbour may have had the same power cut, so the ages are then only lower bounds.

@@ -264,7 +264,7 @@ class InputAdapter(ABC):
         return self._error
 
     def _made_ns(self, message: Delivered) -> int:
-        """Return the time from which a result counts if this message triggers it; 0 for the present."""
+        """Return when the age of a result begins if this message triggers it; 0 for the current time."""
         return 0 if message.retained else message.made_ns
 
     def _trigger(self, made_ns: int = 0) -> None:

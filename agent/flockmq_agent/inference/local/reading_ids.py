@@ -32,7 +32,7 @@ def id_in(payload: bytes) -> Any:
 
 
 def id_of(reading: object) -> Any:
-    """Return the same for a reading as a sensor yields it."""
+    """Return the id in a reading as a sensor yields it; None if it has none, or one that a result cannot carry."""
     found = reading.get("id") if isinstance(reading, Mapping) else getattr(reading, "id", None)
     try:
         return None if found is None else _decoded(write_json(found).encode())

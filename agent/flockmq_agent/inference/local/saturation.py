@@ -35,7 +35,7 @@ class SaturationCheck:
         self.is_due = True
 
     def examine(self, given: Any, model: ModelInfo) -> None:
-        """Examine named inputs, or a flat one. Raises ValueError or TypeError if they are no numbers."""
+        """Check named inputs or a flat array for saturation. Raises ValueError or TypeError for non-numeric data."""
         self.is_due, self._found = False, ""
         tensors = model.inputs if isinstance(given, dict) else (model.input,)
         named = (

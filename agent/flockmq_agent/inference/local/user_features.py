@@ -75,7 +75,7 @@ class UserFeatures(InputAdapter):
         return "the features use none of this device's readings"
 
     def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
-        """Try to fill the inputs. Features may need an observation first; until then, any first version fits."""
+        """Return why a model does not fit. Any first version fits until the features have had an observation."""
         if self.by_name:
             can_tell = running is not None and not self._try_filling(running)
         else:

@@ -1,4 +1,4 @@
-"""The `set` of a counter as a CRDT: the newest total wins, and what no `set` had seen counts on top.
+"""Setting a counter, as a CRDT: the newest total wins, and additions that no `set` had seen are added to it.
 
 A *reset* has the total, and marks how much of each device's share it replaces. Each device carries its own last reset
 in its share, so a reset is stored and repaired with the share, and needs no topic of its own.
@@ -34,11 +34,11 @@ class Mark(NamedTuple):
     downs: int
 
     def overlaps(self, other: Mark) -> bool:
-        """Return whether both have some starts of one device in common."""
+        """Return whether two ranges of starts belong to the same device and overlap."""
         return self.device == other.device and self.first <= other.last and other.first <= self.last
 
     def includes(self, other: Mark) -> bool:
-        """Return whether this mark has all that another one has."""
+        """Return whether this range has the device and all starts of another, and sums that are at least as large."""
         has_starts = self.first <= other.first and other.last <= self.last
         has_sums = self.ups >= other.ups and self.downs >= other.downs
         return self.device == other.device and has_starts and has_sums
@@ -53,13 +53,13 @@ class Reset(NamedTuple):
     seen: tuple[Mark, ...]
 
     def join(self, other: Reset | None) -> Reset:
-        """Return the newer of one device's resets, with the marks of both."""
+        """Return the newer of one device's two resets, with the replaced ranges of starts (`Mark`) of both."""
         if other is None or other == self:
             return self
         return max(self, other).with_marks((*self.seen, *other.seen))
 
     def with_marks(self, further: Iterable[Mark]) -> Reset:
-        """Return the reset with further marks, and without those that another one includes."""
+        """Return the reset with further replaced ranges of starts, omitting each range that another one includes."""
         by_device: dict[str, list[Mark]] = {}
         for mark in sorted({*self.seen, *further}):
             by_device.setdefault(mark.device, []).append(mark)
@@ -73,14 +73,14 @@ class Reset(NamedTuple):
 
 
 def replaced_by(marks: Iterable[Mark], share: Mark) -> int:
-    """Return the net amount that some marks of a device replace in its share."""
+    """Return the net amount of a device's share that resets replace, given the ranges of starts that they saw."""
     ordered = sorted(filter(share.overlaps, marks), key=_LAST)
     ups, downs = (_greatest_sum(ordered, attrgetter(each)) for each in ("ups", "downs"))
     return min(ups, share.ups) - min(downs, share.downs)
 
 
 def _greatest_sum(ordered: Sequence[Mark], amount: Callable[[Mark], int]) -> int:
-    """Return the greatest sum of marks that do not overlap, by weighted interval scheduling."""
+    """Return the greatest sum over ranges of starts that do not overlap, by weighted interval scheduling."""
     best = [0]
     for mark in ordered:
         before = bisect_left(ordered, mark.first, hi=len(best) - 1, key=_LAST)

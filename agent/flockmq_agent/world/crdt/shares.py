@@ -40,24 +40,24 @@ class Share(msgspec.Struct, frozen=True):
 
     @property
     def sums(self) -> Sums:
-        """The sums of all starts."""
+        """The sums of increments and of decrements over all starts of the device."""
         return add_up((self.folded, *self.starts.values()))
 
     def mark(self, device: str) -> Mark:
-        """Return the range of the starts, with their sums."""
+        """Return one `Mark` that spans all starts of the device, with their sums."""
         last = max([self.folded_until, *self.starts])
         first = self.folded_from if any(self.folded) else min(self.starts, default=last)
         return Mark(device, first, last, *self.sums)
 
     def marks(self, device: str, singly: int) -> list[Mark]:
-        """Return a mark for each of the last `singly` starts, and one for all before. Empty ones are left out."""
+        """Return a `Mark` for each of the last `singly` starts, and one for all before. Empty ones are left out."""
         share = self.fold(singly)
         marks = [Mark(device, share.folded_from, share.folded_until, *share.folded)]
         marks += [Mark(device, start, start, *sums) for start, sums in share.starts.items()]
         return [each for each in marks if each.ups or each.downs]
 
     def join(self, other: "Share") -> "Share":
-        """Return the later fold, and the greater sums of each start after it."""
+        """Merge two versions of a share: keep the later compacted sum, and the greater sums of each start after it."""
         until, folded, first = max(
             (each.folded_until, each.folded, each.folded_from) for each in (self, other)
         )
@@ -69,7 +69,7 @@ class Share(msgspec.Struct, frozen=True):
         return Share(until, folded, starts, first, reset)
 
     def fold(self, keep: int) -> "Share":
-        """Return the share with all but the last `keep` starts folded. `keep` is at least 1."""
+        """Return the share with all but the last `keep` starts compacted into one sum. `keep` is at least 1."""
         if len(self.starts) <= keep:
             return self
         ordered = sorted(self.starts.items())

@@ -62,7 +62,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         return [*dict.fromkeys(places)] or [(self.object.x_m, self.object.y_m)]
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
-        """Return the velocity that goes with one of the `places`. To be still where it was missed, it has stopped."""
+        """Return the object's velocity at one of its `places`: zero if it can be there only by having stopped."""
         stands = any(
             place == each.track.expected_at
             or (place == detected_place(each.track) and (each.track.age_ms or at_ns > each.due_ns))
@@ -134,14 +134,14 @@ def _shifted(member: Member, dx: float, dy: float) -> Member:
 
 
 def gap_m(earlier: Member, later: Member) -> float:
-    """Return how far a track is from an earlier detection, or was at the time of that detection if that is less."""
+    """Return a track's distance from an earlier detection: now or at that detection's time, whichever is less."""
     place = detected_place(earlier.track)
     now, then = detected_place(later.track), predicted_place(later, detected_ns(earlier))
     return min(math.dist(place, now), math.dist(place, then))
 
 
 def is_recent(track: Track, period_ms: float) -> bool:
-    """Return whether a track still counts, given its observer's period."""
+    """Return whether a track was detected recently enough for decisions, given its observer's scan period."""
     return track.state != "hidden" or track.age_ms <= max(MISSED_MS, MISSED_PERIODS * period_ms)
 
 
@@ -164,7 +164,7 @@ def cautious_objects(
 def from_tracks(
     frame: str, members: Sequence[Member], *, is_id_taken: bool
 ) -> Iterator[CautiousObject]:
-    """Yield the objects that some tracks of one id make, whatever their state."""
+    """Cluster the tracks of one id, whatever their state, and yield a fused object for each cluster."""
     if not members:
         return
     at_ns = max(each.at_ns for each in members)

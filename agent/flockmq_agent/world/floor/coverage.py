@@ -39,7 +39,7 @@ class Raster(Protocol):
 
 
 class Views(NamedTuple):
-    """What the observers of some ground say about it."""
+    """The areas that observers cover near some ground, and the detections there that they cannot locate."""
 
     coverages: tuple[Coverage, ...]
     """Those of the usable scans, the newest first."""
@@ -48,7 +48,7 @@ class Views(NamedTuple):
 
 @lru_cache(maxsize=SURVEYS_MAX)
 def survey(ground: Ground, views: Views, kind: str | None) -> tuple[int | None, int]:
-    """Lay the scans over some ground, the newest first, until no gap is left.
+    """Cover an area with the observers' scans, the newest first, until no gap is left.
 
     So each point is as old as the newest scan that covers it. A scan of other ground or other kinds neither renews nor
     ages it, and a slow observer does no harm where a quick one looks too.
@@ -86,7 +86,7 @@ def watched_cells(raster: Raster, views: Views, kinds: Iterable[str | None]) -> 
 
 
 def may_hide(observer: Observing, ground: Ground, kind: str | None) -> bool:
-    """Return whether an observer cannot place a detection of a kind that may be on some ground."""
+    """Return whether an observer has a detection of a kind that it cannot locate, and that may be in an area."""
     unplaced = observer.report.unplaced
     return unplaced is not None and bool(
         ground.cells & ~_trusted(ground.window, Views((), (unplaced,)), kind)
@@ -111,7 +111,7 @@ def distance_m(coverage: Coverage, place: Point) -> float:
 
 
 def is_within(coverage: Coverage, place: Point, margin_m: float) -> bool:
-    """Return whether a place is covered, or nearly. Most are far away, which the bounds show."""
+    """Return whether a place is covered, within a margin. A bounding box rejects the many distant places."""
     (left, bottom, right, top), (x, y) = bounds_of(coverage.outline), place
     if max(left - x, bottom - y, x - right, y - top) > margin_m:
         return False
@@ -150,7 +150,7 @@ def _seen(raster: Raster, coverage: Coverage) -> int:
 
 
 def _seen_on(ground: Ground, coverage: Coverage) -> int:
-    """Return the cells that a coverage has, at least on some ground. Most contain all of it, and need no raster."""
+    """Return the covered cells, exact only within `ground`. Most coverages contain all of it, and need no raster."""
     if not coverage.blind and has_circle(coverage.outline, *ground.circle):
         return ground.window.everything
     return _seen_in(ground.window, coverage)

@@ -54,7 +54,7 @@ EDGE_M: Final = 0.2
 
 
 class Others(NamedTuple):
-    """Which other observers had a track's object at its last detection, and which had missed it."""
+    """Which other observers tracked the same object at a track's last detection, and which had missed it."""
 
     seen_by: frozenset[str]
     missed_by: frozenset[str]
@@ -67,7 +67,7 @@ class Others(NamedTuple):
     """The observers that missed the object and may have failed since. They are unreliable until they detect it."""
 
     def after_failure(self) -> Others:
-        """Return a copy in which every miss lasts. While no track follows an object, other failures go unnoticed."""
+        """Treat all observers that missed the object as failed, since failures go unnoticed while it has no track."""
         return self._replace(failed=self.missed_by)
 
 
@@ -101,23 +101,23 @@ class Followed:
 
     @property
     def is_sustained(self) -> bool:
-        """Whether it was detected for at least SUSTAINED_NS."""
+        """Whether the track was detected for at least SUSTAINED_NS."""
         return self.detected_ns - detected_ns(self.first) >= SUSTAINED_NS - JITTER_NS
 
     @property
     def speed_max_mps(self) -> float:
-        """A bound of its recent mean speed. Unlike its velocity, this is low for a noisy track that stands."""
+        """A bound of the track's recent mean speed. Unlike the velocity, it is low for a noisy, stationary track."""
         return COURSE_M * 1e9 / max(self.detected_ns - detected_ns(self.rest), 1)
 
     @property
     def observer(self) -> Observing:
-        """Its observer, with the report of its last detection."""
+        """The track's observer, with the report that contains the last detection."""
         observer = self.patches[self.last.observer].observer
         assert observer is not None
         return observer
 
     def has_trail_from(self, lost: Member) -> bool:
-        """Return whether it has kept its id and course since a lost detection, has begun at its place, or is there."""
+        """Return whether this track continues a lost one: it kept id and course, or began or is at the lost place."""
         place = detected_place(lost.track)
         return (
             max(self.on_course_ns, self.renamed_ns) <= detected_ns(lost)
@@ -148,7 +148,7 @@ class Followed:
             self.rest = member
 
     def others(self) -> Others:
-        """Return which other observers had the track's object, and which had missed it.
+        """Return which other observers tracked the same object, and which had missed it.
 
         If observers detected the object only at `other_interpretation`, none counts as having missed it.
         """
@@ -268,7 +268,7 @@ class Following:
         return Step([*left, *ended.values()], jumped, patch.with_members(wider) if wider else patch)
 
     def keep_misses(self, followed: Followed, others: Others) -> None:
-        """Remember those observers that have missed a track's object, and may since have failed at its place.
+        """Remember the observers that missed a track's object, and may since have stopped covering its place.
 
         Otherwise a failure would make an observer look reliable. A working one shows its miss in each report.
         """
@@ -286,7 +286,7 @@ class Following:
         )
 
     def _on_view_changed(self, name: str, before: Patch) -> None:
-        """Keep an observer's misses on the ground that it has stopped covering."""
+        """Remember which objects an observer had missed in the area that it has stopped covering."""
         if not (before.observer and (covers := before.observer.report.covers)):
             return
         for each in self:
@@ -316,7 +316,7 @@ class Following:
             heir.missed_by |= ended.missed_by
 
     def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
-        """Return a track with the earlier detections that are still evidence. Only a newer scan ends one."""
+        """Return a track with its earlier detections that have not expired. They age only with newer scans."""
         recent = [each for each in earlier if each[0] + self._evidence_ns > member.at_ns]
         return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
@@ -378,7 +378,7 @@ def _former_id(member: Member, ended: Mapping[str, Followed], patch: Patch) -> s
 
 
 def _renamed(member: Member, ended: dict[str, Followed], patch: Patch) -> Followed | None:
-    """Take the track that a merge has given a new id out of `ended`."""
+    """Remove from `ended` and return the track that a merge has renamed to `member`, if any."""
     former_id = _former_id(member, ended, patch)
     if renamed := ended.pop(former_id, None):
         renamed.renamed_ns, renamed.former_id = member.at_ns, former_id

@@ -29,7 +29,7 @@ class FrameState:
         self._fusions = FusionCache()
 
     def set_patch(self, key: PatchKey, patch: Patch | None) -> None:
-        """Replace some tracks, or remove them."""
+        """Replace the group of tracks under a key, or remove it if `patch` is None."""
         self._changes[key] = patch
         if patch is None and key not in self._tracks.patches:
             del self._changes[key]

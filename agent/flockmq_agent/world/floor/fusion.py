@@ -96,7 +96,7 @@ def fuse(members: Sequence[Member], at_ns: int) -> Estimate:
 
 
 def clusters(members: Sequence[Member], at_ns: int) -> list[tuple[Sequence[Member], Estimate]]:
-    """Split the tracks of one id into groups that agree, each with its estimate. The best attested comes first."""
+    """Split the tracks of one id into consistent groups with their estimates, those seen by most devices first."""
     estimate = fuse(members, at_ns)
     if len(members) == 1 or _agree(members, estimate, at_ns):
         return [(members, estimate)]

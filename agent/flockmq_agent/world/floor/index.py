@@ -123,7 +123,7 @@ class Patch:
 
     @cached_property
     def extent(self) -> Circle:
-        """Contains `view` and `bounds`."""
+        """A circle that contains the observer's coverage (`view`) and all places of the patch (`bounds`)."""
         return self.view.joined(self.bounds)
 
     def concerns(self, circle: Circle) -> bool:
@@ -148,7 +148,7 @@ class SpatialIndex:
     Attributes:
         patches: By key, sorted.
         holders: By object id: the keys of the patches that have it, sorted.
-        newest_id: The most junior id that this index or an earlier version has had.
+        newest_id: The youngest id that this index or an earlier version has had.
     """
 
     def __init__(self) -> None:
@@ -232,7 +232,7 @@ class SpatialIndex:
         return twins
 
     def outward(self, circle: Circle, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
-        """Yield the distance and the id of each spot of these kinds, or of all, in a circle; the nearest first."""
+        """Yield the distance and the id of each object of these kinds, or of all, in a circle; nearest first."""
         centre, inner_m = circle.centre, -math.inf
         spots: list[tuple[float, str]] = []
         # The vicinity comes first, so a caller that stops early never scans the rest of the floor.

@@ -1,4 +1,4 @@
-"""`Layouts`: the hall of a frame, and what its devices add. Views share it until that changes. It does no I/O."""
+"""`Layouts`: a frame's hall, zones and fixed poses, shared by views until they change. It does no I/O."""
 
 from __future__ import annotations
 

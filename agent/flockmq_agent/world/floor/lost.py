@@ -84,7 +84,7 @@ class Decider(Protocol):
     """Says which objects matter to a device's models and rules."""
 
     def takes(self, member: Member) -> bool:
-        """Return whether an input or a rule takes a track's kind, and the track is not the device itself."""
+        """Return whether an input or a rule reads a track's kind, and the track is not the device itself."""
 
     def is_near(self, frame: str, place: Point) -> bool:
         """Return whether an input or a rule may depend on a place within the next seconds."""
@@ -131,7 +131,7 @@ class PossiblyOccupied(NamedTuple):
 
 
 class Remembered(NamedTuple):
-    """The held objects and the possibly occupied places of one frame."""
+    """The lost objects of one frame that still stop a robot ("held"), and the possibly occupied places."""
 
     held: Scatter[CautiousObject] = Scatter()
     possibly_occupied: Scatter[PossiblyOccupied] = Scatter()
@@ -193,7 +193,7 @@ class LostObjects:
         """`_lost` by place and by observer; None after a change."""
 
     def by_frame(self) -> Mapping[str, Remembered]:
-        """Return the held objects and the possibly occupied places of each frame."""
+        """Return, by frame, the lost objects that still stop a robot and the possibly occupied places."""
         if self._by_frame is None:
             frames: dict[str, list[_Lost]] = {}
             for each in self._lost:
@@ -206,7 +206,7 @@ class LostObjects:
         return [each.stored for each in self._lost if each.has_failed]
 
     def nearby(self) -> list[LostTrack]:
-        """Return the other lost tracks nearby, and the sustained ones as they would be lost if this device ended."""
+        """Return nearby lost tracks of working observers, and the sustained live tracks that a restart would lose."""
         lost = [
             each.stored
             for each in self._lost
@@ -345,7 +345,7 @@ class LostObjects:
         return False
 
     def _sees(self, observer: Observing, lost: _Lost) -> bool:
-        """Return whether an observer looks at a lost object's place. Its own one must see it as well as before."""
+        """Return whether an observer covers a lost object's place. The one that lost it must see as well as before."""
         stored, covers = lost.stored, observer.report.covers
         if observer.is_blind or observer.report.frame != stored.frame:
             return False
@@ -363,7 +363,7 @@ class LostObjects:
         return depth_m > 0 and is_within(covers, lost.place, depth_m + EDGE_M)
 
     def _sees_empty(self, observer: Observing, lost: _Lost) -> bool:
-        """Return whether an observer that is believed looks at a lost object's place, and finds nobody of its kind."""
+        """Return whether a reliable observer covers a lost object's place, and detects no object of its kind there."""
         name, stored, covers = observer.name, lost.stored, observer.report.covers
         if name != lost.last.observer and name not in stored.seen_by:
             if covers is None or not observer.detects(stored.track.kind):
@@ -379,7 +379,7 @@ class LostObjects:
         )
 
     def _is_witness(self, observer: Observing, lost: _Lost) -> bool:
-        """Return whether an observer had an object, or is a fixed camera that has not overlooked it."""
+        """Return whether an observer had detected a lost object, or is a fixed camera that had not missed it."""
         name, covers = observer.name, observer.report.covers
         if name == lost.last.observer or name in lost.stored.seen_by:
             return True
@@ -401,7 +401,7 @@ class LostObjects:
         return self._decider.is_near(lost.stored.frame, lost.place)
 
     def _concerned(self, observer: str, extent: Circle) -> Iterable[_Lost]:
-        """Return the lost objects that an observer may see or have, and those that its failure has left."""
+        """Return the lost objects that an observer may cover or track, and those lost through its failure."""
         if self._index is None:
             self._index = (
                 Scatter([(Circle(each.place, SAME_ID_M), each) for each in self._lost]),
@@ -474,7 +474,7 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
 def _held(
     frame: str, tracks: tuple[tuple[Member, bool], ...]
 ) -> list[tuple[Circle, CautiousObject]]:
-    """Return the objects that the lost tracks of one id make, given whether each one's observer has failed.
+    """Fuse the lost tracks of one id into objects. Each track comes with whether its observer has failed.
 
     Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
     """

@@ -141,14 +141,14 @@ def _seen(members: Sequence[Member]) -> tuple[list[Member], int, int]:
 
 
 def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
-    """Return whether tracks make an object. A disputed track needs a second observer."""
+    """Return whether a cluster of tracks counts as an object. A disputed track needs a second observer."""
     return len(cluster) + late_observers > 1 or cluster[0].track.state == "seen"
 
 
 def object_of(
     object_id: str, frame: str, cluster: Sequence[Member], estimate: Estimate, at_ns: int
 ) -> FloorObject:
-    """Return the object that some tracks make, given their estimate at a time."""
+    """Build the object for a cluster of tracks, given their fused estimate at a time."""
     xx, xy, yy = estimate.covariance
     error_m = math.sqrt((xx + yy) / 2 + math.hypot((xx - yy) / 2, xy))
     return FloorObject(

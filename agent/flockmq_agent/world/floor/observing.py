@@ -49,7 +49,7 @@ class Observing(NamedTuple):
 
     @property
     def is_blind(self) -> bool:
-        """Whether the scan does not show that the rest of the view is empty."""
+        """Whether the scan is partial or has lost its coverage, so that it cannot prove any area to be empty."""
         return self.report.is_partial or self.has_lost_coverage
 
     @property

@@ -43,7 +43,7 @@ _time: Final = itemgetter(0)
 
 
 def body_id(device: str) -> str:
-    """Return the object id of a device's body. It has the most senior number, so observers adopt it."""
+    """Return the object id of a device's body. It ranks as the oldest id, so observers adopt it."""
     return f"0-{short_hash(device)}"
 
 
@@ -155,7 +155,7 @@ class OwnPose(NamedTuple):
         return samples[max(index - 1, 0)], samples[min(index, len(samples) - 1)]
 
     def _measured_motion(self) -> _Motion:
-        """Return the latest motion. If no robot could have changed to it from the one before, the slower one counts."""
+        """Return the latest motion; after an impossible acceleration, the slower of the last two motions."""
         middle = self._around(self.at_ns - BASELINE_NS)[0]
         last = _motion_between(middle, (self.at_ns, self.pose))
         before = _motion_between(self._around(middle[0] - BASELINE_NS)[0], middle)

@@ -79,7 +79,7 @@ class Occluders:
         """Likewise for `_shadows`."""
 
     def _visible(self, pose: Pose, range_m: float, view_deg: float) -> Polygon | None:
-        """Return the part of a sector that nothing high hides; None if the sensor is not on free ground."""
+        """Return the part of a sector that no wall or tall shelf hides; None if the sensor is not on free ground."""
         if (sight := self._sight(pose, range_m, view_deg)) is None:
             return None
         eye, range_m, fan, _ = sight
@@ -145,7 +145,7 @@ class Occluders:
         )
 
     def _nearest_first(self, place: Point, range_m: float) -> list[tuple[float, Shelf]]:
-        """Return the shelves that may be within range, each with a distance that it is no nearer than."""
+        """Return the shelves that may be within range, each with a lower bound of its distance."""
         (x, y), (centre, selected_m) = place, self._selected_for
         if math.dist(place, centre) > ROAM_M or range_m != selected_m:
             half_m = range_m + ROAM_M
@@ -159,7 +159,7 @@ class Occluders:
         return sorted((each for each in near if each[0] < range_m), key=_first)
 
     def _eye(self, pose: Pose, solids: list[Polygon]) -> Pose | None:
-        """Return the pose itself if it is on free ground, or else the nearest that is."""
+        """Return the sensor's pose, moved to the nearest free ground if needed; None if there is none nearby."""
         walls = self.hall.walls
         for step_m in (0.0, *STEPS_OUT_M, *(RAISED_STEPS_OUT_M if self.height_m else ())):
             for eighths in (0, 1, -1, 2, -2, 3, -3, 4):
@@ -192,7 +192,7 @@ def _distance_m(bounds: Bounds, x: float, y: float) -> float:
 
 @lru_cache(maxsize=SECTORS_MAX)
 def _arc(range_m: float, view_deg: float) -> tuple[_Wedge, ...]:
-    """Return the fan of a sector in which nothing stands."""
+    """Return the fan of wedges for an unobstructed sector."""
     steps, wedges = math.ceil(view_deg / ARC_STEP_DEG), []
     bearings = (math.radians(view_deg * (step / steps - 0.5)) for step in range(steps + 1))
     for start, end in pairwise(bearings):

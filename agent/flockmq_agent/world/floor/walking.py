@@ -1,4 +1,4 @@
-"""The way on foot from a device to the ground around it, around walls and shelves.
+"""Walking distances ("ways") from a device to the ground near it, around walls and shelves.
 
 A wavefront grows from the device by one cell in each step. Its shape is an octagon that contains the circle, so a way
 is never too long, and at most 8 % too short.
@@ -28,7 +28,7 @@ WAVEFRONTS_MAX: Final = 4
 
 
 class Ways:
-    """The ways from one cell, up to a range. The wavefront grows only as far as a query needs it.
+    """The walking distances from one cell, up to a range. The wavefront grows only as far as a query needs it.
 
     Attributes:
         is_on_floor: Whether somebody can stand on that cell. Otherwise nothing is in anybody's way.
@@ -44,23 +44,23 @@ class Ways:
         """By number of steps: the cells that are reached."""
 
     def in_range(self) -> int:
-        """Return the cells from which the way may be within the range."""
+        """Return the cells whose walking distance may be within the range."""
         if self._is_open:
             return self._window.everything
         self._steps_to(0)
         return self._reached[-1]
 
     def to_cells(self, cells: int) -> float:
-        """Return the way to the nearest of some cells; a little more than the range if it is longer."""
+        """Return the walking distance to the nearest of some cells; just above the range if it is longer."""
         return self._steps_to(cells) * self._window.cell_m
 
     def nearest(self, cells: int) -> int:
-        """Return those of some cells to which the way is shortest; all if none is within the range."""
+        """Return the given cells with the shortest walking distance; all of them if none is within the range."""
         steps = self._steps_to(cells)
         return cells & self._reached[steps] if steps < len(self._reached) else cells
 
     def to_place(self, x: float, y: float, straight_m: float) -> float:
-        """Return the way to a detection. If nobody can stand there, it contradicts the hall, and nothing is between."""
+        """Return the walking distance to a detection; the straight line if the hall says nobody can stand there."""
         window = self._window
         if self._is_open:
             return straight_m
@@ -83,13 +83,13 @@ class Ways:
 
 
 def ways_from(hall: Hall, x: float, y: float, range_m: float) -> Ways:
-    """Return the ways from a point. Their cells are those of `Window.around` for the same circle."""
+    """Return the walking distances from a point. Their cells are those of `Window.around` for the same circle."""
     window = Window.around(x, y, range_m)
     return _ways(hall, window, window.bit(x, y), range_m)
 
 
 def way_m(hall: Hall, start: Point, place: Point, range_m: float) -> float:
-    """Return the way from a device to a detection. Any way beyond a range is only known to be longer than that."""
+    """Return the walking distance from a device to a detection. Beyond `range_m`, it is only a lower bound."""
     straight_m, range_m = math.dist(start, place), min(range_m, DETOUR_M_MAX)
     if hall.is_open or straight_m > range_m:
         return straight_m

@@ -37,7 +37,7 @@ class _Heartbeat(Struct):
 
 
 def _read_heartbeat(text: str) -> float | WithWarning:
-    """Read the time-out, which is a number or the field `timeout_s`. Any other payload is the agent's own."""
+    """Parse a heartbeat's time-out: a number, or the field `timeout_s`. Other payloads get the default."""
     if text.startswith("{"):
         return read_struct(read_free_form(text, "timeout_s"), text, _Heartbeat).timeout_s
     if "timeout_s" in text:

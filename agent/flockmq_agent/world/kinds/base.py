@@ -29,7 +29,7 @@ class Merge(ABC):
         """Take note of a message that has arrived after a newer one, as those of a replaced disk may."""
 
     def name_of(self, topic_id: str) -> str:
-        """Return the name behind an id (`contract/typed_names.py`)."""
+        """Return the name that a user typed, given its id in topics (`contract/typed_names.py`)."""
         return self._names.get(topic_id, topic_id)
 
     def show(self, topic_id: str, value: object, message: object = None) -> None:

@@ -91,7 +91,7 @@ def _read_report(text: str) -> ReportObstacle | WithWarning:
 
 
 def _metres(axis: str, plain: float | None, metres: float | None) -> float | None:
-    """Return a coordinate that has two spellings. Raises ValueError if they contradict each other."""
+    """Return a coordinate that may be given as `x` or `x_m`, for example. Raises ValueError if the two differ."""
     if plain is not None and metres is not None and plain != metres:
         raise ValueError(f"{axis} is {plain}, but {axis}_m is {metres}; give one {axis}")
     return metres if plain is None else plain
@@ -117,7 +117,7 @@ def degrees_in(fields: Mapping[str, Any]) -> Point | None:
 
 
 def _warning_about(report: ReportObstacle, text: str) -> InputWarning | None:
-    """Return a warning if a field that has no effect says something else about the place or the lifetime."""
+    """Return a warning if an ignored field of a report contradicts the obstacle's position or lifetime."""
     fields = report.fields
     is_endless = "Infinity" in text and non_finite_fields(text.encode()).get("ttl_s") == math.inf
     if is_endless or fields.get("ttl_ms") not in (None, report.ttl_ms):

@@ -52,7 +52,7 @@ class Sets(Merge):
             self._note_displaced(device, set_id, before)
 
     def put_older(self, key: tuple[str, ...], message: TaskSet, _clock: int, newest: Any) -> None:
-        """Check that a device's newest replica includes an older one, if it is meant to."""
+        """Check that a device's newest replica includes an older one, if it claims to extend it."""
         if newest is not None and newest.extends:
             self._note_displaced(key[0], key[1], task_set_of(message))
 

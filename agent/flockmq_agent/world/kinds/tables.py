@@ -47,7 +47,7 @@ class _Record(msgspec.Struct):
 
 
 def _read_record(text: str) -> tuple[bytes, float | None] | WithWarning:
-    """Return a record and its lifetime. JSON stays as it was typed, other text becomes a string, and none an object."""
+    """Return a record and its lifetime. JSON stays as typed, other text becomes a string, and empty text `{}`."""
     try:
         value = read_free_form(text := text or "{}")
     except ValueError:

@@ -39,7 +39,7 @@ class AggregateValues(NamedTuple):
 
 
 class RunningStatistics:
-    """The statistics of values that come and go. None is no value."""
+    """Statistics that are updated as values are added and removed. None is ignored."""
 
     def __init__(self, values: Iterable[object] = ()) -> None:
         self._values = 0
@@ -74,7 +74,7 @@ class RunningStatistics:
 
 
 def number_in(value: object) -> float | None:
-    """Return the number that a JSON value stands for; None if it is none."""
+    """Return the number that a JSON value stands for; None if it is not numeric."""
     if isinstance(value, str):
         from flockmq_agent.contract.text.written_values import value_of  # noqa: PLC0415 - few devices need it
 

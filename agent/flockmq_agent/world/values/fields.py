@@ -43,6 +43,6 @@ def value_at(value: Any, place: str, missing: Any = None) -> Any:
 
 
 def split_field(text: str, mark: str) -> tuple[str, str] | None:
-    """Return what stands before a mark, and the field after it; None if that field has a gap or a wildcard."""
+    """Split a text at a separator into name and dotted field; None if the field has an empty level or a wildcard."""
     name, found, field = text.partition(mark)
     return None if found and {"", "+", "#"} & set(field.split(".")) else (name, field)

@@ -21,7 +21,7 @@ NEAR_M: Final = 5.0
 
 
 class FloorBasis:
-    """The floors as they were at one moment. They stay as they are, so no later scan renews a result.
+    """The floors at one moment. They are immutable, so a later scan cannot make an old result look fresh.
 
     Args:
         floors: The floors by frame.
@@ -77,7 +77,7 @@ class FloorBasis:
 
 
 def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
-    """Return the time and the observer of the oldest point of an input's ground that is covered; None if none is."""
+    """Return time and observer of the oldest scan needed to cover an input's area; None if no scan covers it."""
     where = need.where
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:
@@ -95,7 +95,7 @@ def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
 
 
 def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observing | None:
-    """Return the oldest observer that is needed. One that states no coverage counts only if no other covers any."""
+    """Return the observer of the oldest scan needed for an area. Those that state no coverage are the last resort."""
     if oldest := moment.floor.survey(ground, kind).oldest:
         return oldest
     unstated = (

@@ -192,7 +192,7 @@ class ValuePath(NamedTuple):
         return bool(field) and self.name.partition("/")[0] not in getattr(world, field)
 
     def watch(self, world: World) -> None:
-        """Have a world keep the path's value in its snapshots, if it does not anyway. Call this before its start."""
+        """Make a world include the path's retained or table value in its snapshots. Call this before its start."""
         if self.kind == "retained":
             world.retained.watch(self.name)
         elif self.kind == "table":
@@ -252,11 +252,11 @@ class ValuePath(NamedTuple):
         )
 
     def fresh_matches(self, world: Snapshot, now_ns: int, fresh_ms: int) -> Iterator[PathMatch]:
-        """Yield those of the `living_matches` that a function combines."""
+        """Yield the values that a function combines: those of living devices that are at most `fresh_ms` old."""
         return (each for each in self.living_matches(world, now_ns) if each.is_fresh(fresh_ms))
 
     def explain_unused(self, world: Snapshot) -> str:
-        """Explain why a function takes nothing of the messages or records that exist; empty if it does, or none exist.
+        """Explain why a function uses none of the existing messages or records; empty if it uses some or none exist.
 
         A default or a 0 would otherwise hide a misspelt field.
         """
