@@ -11,6 +11,7 @@ import pytest
 
 from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, TLS_PORT_OFFSET
 from tests.project.docs.pages import commands, section
+from tests.support.core_alone import delete_optional_features
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM, started
 from tests.support.waiting import DEADLINE_S
@@ -45,9 +46,12 @@ def first_line(arguments):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.parametrize("installed", ["all", "core"])
 def test_every_step_of_the_swarm_happens_and_each_printed_command_shows_messages(
-    tmp_path, monkeypatch
+    tmp_path, monkeypatch, installed
 ):
+    if installed == "core":
+        delete_optional_features(tmp_path, monkeypatch)
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_ports(10, beside=TLS_PORT_OFFSET)
     lines, subscribers = [], []

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.project.docs.pages import blocks, commands, running_on, wait_for
+from tests.support.core_alone import delete_optional_features
 from tests.support.networks import two_machines
 from tests.support.paths import ROOT
 from tests.support.program import poll_until
@@ -38,7 +39,10 @@ def type_in(machine, line):
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
-def test_page_works_as_printed(tmp_path):
+@pytest.mark.parametrize("installed", ["all", "core"])
+def test_page_works_as_printed(tmp_path, monkeypatch, installed):
+    if installed == "core":
+        delete_optional_features(tmp_path, monkeypatch)
     copy, first, second, third, *lines = commands(PAGE)
     stop_at = next(number for number, line in enumerate(lines) if "90.0,80.0" in line)
     with two_machines(tmp_path) as (machine, _), ExitStack() as terminals:

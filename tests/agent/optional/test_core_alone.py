@@ -1,0 +1,76 @@
+"""With `optional/` deleted, the core works, and whatever asks for a feature is refused in one sentence.
+
+The tests of the swarm's demo and of the harbour, in tests/project/docs/guide/, also run without that folder.
+"""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.core_alone import delete_optional_features
+from tests.support.program import assert_one_line, device_toml, flockmq
+
+pytestmark = pytest.mark.slow
+
+MODEL = '[model]\nname = "m"\ninputs.x = "count/x"\n'
+TABLES = {
+    "cameras": '[sensor]\nsource = "door.mp4"',
+    "hall": f'{MODEL}[[command]]\ntopic = "motor"\nfallback = 0',
+    "home_assistant": "[home_assistant]",
+    "hourly_counts": '[[hourly]]\nname = "cars"\ncount = "count/cars"',
+    "inference_server": "[http]\nport = 0\ngrpc_port = 0",
+    "junctions": "[sensor]",
+    "learning": f"{MODEL}[learn]",
+    "offloading": "[ask]",
+    "sites": '[[bridge]]\nname = "backbone"\nhost = "127.0.0.1"\nsites = true',
+}
+COMMANDS = {
+    "demo city": "junctions",
+    "demo hall": "hall",
+    "fleet backbone": "sites",
+    "hall": "hall",
+    "stops": "hall",
+    "teach": "learning",
+}
+IMPORTS_EVERYTHING = """
+import importlib, pkgutil, flockmq_agent
+from flockmq import *
+
+for module in pkgutil.walk_packages(flockmq_agent.__path__, "flockmq_agent."):
+    if not module.name.endswith("__main__"):
+        importlib.import_module(module.name)
+"""
+
+
+@pytest.fixture(autouse=True, scope="module")
+def core_alone(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        delete_optional_features(tmp_path_factory.mktemp("installed"), monkeypatch)
+        yield
+
+
+@pytest.mark.parametrize("feature", TABLES)
+def test_file_that_asks_for_a_feature_is_refused(tmp_path, feature):
+    result = flockmq("run", "--config", device_toml(tmp_path, TABLES[feature]))
+    assert_one_line(result, f"optional/{feature}, which is missing from this installation")
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_command_of_a_feature_is_refused(command):
+    assert_one_line(flockmq(*command.split()), f"optional/{COMMANDS[command]}, which is missing")
+
+
+def test_help_lists_only_the_commands_of_the_core():
+    listed = flockmq("--help").out + flockmq("fleet", "--help").out
+    names = {line.split()[0] for line in listed.splitlines() if line.startswith("  ")}
+    assert names & {"status", "enroll", "stops", "hall", "backbone"} == {"status", "enroll"}
+
+
+def test_doctor_checks_a_file(tmp_path):
+    result = flockmq("doctor", "--config", device_toml(tmp_path, MODEL))
+    assert "A device can work here" in result.out, result.err
+
+
+def test_all_modules_and_public_names_can_be_imported():
+    subprocess.run([sys.executable, "-P", "-c", IMPORTS_EVERYTHING], check=True)
