@@ -366,7 +366,7 @@ def _checked_will(will: Will) -> mqtt.Will:
         raise ValueError(f"QoS is 0, 1 or 2, not {will.qos!r}")
     payload = payload_bytes(will.payload)
     if len(payload) > _WILL_BYTES_MAX:
-        raise ValueError(f"a will has at most {_WILL_BYTES_MAX} bytes, not {len(payload)}")
+        raise ValueError(f"a will may have at most {_WILL_BYTES_MAX} bytes, not {len(payload)}")
     return mqtt.Will(will.topic, payload, will.qos, will.retained)
 
 

@@ -32,7 +32,7 @@
 
     - name: Require a wheel
       ansible.builtin.fail:
-        msg: "flockmq_wheel is '{{ flockmq_wheel | default('') }}', which is no wheel; add -e flockmq_wheel=dist/FILE.whl"
+        msg: "flockmq_wheel is '{{ flockmq_wheel | default('') }}', which is not a wheel; add -e flockmq_wheel=dist/FILE.whl"
       when: wheel.stat.checksum is undefined or not wheel.stat.path.endswith('.whl')
 
     - name: Read the swarm's folder

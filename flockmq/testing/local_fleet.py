@@ -317,7 +317,7 @@ class LocalFleet(Startable):
 
     def _check_runs(self) -> None:
         if self._folder is None:
-            raise NotStarted("the fleet does not run; use it within `async with`")
+            raise NotStarted("the fleet is not running; use it within `async with`")
 
     def _member(self, name: str) -> _Member:
         self._check_runs()

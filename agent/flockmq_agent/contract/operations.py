@@ -115,7 +115,7 @@ def read_free_form(text: str, *keys: str) -> Any:
         raise ValueError(f"it is nested deeper than {READING_LEVELS_MAX} levels")
     for key in keys if isinstance(value, dict) else ():
         if other := near_miss(value, key):
-            raise ValueError(f"{other!r:.40} has no meaning, but looks like {key}")
+            raise ValueError(f"{other!r:.40} is not a known key, but looks like {key}")
     return value
 
 

@@ -48,7 +48,7 @@ class HealthCheck:
         counted = Counter((each.device, each.kind, each.level) for each in self._problems())
         yield gauges(
             "problems",
-            "What needs a person anywhere in the fleet, as `flockmq status` lists it",
+            "Problems that need attention anywhere in the fleet, as `flockmq status` lists them",
             "device kind level",
             counted,
         )

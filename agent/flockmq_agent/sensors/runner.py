@@ -197,7 +197,7 @@ class SensorRunner:
         sensor: object = self._sensor
         if not self._may_report or not isinstance(sensor, Reporting):
             return None
-        text = "%s: the sensor's report() is not used, because it gives no SensorReport: %s"
+        text = "%s: the sensor's report() is not used, because it returns no SensorReport: %s"
         try:
             result: object = sensor.report()
             if isinstance(result, SensorReport):

@@ -192,9 +192,7 @@ class Bridge(Extension):
         self._filters = filters
         for each in inward:
             if matched_filter(each.topic_filter).startswith("$"):
-                text = (
-                    "%s: bridge %s: nothing enters for %s; move its first level into remote_prefix"
-                )
+                text = "%s: bridge %s: no messages are imported for %s; move its first level into remote_prefix"
                 logger.warning(text, device, at.name, each.topic_filter)
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
         self._progress = GatewayProgress(self._sent.value)
@@ -620,7 +618,7 @@ class Bridge(Extension):
         if not device:
             return ""
         return (
-            "what the broker's clients published during the takeover may be lost; it enters only if "
+            "messages published at the broker during the takeover may be lost; they arrive only if "
             f"{device} returns and has a release after 0.4.0"
         )
 

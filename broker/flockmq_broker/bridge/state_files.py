@@ -48,7 +48,7 @@ def sent_ranges(path: Path | None) -> StoredValue[ClockRanges]:
 
 def responsibility(path: Path | None) -> StoredValue[Responsibility]:
     """Return the file of the gateway's responsibility, which is stored next to the file at `path`."""
-    consequence = "a bridge may repeat messages that another gateway had let in"
+    consequence = "a bridge may repeat messages that another gateway had imported"
     return StoredValue(
         path and path.with_suffix(".session.json"), Responsibility, Responsibility(), consequence
     )

@@ -302,7 +302,7 @@ def _parse_message_properties(block: bytes) -> tuple[bytes, int]:
         elif identifier not in OF_MESSAGE:
             raise MalformedPacket(f"property {identifier:#04x} in a PUBLISH", PROTOCOL_ERROR)
         elif identifier == RESPONSE_TOPIC and not _is_topic(value):
-            raise MalformedPacket("a response topic that is no topic name", PROTOCOL_ERROR)
+            raise MalformedPacket("a response topic that is not a valid topic name", PROTOCOL_ERROR)
         else:
             others += block[start:at]
     return bytes(expiry + others), alias

@@ -310,18 +310,18 @@ def _check_characters(text: str, what: str) -> None:
     if not text:
         raise TopicError(f"{what} is empty; give at least one character")
     if "\0" in text:
-        raise TopicError(f"{what} has a NUL character; take it out")
+        raise TopicError(f"{what} has a NUL character; remove that character")
     try:
         size_bytes = len(text.encode())
     except UnicodeEncodeError:
         raise TopicError(f"{what} is not UTF-8; send it as UTF-8") from None
     if size_bytes > _TOPIC_BYTES_MAX:
-        raise TopicError(f"{what} has {size_bytes} bytes; {_TOPIC_BYTES_MAX} is the most")
+        raise TopicError(f"{what} has {size_bytes} bytes; the limit is {_TOPIC_BYTES_MAX}")
 
 
 def _check_no_control_characters(text: str, what: str) -> None:
     if character := forbidden_character(text):
-        raise TopicError(f"{what} has the control character {character}; take it out")
+        raise TopicError(f"{what} has the control character {character}; remove that character")
 
 
 def _id(text: str) -> str:

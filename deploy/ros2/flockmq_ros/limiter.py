@@ -39,7 +39,7 @@ class Limit(NamedTuple):
             speed_mps = math.nan
         if not 0 <= speed_mps < math.inf:
             return Limit(
-                flaw=f"{payload[:40]!r} is no speed; give [[command]] min = 0 and no template"
+                flaw=f"{payload[:40]!r} is not a valid speed; give [[command]] min = 0 and no template"
             )
         if not left_ms.isdecimal():  # the broker's fallback at a lease's end, or another writer
             return self._replace(speed_mps=min(speed_mps, self.speed_mps))

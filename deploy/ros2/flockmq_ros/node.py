@@ -156,7 +156,7 @@ class Robot:
         except PlacementError as error:
             self._warn(f"empty {topic} are dropped", error)
         if self._reporter.problem:
-            self._warn(f"{topic} have no place", self._reporter.problem)
+            self._warn(f"{topic} cannot be placed on the map", self._reporter.problem)
 
     def _publish_objects(self) -> None:
         objects = self._link.objects

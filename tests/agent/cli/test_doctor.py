@@ -103,8 +103,8 @@ def test_devices_that_do_not_help_are_shown(tmp_path, monkeypatch):
     monkeypatch.setattr(checks, "_fetch_own_report", lambda _: running)
     found = list(check_device_toml(device_toml(tmp_path)))
     assert [tuple(finding) for finding in found[2:6]] == [
-        ("ok", "nobody helps with small", "this device needs 1.0 ms, and b 3.0 ms"),
-        ("warn", "nobody helps with large", "no device shares it"),
+        ("ok", "no other device helps with small", "this device needs 1.0 ms, and b 3.0 ms"),
+        ("warn", "no other device helps with large", "no device shares it"),
         ("ok", "b can help with other", ""),
         ("warn", "c is not asked for 9 s", "no answer within 50 ms"),
     ]

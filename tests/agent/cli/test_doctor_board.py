@@ -75,7 +75,7 @@ def test_trial_names_the_remedy(trial, tpu, tmp_path, wrong, remedy):
 
 
 def test_trial_refuses_a_model_that_is_missing_or_not_compiled(trial):
-    assert "is no file for an Edge TPU" in trial("--model", MODELS / "dense.tflite")[1]
+    assert "is not compiled for an Edge TPU" in trial("--model", MODELS / "dense.tflite")[1]
     assert "none.tflite cannot be read" in trial("--model", "none.tflite")[1]
 
 

@@ -65,7 +65,7 @@ async def test_pictures_on_a_topic_are_scaled_as_the_package_says(
         assert "pack it with --mean" in await pi.publish(unscaled)
         huge = png[:16] + (5000).to_bytes(4) * 2 + png[24:]
         for data, reason in [
-            (b"{}", "no JPEG or PNG"),
+            (b"{}", "not a JPEG or PNG"),
             (png[:40], "damaged"),
             (huge, "25,000,000 pixels"),
         ]:

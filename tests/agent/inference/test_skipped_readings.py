@@ -185,7 +185,7 @@ def test_window_refills_without_a_complaint_after_one_outage(key):
         hear(fields, at_s, 0)
     for _ in range(5):
         fields.note_lost("flock/v1/home/sensor/pi/s")
-    assert "waits for the others" in hear(fields, 60, 0)
+    assert "is waiting for the rest" in hear(fields, 60, 0)
 
 
 def test_window_whose_sensor_stops_before_it_is_full_fails_other_readings():
@@ -193,9 +193,9 @@ def test_window_whose_sensor_stops_before_it_is_full_fails_other_readings():
     fields, other = make("pi", {"inputs": inputs}), "flock/v1/home/sensor/pi/t"
     for at_s in (1, 2):
         hear(fields, at_s, 0)
-    assert "waits for the others" in hear(fields, 3, 0, other)
+    assert "is waiting for the rest" in hear(fields, 3, 0, other)
     assert f"{PATH} has stopped" in hear(fields, 20, 0, other)
-    assert "waits for the others" in hear(fields, 21, 0)
+    assert "is waiting for the rest" in hear(fields, 21, 0)
 
 
 def test_arrays_of_changing_length_are_named():
@@ -216,7 +216,7 @@ def test_other_readings_reveal_that_the_sensor_of_a_stepping_window_is_out():
 def test_samples_below_local_take_the_last_level_as_the_field():
     fields = make("pi", {"inputs": {"x": {"samples": 2, "of": "local/a/b/c/mic/x"}}})
     assert hear(fields, 1, [1, 2], "local/a/b/c/mic") == [1, 2]
-    assert "local/a/b/c/mic/x is no flat array" in hear(fields, 2, "loud", "local/a/b/c/mic")
+    assert "local/a/b/c/mic/x is not a flat array" in hear(fields, 2, "loud", "local/a/b/c/mic")
 
 
 @pytest.mark.parametrize(

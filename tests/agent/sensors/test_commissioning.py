@@ -54,7 +54,7 @@ def test_only_named_keys_change():
         (CAMERA, [], "JSON object"),
         (ZONES, {"Press": CORNERS}, "rename it"),
         (ZONES, {"press": CORNERS[:2]}, "zones.press"),
-        (ZONES, {"press": "here"}, "no list of corners"),
+        (ZONES, {"press": "here"}, "not a list of corners"),
     ],
 )
 def test_mistake_is_refused_before_it_is_signed(name, values, problem):

@@ -155,7 +155,7 @@ def test_sensor_may_have_a_method_report_for_something_else(given, caplog):
     runner.reject("reading", "too long")
     for _ in range(2):
         assert runner.report().state == "starting"
-    assert sum("gives no SensorReport" in record.message for record in caplog.records) == 1
+    assert sum("returns no SensorReport" in record.message for record in caplog.records) == 1
 
 
 def test_report_that_failed_once_is_used_later(caplog):

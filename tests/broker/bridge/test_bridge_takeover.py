@@ -23,7 +23,7 @@ VERSIONS = pytest.mark.parametrize(
     "habits", [QUEUEING, replace(QUEUEING, mqtt5=False)], ids=["5", "3.1.1"]
 )
 A, B = "flockmq-a-cloud", "flockmq-b-cloud"
-LOSS = "may be lost; it enters only if a returns"
+LOSS = "may be lost; they arrive only if a returns"
 
 
 @contextlib.asynccontextmanager

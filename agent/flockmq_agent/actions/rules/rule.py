@@ -174,7 +174,7 @@ class Rule:
             return ""
         reason = Notation().ambiguity(value) if isinstance(value, str) else ""
         if not reason:
-            reason = "is no number" if equals is None else f"never equals {_as_toml(equals)}"
+            reason = "is not a number" if equals is None else f"never equals {_as_toml(equals)}"
         return f"{_as_toml(value)}, which {reason}"
 
     @property

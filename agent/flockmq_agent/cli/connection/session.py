@@ -40,7 +40,7 @@ def checked_client_id(client_id: str) -> str:
         raise ConfigError("--id is empty; give at least one character")
     if invalid := forbidden_character(client_id):
         raise ConfigError(
-            f"--id has the character {invalid}, which MQTT does not allow; take it out"
+            f"--id has the character {invalid}, which MQTT does not allow; remove that character"
         )
     if len(client_id.encode()) > CLIENT_ID_BYTES_MAX:
         raise ConfigError(f"--id is too long; devices accept {CLIENT_ID_BYTES_MAX} bytes")

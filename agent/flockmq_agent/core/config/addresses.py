@@ -75,7 +75,7 @@ def parse_address(
         raise AddressError("an address must not contain a user name or password")
     scheme, _, rest = text.rpartition("://")
     if scheme and scheme.lower() not in _ENCRYPTED:
-        raise AddressError(f"{shown} begins with {scheme}://, which is not a scheme of MQTT")
+        raise AddressError(f"{shown} begins with {scheme}://, which is not an MQTT scheme")
     if asks_for_tls(text) and not tls:
         raise AddressError(f"{shown} asks for TLS, but this connection does not use it")
     rest = rest.removesuffix("/")
@@ -148,5 +148,5 @@ def _ipv4(text: str, shown: str) -> str:
     """
     plain = _SHORT.get(text) or ".".join(part.lstrip("0") or part[:1] for part in text.split("."))
     if not _is_ip(plain):
-        raise AddressError(f"{shown} is not an IPv4 address: that has four numbers up to 255")
+        raise AddressError(f"{shown} is not an IPv4 address, which has four numbers from 0 to 255")
     return plain

@@ -67,7 +67,7 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
     options = [entry.pop("options", None) for _, entry in _tables(table, *_DEFAULTS)]
     plugins = [entry.pop("plugins", None) for _, entry in _tables(table, "broker")]
     if place := find_nan(table):
-        raise ConfigError(f"{place} is nan, which is no number; correct it, or remove it")
+        raise ConfigError(f"{place} is nan, which is not a number; correct it, or remove it")
     table = whole_numbers(table)
     for _, entry in [("", table), *_tables(table, *table)]:
         _expand_paths(entry, folder)

@@ -76,5 +76,5 @@ def _problem(hourly: HourlyConfig, device: str) -> str:
         return f"count: {path} is a reading of {path.device}; put this table on that device, or write + as the device"
     if path.kind == "count" and (path.name == "+" or hourly.each):
         what = "+" if path.name == "+" else "each"
-        return f"count: {path} does not go with {what}; remove that"
+        return f"count: {path} does not work with {what}; remove that"
     return ""

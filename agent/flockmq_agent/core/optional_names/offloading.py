@@ -61,7 +61,7 @@ class PrivacyConfig(ConfigTable, frozen=True):
         if self.epsilon > self.epsilon_per_day:
             return "epsilon in [ask.privacy] is greater than epsilon_per_day, the sum for all requests of a day"
         if self.hides > NOISE_MAX * self.epsilon:
-            return "hides in [ask.privacy] is so many times epsilon that nothing but noise would leave; raise epsilon"
+            return "hides in [ask.privacy] is so far above epsilon that nothing but noise would be sent; raise epsilon"
         return ""
 
 
@@ -165,7 +165,9 @@ def _ask_problem(ask: AskConfig, model: str | None) -> str:
     }
     chosen = [name for name, set_ in ways.items() if set_]
     if model is None and chosen:
-        return f"{chosen[0]} in [ask] is about the model of [model], and there is none; add [model]"
+        return (
+            f"{chosen[0]} in [ask] applies to the model of [model], and there is none; add [model]"
+        )
     if len(chosen) > 1:
         return f"[ask] has both {chosen[0]} and {chosen[1]}; choose one of them"
     if ask.keep_answers and ask.teacher is None:

@@ -17,7 +17,9 @@ def disagreement(
     return ProblemFinding(
         DISAGREEMENT,
         f"it disagrees with {some_of(devices)} about {subject}",
-        f"they differ on {some_of(topics)}" if topics else "they have not said on which topics",
+        f"they differ on {some_of(topics)}"
+        if topics
+        else "the devices have not reported which topics differ",
         "check the links, releases and full tables of these devices, and publish the right value again",
         about=subject,
         after_s=after_s,

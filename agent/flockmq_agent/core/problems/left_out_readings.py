@@ -60,7 +60,7 @@ class LeftOutReadings:
             delete = ", or delete a retired sensor's reading by an empty message on its topic"
             yield ProblemFinding(
                 self._kind, f"readings are left out of {self._path}",
-                f"these have paused for more than {self._fresh_ms} ms: {', '.join(names[:NAMED_MAX])}{more}",
+                f"these readings have paused for more than {self._fresh_ms} ms: {', '.join(names[:NAMED_MAX])}{more}",
                 f"raise state_age_max_ms in {self._table}{delete if self._path.kind == 'sensor' else ''}",
                 NOTE, about=f"{self._table}: {self._path}",
             )  # fmt: skip

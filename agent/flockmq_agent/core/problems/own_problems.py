@@ -265,7 +265,7 @@ def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
         return
     if sensor.state == BLIND:
         yield ProblemFinding(
-            "sensor", f"{name} is blind: all that it sees is refused", sensor.last_problem,
+            "sensor", f"{name} is blind: all its detections are refused", sensor.last_problem,
             "correct what it reports, or [floor] in device.toml", about=name,
         )  # fmt: skip
     elif sensor.state not in {"", *WORKING_STATES}:
@@ -441,7 +441,7 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
         if gaps := bridge.counters.get("in_gaps_lost", 0):
             yield ProblemFinding(
                 "bridge_gap_lost", f"messages from the bridge {bridge.name} may be lost permanently",
-                "its broker has ended this gateway's session, which alone had what was published during a takeover",
+                "its broker has ended this gateway's session, the only one with messages published during a takeover",
                 "let the broker keep sessions for longer, and across its restarts", NOTE,
                 about=bridge.name, times=gaps,
             )  # fmt: skip
@@ -472,7 +472,7 @@ def _refused_connections(refused: Mapping[str, int], last_refused: str) -> Itera
     for kind, what, counted, do in (
         ("refused_certificates", "certificates refused", invalid, "enrol that device again, or remove it"),
         (
-            "missing_certificates", "clients came without TLS or a certificate", missing,
+            "missing_certificates", "clients connected without TLS or a certificate", missing,
             "give such a client --cafile, --cert and --key from an identity folder; a browser needs https://",
         ),
     ):  # fmt: skip

@@ -158,7 +158,7 @@ async def open_backbone_session(
     """
     if access.identity is None:
         raise IdentityUnusable(
-            f"sites accept only signed {kind.noun}s; add --identity, an operator's"
+            f"sites accept only signed {kind.noun}s; add --identity with an operator's folder"
         )
     read_operator(
         access.identity, wall_ms()
@@ -170,7 +170,7 @@ async def open_backbone_session(
         unknown = [site for site in chosen if site not in known]
         if unknown or not chosen:
             raise NoDevice(
-                f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known are: "
+                f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known sites: "
                 f"{', '.join(sorted(known)) or 'none'}"
             )
         yield BackboneSession(client, retained, Signer(access.identity, retained), chosen)

@@ -46,7 +46,7 @@ MODEL: Final = DocumentKind(
     "version {version} of {about} was published at the same time by {by}, and site {site} runs that version; to "
     "replace it, publish yours again",
     "{by} published version {version} of {about} at the same time as another version, which wins",
-    "version {version} of {about} is from {by}, who is revoked; devices that run it go on",
+    "version {version} of {about} is from {by}, who is revoked; devices that have it keep running it",
     "flockmq model publish",
 )
 SETTING: Final = DocumentKind(

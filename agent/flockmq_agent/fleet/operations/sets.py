@@ -77,7 +77,7 @@ class SharedSets(StateWriter):
         joined = self._joined(name)
         if element not in joined.elements and len(joined.elements) >= TASKS_MAX:
             raise OperationRefused(
-                f"the set {name} has {len(joined.elements)} elements, and {TASKS_MAX} are possible",
+                f"the set {name} has {len(joined.elements)} elements, and the limit is {TASKS_MAX}",
                 f"remove some first, or put thousands into a table, on local/flockmq/table/{name}/KEY/put",
             )
         if id_for(name) in self._deleted or len(self._deleted) > DELETED_MAX:

@@ -94,7 +94,7 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     fleet = await fetch_retained(access, [*SIGNED_TOPICS, SETTINGS_TOPIC, DEVICES])
     if SETTINGS_TOPIC not in fleet.retained:
         raise NoDevice(
-            f"{fleet.device} on {access} runs an earlier release, which knows no settings; connect to another device"
+            f"{fleet.device} on {access} runs an earlier release without settings; connect to another device"
         )
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
     unconfirmed = _unconfirmed_at_device(topic, fleet.retained[SETTINGS_TOPIC])
@@ -225,7 +225,7 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
                     limit.reschedule(asyncio.get_running_loop().time() + PAUSE_S)
         await client.publish(interest_topic, b"")
     if not statuses:
-        raise NoDevice(f"site {site} does not answer, so nobody knows its devices; try again later")
+        raise NoDevice(f"site {site} does not answer, so its devices are unknown; try again later")
     return statuses
 
 

@@ -127,11 +127,11 @@ def encode_value(text: str, name: str = "") -> bytes:
         raise SettingError(f"the value is not JSON: {error}; {_advice(text)}") from None
     if is_hall(name) and len(data) > HALL_BYTES_MAX:
         raise SettingError(
-            f"the hall has {len(data):,} bytes, and may have {HALL_BYTES_MAX:,}; give each row of shelves as one solid"
+            f"the hall has {len(data):,} bytes, and the limit is {HALL_BYTES_MAX:,}; make each row of shelves one solid"
         )
     if not is_hall(name) and len(data) > VALUE_BYTES_MAX:
         raise SettingError(
-            f"the value has {len(data):,} bytes, and a setting at most {VALUE_BYTES_MAX:,}; publish large data on a "
+            f"the value has {len(data):,} bytes, and the limit is {VALUE_BYTES_MAX:,}; publish large data on a "
             "topic of its own, and its name as the setting"
         )
     return data

@@ -208,7 +208,7 @@ class SettingStore:
         for key, (payload, flaw) in self._refused.items():
             if self._node.retained_value(self._topic(key)) == payload:
                 yield ProblemFinding(
-                    "hall", f"the setting {format_key(key)} is refused, so the hall before it stays", flaw,
+                    "hall", f"the setting {format_key(key)} is refused, so the previous hall stays in force", flaw,
                     "correct it, and run `flockmq hall set`", about=f"setting {key}",
                 )  # fmt: skip
 

@@ -21,8 +21,10 @@ class Caption(msgspec.Struct, frozen=True):
 def read_caption(payload: bytes) -> Caption:
     """Return the caption in a payload, or one that says why the payload is none."""
     if len(payload) > CAPTION_BYTES_MAX:
-        return Caption(f"{CAPTION_TOPIC} is no caption: it has over {CAPTION_BYTES_MAX} bytes")
+        return Caption(
+            f"{CAPTION_TOPIC} is not a valid caption: it has over {CAPTION_BYTES_MAX} bytes"
+        )
     try:
         return msgspec.json.decode(payload, type=Caption)
     except (ValueError, RecursionError) as error:
-        return Caption(f"{CAPTION_TOPIC} is no caption: {error}")
+        return Caption(f"{CAPTION_TOPIC} is not a valid caption: {error}")

@@ -38,7 +38,7 @@ def read_map(text: bytes, folder: Path) -> tuple[bytes, tuple[float, float, floa
     try:
         found = msgspec.convert(yaml.safe_load(text), _Map, strict=False)
     except (yaml.YAMLError, ValueError, RecursionError) as error:
-        raise ValueError(f"is no map of Nav2: {' '.join(str(error).split()):.120}") from None
+        raise ValueError(f"is not a valid Nav2 map: {' '.join(str(error).split()):.120}") from None
     left, bottom, yaw = found.origin
     if yaw or not math.isfinite(left + bottom):
         raise ValueError("needs a finite origin with the yaw 0, since a plan cannot be rotated")
@@ -51,7 +51,9 @@ def read_map(text: bytes, folder: Path) -> tuple[bytes, tuple[float, float, floa
         raise ValueError(f"names {found.image}, which has over {IMAGE_BYTES_MAX // MIB} MiB")
     png = image if image.startswith(_PNG) else _png_of(image, negate=found.negate)
     if len(png) < 24:
-        raise ValueError(f"names {found.image}, which is no PNG and no whole binary PGM of 8 bits")
+        raise ValueError(
+            f"names {found.image}, which is neither a PNG nor a complete 8-bit binary PGM"
+        )
     width, height = struct.unpack_from(">II", png, 16)
     return png, (left, bottom, left + width * found.resolution, bottom + height * found.resolution)
 

@@ -101,4 +101,4 @@ def _read_image(path: Path, area: tuple[float, ...] | None) -> _Image:
     for start, content_type in _TYPES.items():
         if content.startswith(start):
             return _Image(content, content_type, area)
-    raise ValueError("is no PNG or JPEG image; for a map of Nav2, name its YAML file")
+    raise ValueError("is not a PNG or JPEG image; for a map of Nav2, name its YAML file")

@@ -207,7 +207,9 @@ class PageRequests:
         client, ask = client_of(request), read_query(request, _RollbackRequest)
         check_reader(client)
         if self._rollbacks is None:
-            raise web.HTTPNotFound(text="no operator's key is here; use `flockmq model rollback`\n")
+            raise web.HTTPNotFound(
+                text="this device has no operator key; use `flockmq model rollback`\n"
+            )
         check_operator(client)
         outcome = await self._rollbacks.run(_described(client), ask.model, ask.version)
         if not outcome.succeeded:
@@ -217,7 +219,7 @@ class PageRequests:
     async def _drill(self, request: web.Request) -> web.Response:
         client, ask = client_of(request), read_query(request, _DrillRequest)
         if ask.drill not in self._drills:
-            raise web.HTTPNotFound(text="only devices of a demo do this\n")
+            raise web.HTTPNotFound(text="only demo devices support this request\n")
         self._drills[ask.drill](ask.subject)
         self._note(client, f"asked the demo to {ask.drill} {ask.subject[:32]}".strip())
         return web.Response(status=204)
@@ -252,7 +254,7 @@ def check_operator(client: HttpClient) -> None:
     check_reader(client)
     if not client.is_operator:
         raise web.HTTPForbidden(
-            text=f"{client.name} is no operator; log in as a user with that role, "
+            text=f"{client.name} is not an operator; log in as a user with that role, "
             "which `flockmq user add NAME --role operator` gives on this device\n"
         )
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.api.node import Node
 
-STOPPED: Final = "the device stops, and nothing was published"
+STOPPED: Final = "the device is stopping, and nothing was published"
 
 
 class RollbackOutcome(NamedTuple):
@@ -62,7 +62,7 @@ class RollbackRunner:
         if self._is_stopped:
             problem = STOPPED
         elif self._task is not None and not self._task.done():
-            problem = "another rollback is running; wait for its end"
+            problem = "another rollback is running; wait until it has finished"
         if problem:
             return self._note(who, model, RollbackOutcome(succeeded=False, text=problem))
         self._task = asyncio.create_task(self._run(who, model, replaces))

@@ -78,12 +78,14 @@ class SaveRoute:
         client, ask = client_of(request), read_query(request, _SaveRequest)
         check_reader(client)
         if request.query.get("site", "") not in {"", self._context.config.site}:
-            raise web.HTTPNotFound(text="only the page of a device in that site saves this\n")
+            raise web.HTTPNotFound(
+                text="only the page of a device in that site can save this setting\n"
+            )
         name = ZONES_SETTING if ask.sensor is None else camera_setting(ask.sensor)
         value = json.dumps(ask.values)
         if self._context.tls is not None and self._operator is None:
             raise web.HTTPNotFound(
-                text="no operator's key is here; set operator in [http], or run: "
+                text="this device has no operator key; set operator in [http], or run: "
                 f"flockmq setting set {name} {shlex.quote(value)} --device {ask.device} --identity FOLDER\n"
             )
         if self._operator is not None:

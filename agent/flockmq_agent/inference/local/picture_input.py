@@ -35,8 +35,8 @@ class PictureSource:
         self.config: CameraInput | PicturesInput | ObjectsInput
         if "crop" in table and not _is_crop(table["crop"]):
             raise ConfigError(
-                f"[model]: {self.setting}: crop = {table['crop']!r:.60} is no region within the picture; write "
-                "[left, top, right, bottom] as shares from 0 to 1, or one share for a square in the centre"
+                f"[model]: {self.setting}: crop = {table['crop']!r:.60} is not a region within the picture; write "
+                "[left, top, right, bottom] as fractions from 0 to 1, or one fraction for a square in the centre"
             )
         kind: Any = next(kind for key, kind in PICTURE_TABLES.items() if key in table)
         try:

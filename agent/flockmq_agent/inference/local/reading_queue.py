@@ -135,7 +135,7 @@ class ReadingQueue:
         if now_ns - oldest_ns > limits.deadline_ms * 1_000_000:
             yield ProblemFinding(
                 "model", f"{model} falls behind its readings",
-                f"{len(self._entries):,} wait in its queue, the oldest for {(now_ns - oldest_ns) / 1e9:.1f} s",
+                f"{len(self._entries):,} readings are in its queue, the oldest for {(now_ns - oldest_ns) / 1e9:.1f} s",
                 "send fewer readings, use a faster model, or raise deadline_ms in [model]",
                 about="delay", after_s=LASTING_S,
             )  # fmt: skip
@@ -148,7 +148,7 @@ class ReadingQueue:
             )  # fmt: skip
         if streams and self._pauses_in_row > 1:
             yield ProblemFinding(
-                "model", f"the state of {model} begins anew for each reading",
+                "model", f"the state of {model} is reset for each reading",
                 f"its readings are more than {limits.state_age_max_ms} ms apart",
                 "raise state_age_max_ms in [model]", about="state",
             )  # fmt: skip

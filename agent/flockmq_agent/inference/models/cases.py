@@ -82,7 +82,7 @@ def inputs_of(case: Case, tensors: Sequence[TensorInfo]) -> dict[str, Any]:
     unknown = sorted(given.keys() - {tensor.name for tensor in tensors})
     if unknown:
         raise CaseMisfitError(
-            f"inputs.{one_line(unknown[0]):.60} is no input of the model, which takes {describe_tensors(tensors)}"
+            f"inputs.{one_line(unknown[0]):.60} is not an input of the model, which takes {describe_tensors(tensors)}"
         )
     return {tensor.name: _padded(given.get(tensor.name, []), tensor) for tensor in tensors}
 
@@ -150,6 +150,8 @@ def _values(expected: Expectation, name: str, outputs: Mapping[str, Array]) -> A
     array = numbers.get(expected.output)
     if array is None or (expected.index or 0) >= array.size:
         given = ", ".join(f"{key} {each.shape}" for key, each in numbers.items()) or "only text"
-        raise CaseMisfitError(f"expect.{name:.60} is no number of the model, which gives {given}")
+        raise CaseMisfitError(
+            f"expect.{name:.60} is not a numeric output of the model, which gives {given}"
+        )
     values = array.ravel().astype(np.float32)
     return values if expected.index is None else values[expected.index : expected.index + 1]

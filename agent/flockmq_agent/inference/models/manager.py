@@ -207,7 +207,7 @@ class DeviceModels:
             if life.expires_soon(now_ms):
                 yield ProblemFinding(
                     "signed", f"version {manifest.version} of {manifest.name} {life.left(now_ms)}",
-                    "devices that run it go on, but others then refuse it",
+                    "devices that have it keep running it, but others then refuse it",
                     "run `flockmq model publish` with its package again", NOTE, about=topic,
                 )  # fmt: skip
 

@@ -498,7 +498,7 @@ def manifest_from_draft(
 def _check_kinds(variants: tuple[Variant, ...]) -> None:
     kinds = [variant.kind for variant in variants]
     if len(set(kinds)) != len(kinds):
-        raise ValueError("two variants of one kind")
+        raise ValueError("two variants are of the same kind")
 
 
 def _check_sample(
@@ -518,7 +518,7 @@ def _check_stages(draft: Draft) -> None:
     """Check that the stages form a pipeline from the model's input to its output."""
     names = [stage.name for stage in draft.stages]
     if len(set(names)) != len(names):
-        raise ValueError("two stages of one name")
+        raise ValueError("two stages have the same name")
     for name in names:
         if len(status_name(draft.name, name)) > ID_MAX:
             raise ValueError(
@@ -526,13 +526,13 @@ def _check_stages(draft: Draft) -> None:
             )
     first, last = draft.stages[0], draft.stages[-1]
     if any(stage.tensors for stage in draft.stages[:-1]) or bool(last.tensors) == draft.plain:
-        raise ValueError("only the last stage has tensors, and only if the model has")
+        raise ValueError("only the last stage may list tensors, and only if the model does")
     given = (*(draft.inputs or (first.input,)), *(stage.output for stage in draft.stages))
     taken = (*(stage.input for stage in draft.stages), *(draft.outputs or (last.output,)))
     for number, (before, after) in enumerate(zip(given, taken, strict=True)):
         if not before.fits(after):
             raise ValueError(
-                f"stage {names[number]} does not take what comes before it"
+                f"stage {names[number]} does not accept the tensor that precedes it"
                 if number < len(names)
                 else f"stage {names[-1]} does not give the model's output"
             )

@@ -173,5 +173,7 @@ def _check_size(data: bytes) -> None:
         fields += 1
         if fields > FIELDS_MAX or plain_bytes > PLAIN_BYTES_MAX:
             most = f"{FIELDS_MAX} fields, and {PLAIN_BYTES_MAX} bytes besides raw_input_contents"
-            raise InferenceRefusedError(InferenceErrorCode.INVALID, f"a request has at most {most}")
+            raise InferenceRefusedError(
+                InferenceErrorCode.INVALID, f"a request may have at most {most}"
+            )
         at = begin + length

@@ -103,7 +103,7 @@ class RequestTensor(NamedTuple):
             InferenceRefusedError: The data does not match the datatype and shape.
         """
         if min(self.shape, default=0) < 0:
-            text = f"input {self.name} has the shape {list(self.shape)}; send lengths from 0 on"
+            text = f"input {self.name} has the shape {list(self.shape)}; send lengths of 0 or more"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         if self.datatype == TEXT:
             return np.array(self._texts(), object).reshape(self.shape)
@@ -220,9 +220,9 @@ def _check_numbers(values: npt.NDArray[Any], kind: np.dtype[Any]) -> None:
     if values.ndim == 0 and values.item() is None:
         raise ValueError("it has no data")
     if values.dtype.kind not in "biuf":
-        raise ValueError("some values are no numbers, or too large")
+        raise ValueError("some values are not numbers, or too large")
     if kind.kind == "f":
         return
     bounds = np.iinfo(kind)
     if not ((values == np.trunc(values)) & (values >= bounds.min) & (values <= bounds.max)).all():
-        raise ValueError(f"some values are no integers from {bounds.min} to {bounds.max}")
+        raise ValueError(f"some values are not integers from {bounds.min} to {bounds.max}")

@@ -32,9 +32,9 @@ def label_key(name: str) -> str:
 def name_problem(name: str) -> str:
     """Return why a normalised name is not a valid label; empty if it is valid."""
     if not label_key(name):
-        return "the label is empty; name what the last seconds showed"
+        return "the label is empty; name what the last few seconds showed"
     if len(name) > LABEL_CHARACTERS_MAX:
         return f"the label has {len(name)} characters, and the limit is {LABEL_CHARACTERS_MAX}"
     if not name.translate(JOINERS).isprintable():
-        return "the label has a character that cannot be printed; take it out"
+        return "the label has a character that cannot be printed; remove that character"
     return ""

@@ -511,7 +511,7 @@ class Learner:
         """Return why another device's lesson must be ignored; empty if it is compatible."""
         assert self._space is not None
         if lesson.space != self._space_id:
-            return "it is about another version of the model"
+            return "it belongs to another version of the model"
         if any(len(each.mean) != 2 * self._space.values for each in lesson.labels.values()):
             return "its means have the wrong length"
         return ""

@@ -122,7 +122,7 @@ class SharedModels:
         ):
             if time.monotonic() >= due_s:
                 raise NoAnswer(
-                    f"this device has just started, and knows none yet that runs {name}; ask again, or allow "
+                    f"this device has just started, and knows no device yet that runs {name}; ask again, or allow "
                     f"{DISCOVERY_S:.0f} s"
                 )
             await asyncio.sleep(POLL_S)

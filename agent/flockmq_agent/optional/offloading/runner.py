@@ -468,7 +468,7 @@ class JobRunner:
         self._streams.end(job.stream_key)
         raise JobRefusedError(
             "unreachable",
-            f"{holder} had the model's state and is gone; the next request begins anew",
+            f"{holder} had the model's state and is gone; the next request starts with a new state",
         )
 
     def _refresh(self, now_s: float) -> None:

@@ -49,7 +49,7 @@ class _SitesCollector(Collector):
         obstacles = {name: each.obstacles for name, each in sites}
         yield gauges("site_obstacles", "Obstacles that each site knows", "site", obstacles)
         problems = {name: len(each.problems) for name, each in sites}
-        yield gauges("site_problems", "What needs a person at each site", "site", problems)
+        yield gauges("site_problems", "Problems that need attention at each site", "site", problems)
         counts = {(name, count): n for name, each in sites for count, n in each.counts.items()}
         yield gauges("site_count", "Totals of each site, by name", "site name", counts)
         running: Counter[tuple[str, str, str]] = Counter()

@@ -160,8 +160,8 @@ class OwnLayout:
                 continue  # the setting that awaits confirmation has its own problem
             elif name in floor.outlines and not floor.zone(name).is_watched():
                 yield ProblemFinding(
-                    "zone", f"the zone {name} is not watched", "living observers do not cover all of it",
-                    "look at the map; an observer that is no camera needs range_m or covers in [floor.observers]",
+                    "zone", f"the zone {name} is not watched", "the running observers do not cover all of it",
+                    "look at the map; an observer that is not a camera needs range_m or covers in [floor.observers]",
                     NOTE, about=name, after_s=SETTLE_S,
                 )  # fmt: skip
 

@@ -183,7 +183,7 @@ class PoseHistory:
         self.is_off_map = self._is_guarded and hall.depth_m(x, y) > 0
         if self.is_off_map:
             raise PlacementError(
-                f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls; "
+                f"the pose ({x:.1f}, {y:.1f}) is inside a solid, or outside the walls; "
                 "localise the vehicle, or correct the hall"
             )
 

@@ -33,7 +33,7 @@ def _outline(floor: FloorConfig, name: str, value: object) -> Points:
     try:
         corners = msgspec.convert(value, Points)
     except msgspec.ValidationError:
-        problem = f"the zone {name:.40} is no list of corners; write metres, as in [[0, 0], [2, 0], [2, 1.5]]"
+        problem = f"the zone {name:.40} is not a list of corners; write metres, as in [[0, 0], [2, 0], [2, 1.5]]"
         raise SettingKeysError(problem, name) from None
     if not corners:
         return ()

@@ -161,7 +161,7 @@ def parsed(payload: bytes, *, has_name: bool, bytes_max: int = PAYLOAD_BYTES_MAX
     """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError."""
     if len(payload) > bytes_max:
         raise ForeignPayloadError(
-            f"it has {len(payload):,} bytes, and a reading at most {bytes_max:,}; choose another topic"
+            f"it has {len(payload):,} bytes, and the limit for a reading is {bytes_max:,}; choose another topic"
         )
     try:
         text = (

@@ -55,7 +55,9 @@ def _read_heartbeat(text: str) -> float | WithWarning:
 def _read_goodbye(text: str) -> None:
     """Accept the payload of any will, but not the birth message that many clients send on the will's topic."""
     if _BIRTH.search(text):
-        raise ValueError("it says that the agent is there; for that, use the verb heartbeat")
+        raise ValueError(
+            "the payload says that the agent is alive; for that, use the verb heartbeat"
+        )
 
 
 def _split_path(rest: str) -> tuple[str, str] | None:

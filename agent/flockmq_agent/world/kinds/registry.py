@@ -43,11 +43,13 @@ def read_operation(
     if form is None:
         alike = [each for each in _FORMS if kind.startswith(each[0])] or _FORMS
         topics = " or ".join(_pattern(*each) for each in alike)
-        raise OperationRefused(f"{one_line(topic):.100} is no operation", f"publish on {topics}")
+        raise OperationRefused(
+            f"{one_line(topic):.100} is not a valid operation", f"publish on {topics}"
+        )
     names = [read_name(each) for each in typed.split("/")]
     if not all(names) or len(names) != form.names.count("/") + 1:
         raise OperationRefused(
-            f"{typed!r:.140} is no {form.names.lower().replace('/', ' and ')}",
+            f"{typed!r:.140} is not a valid {form.names.lower().replace('/', ' and ')}",
             f"publish on {_pattern(kind, verb)}, where each name has {NAME_WORDS}",
         )
     try:

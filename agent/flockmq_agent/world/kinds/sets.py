@@ -102,9 +102,9 @@ def _read_element(text: str) -> str:
     """Return the element in a payload: plain text, or a JSON string, in which any text can be written."""
     element = normal_text(read_typed(text, str) if text.startswith(('"', "{", "[")) else text)
     if not 0 < len(element) <= ELEMENT_CHARACTERS_MAX:
-        raise ValueError(f"an element has 1 to {ELEMENT_CHARACTERS_MAX} characters")
+        raise ValueError(f"an element must have 1 to {ELEMENT_CHARACTERS_MAX} characters")
     if re.search(r"[\x00-\x1f\x7f]", element):
-        raise ValueError("an element is one line, without control characters")
+        raise ValueError("an element must be one line, without control characters")
     return element
 
 

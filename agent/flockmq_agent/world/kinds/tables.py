@@ -55,7 +55,7 @@ def _read_record(text: str) -> tuple[bytes, float | None] | WithWarning:
             raise
         return _as_text(text)
     if text == "null":
-        raise ValueError("null is no record; to remove one, use the verb remove")
+        raise ValueError("null is not a valid record; to remove one, use the verb remove")
     if value is None:
         return _as_text(text)
     fields = value if isinstance(value, dict) else {}

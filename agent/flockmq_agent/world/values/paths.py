@@ -284,7 +284,7 @@ class ValuePath(NamedTuple):
             if value is None:
                 why = why or f"{source} {missing_field_text(self.field, each.message)}"
             elif self.function != "count" and number_in(value) is None:
-                why = why or f"{self.field} of {source} is no number"
+                why = why or f"{self.field} of {source} is not a number"
             else:
                 return ""
         return why
@@ -330,7 +330,7 @@ def parse_path(text: str, device: str = "") -> ValuePath:
         return path
     if (call := _CALL.fullmatch(text)) is None or call[1] not in FUNCTIONS:
         raise ValuePathError(
-            f"{shown} is no function of a path; write F(PATH) or F(PATH, NUMBER), where F is {', '.join(FUNCTIONS)}"
+            f"{shown} is not a valid function; write F(PATH) or F(PATH, NUMBER), where F is {', '.join(FUNCTIONS)}"
         )
     path = _parse_plain(call[2], shown)
     if "," in path.field or (
@@ -351,7 +351,7 @@ def _parse_plain(text: str, shown: str) -> ValuePath:
     kind, _, rest = text.partition("/")
     if kind in FLEET_PATHS:
         if (parts := FLEET_PATHS[kind].split(rest)) is None:
-            raise ValuePathError(f"{shown} is no such path; write {FLEET_PATHS[kind].forms}")
+            raise ValuePathError(f"{shown} is not a valid path; write {FLEET_PATHS[kind].forms}")
         return ValuePath(kind, FLEET, *parts)
     if kind == "flock":
         raise ValuePathError(f"{shown} is a whole topic; write only what follows flock/v1/SITE/")
@@ -373,13 +373,13 @@ def _parse_plain(text: str, shown: str) -> ValuePath:
     if kind in _TYPED and levels[-1] != "+":
         if not (name := read_name(levels[-1])):
             raise ValuePathError(
-                f'{shown}: "{levels[-1]}" is no name; write {NAME_WORDS}, or + for any'
+                f'{shown}: "{levels[-1]}" is not a valid name; write {NAME_WORDS}, or + for any'
             )
         levels[-1] = name
     for level in levels[: -1 if kind in _TYPED else None]:
         if level != "+" and not is_id(level):
             raise ValuePathError(
-                f'{shown}: "{level}" is no name; write 1 to 32 characters of a-z, 0-9 and -, or + for any'
+                f'{shown}: "{level}" is not a valid name; write 1 to 32 characters of a-z, 0-9 and -, or + for any'
             )
     if kind != "count" and ("+" in field.split(".") or "" in field.split(".")):
         raise ValuePathError(
@@ -388,7 +388,7 @@ def _parse_plain(text: str, shown: str) -> ValuePath:
     if kind == "floor" and levels[0] == "+":
         raise ValuePathError(f"{shown} has a + for the frame; write the frame of [floor]")
     if kind == "floor" and read_field(field) is None:
-        raise ValuePathError(f"{shown} is no value of a floor; write {FIELD_FORMS}")
+        raise ValuePathError(f"{shown} is not a value of a floor; write {FIELD_FORMS}")
     if kind in {"count", "floor"}:
         return ValuePath(kind, FLEET, levels[0], field)
     return ValuePath(kind, levels[0], levels[1] if kind in _NAMED else kind, field)

@@ -227,7 +227,7 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
             if _UNWRITTEN in data[at : record.start]:
                 torn = True
             else:
-                damage.append(f"{record.start - at} bytes from {at} on are damaged")
+                damage.append(f"{record.start - at} bytes from offset {at} are damaged")
         records.append(record.content)
         at, last = record.start + _RECORD.size + len(record.content), record.checksum
     end = at + _RECORD.size + _length_at(data, at)

@@ -32,7 +32,9 @@ def read_text(path: Path, what: str, *, bytes_max: int) -> str:
     with path.open("rb") as file:
         data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
-        raise TextFileError(f"{what} {path} has more than {bytes_max} bytes; is it another file?")
+        raise TextFileError(
+            f"{what} {path} has more than {bytes_max} bytes; is this the right file?"
+        )
     return decode_text(data, f"{what} {path}")
 
 

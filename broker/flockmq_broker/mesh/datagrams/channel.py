@@ -119,7 +119,7 @@ def decode_wish(plain: bytes) -> Wish:
     """Decode a wish, or raise `InvalidFrameError`."""
     count, rest = divmod(len(plain) - _WISH.size, 8)
     if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
-        raise InvalidFrameError("wish with an invalid size or stamp")
+        raise InvalidFrameError("datagram request with an invalid size or stamp")
     stamp, resets = _WISH.unpack_from(plain)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plain, _WISH.size))
     topics = [each for each in hashes if each != _TAKES_PARTS]

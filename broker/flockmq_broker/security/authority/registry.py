@@ -195,7 +195,7 @@ def check_site_name(site: str) -> None:
     """Raise AuthorityUnusable unless `site` is a valid site name. The backbone reserves role names for people."""
     if site in RESERVED_SITE_NAMES:
         raise AuthorityUnusable(
-            f"{site} is not a valid name for a site, since it means other members; choose another"
+            f"{site} is not a valid name for a site, since it is reserved for other members; choose another"
         )
     check_name(site, "a site")
 

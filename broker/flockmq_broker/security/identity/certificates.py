@@ -128,7 +128,7 @@ def is_renewed_authority(pem: bytes, known_pem: bytes) -> bool:
         parsed = x509.load_pem_x509_certificate(pem)
         parsed.verify_directly_issued_by(known)
         if parsed.public_key() != known.public_key():
-            raise InvalidCertificateError("it has another key than this fleet's authority")
+            raise InvalidCertificateError("it has a different key from this fleet's authority")
     return parsed.not_valid_after_utc > known.not_valid_after_utc
 
 

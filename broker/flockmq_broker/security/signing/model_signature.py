@@ -111,7 +111,7 @@ def verify_document(
     """Verify that an operator has signed a document of a kind, wherever it was sent. Raises ManifestSignatureError."""
     envelope = read_envelope(payload)
     if msgspec.json.encode(envelope) != payload:  # base64 has several ways to write the same bytes
-        raise ManifestSignatureError("unreadable", "it was encoded anew after it was signed")
+        raise ManifestSignatureError("unreadable", "it was re-encoded after it was signed")
     if not envelope.signature or not envelope.keys or not envelope.certificate:
         raise ManifestSignatureError("unsigned")
     try:
@@ -166,7 +166,7 @@ def _verify_keys(
         except (ValueError, RecursionError) as error:
             raise ManifestSignatureError("unreadable", one_line(error)) from None
         if (statement.fleet, statement.operator) != (fleet, operator):
-            raise ManifestSignatureError("wrong signature", "a key is another operator's")
+            raise ManifestSignatureError("wrong signature", "a key belongs to another operator")
         if chain and statement.number <= chain[-1][0]:
             raise ManifestSignatureError("wrong signature", "keys are out of order")
         chain.append((statement.number, statement.key))

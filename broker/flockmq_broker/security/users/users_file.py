@@ -305,7 +305,7 @@ class Users:
         if acl is not None and not force and _is_cut_off(content, acl):
             content.acl = acl
             self.problem = (
-                f"the ACL in {self._path} is missing or breaks off, so the last one applies; "
+                f"the ACL in {self._path} is missing or truncated, so the previous one applies; "
                 "if that change is intended, send the device SIGHUP"
             )
         self._content = content

@@ -111,7 +111,7 @@ class PasswordLogins:
         self._waiting.setdefault(network_of(address), deque()).append(check)
         if sum(map(len, self._waiting.values())) > self._limits.passwords_waiting_max:
             newest = max(reversed(self._waiting.values()), key=len)[-1]
-            self._put_off(newest, "too many passwords wait to be checked")
+            self._put_off(newest, "too many passwords are waiting to be checked")
         if self._checking is None:
             self._checking = start_task(self._run_checks(), "checking passwords")
         try:

@@ -193,7 +193,7 @@ def _plugin_class(path: str) -> type:
         raise PluginError(f"{path}: it cannot be imported: {root_reason(error)}") from None
     if not isinstance(imported, type) or not issubclass(imported, BaseAuthPlugin | BaseTopicPlugin):
         raise PluginError(
-            f"{path}: it is no authentication or topic-access plugin (BaseAuthPlugin, BaseTopicPlugin), and no other "
+            f"{path}: not an authentication or topic-access plugin (BaseAuthPlugin, BaseTopicPlugin), and no other "
             "kind can work, since messages do not pass through amqtt; move it to [amqtt]"
         )
     for event in (*BrokerEvents, *MQTTEvents):

@@ -38,7 +38,7 @@ ANSWER_BYTES_MAX: Final = 4096
 """CONNACK, SUBACK, PINGRESP and an introduction take less than 200 bytes."""
 KEEP_ALIVE_S: Final = 10
 _NOT_AUTHORIZED: Final = bytes([REFUSED_NOT_AUTHORIZED])
-_HANGS_UP: Final = f"it hangs up; {PORTS_MIXED_UP_HINT}"
+_HANGS_UP: Final = f"it closes the connection; {PORTS_MIXED_UP_HINT}"
 
 
 class Introduction(msgspec.Struct, frozen=True):
@@ -173,5 +173,5 @@ class _PacketReader:
             if not self._read_bytes:
                 raise IntroductionError(_HANGS_UP)
             if not data or self._read_bytes > ANSWER_BYTES_MAX:
-                raise IntroductionError("what listens there is no flockmq device")
+                raise IntroductionError("the program that listens there is not a flockmq device")
             self._packets += [(kind, body) for kind, _, body in self._parser.packets(data)]

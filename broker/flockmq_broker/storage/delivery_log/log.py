@@ -357,5 +357,5 @@ def _decode(values: dict[str, bytes], name: str, kind: object) -> Any:
     try:
         return msgspec.msgpack.decode(values[name], type=kind) if name in values else None
     except ValueError:
-        logger.error("what the delivery log has stored as %r is damaged, and ignored", name)
+        logger.error("the delivery log's record %r is damaged, and ignored", name)
         return None

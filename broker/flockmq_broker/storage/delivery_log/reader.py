@@ -145,7 +145,9 @@ class LogReader:
         try:
             return msgspec.msgpack.decode(self.notes, type=kind) if self.notes else None
         except ValueError:
-            logger.error("the notes of %s %s are damaged, and ignored", self.kind, self.name)
+            logger.error(
+                "the delivery records of %s %s are damaged, and ignored", self.kind, self.name
+            )
             return None
 
     def store_notes(self, notes: object) -> None:

@@ -246,7 +246,7 @@ class Store:
         """Delete journals whose changes are in the database, but keep the damaged ones."""
         for path in paths:
             if path in damaged:
-                consequence = "what can be read of it is restored"
+                consequence = "its readable part is restored"
                 set_aside(path, damaged[path], consequence, self._shown / path.name)
             else:
                 path.unlink()
@@ -295,7 +295,7 @@ class Store:
             raise error
         new = self._path.with_name(f"{FILE}.new")
         if self._salvage(new):
-            self._set_aside_all(error, "what can be read of it is restored")
+            self._set_aside_all(error, "its readable part is restored")
             new.replace(self._path)
             try:
                 return self._open_once()
@@ -509,7 +509,7 @@ class Store:
                     self._unfinished = self._start_journal(self._journals[-1].number + 1)
                 except OSError as error:
                     raise StoreFailed(
-                        f"{self._path.parent} takes no new journal: {describe_disk_error(error, self._path.parent)}"
+                        f"{self._path.parent} accepts no new journal: {describe_disk_error(error, self._path.parent)}"
                     ) from None
                 self._finish_journal(*self._unfinished)
             self._refused = ""

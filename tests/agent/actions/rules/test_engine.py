@@ -141,7 +141,7 @@ def test_value_of_the_wrong_type_is_named():
     fleet = RuleFleet("a")
     fleet.measure("12 ppm")
     fleet.run(1)
-    assert fleet.decisions["a"].problem("gas") == "pump/air is '12 ppm', which is no number"
+    assert fleet.decisions["a"].problem("gas") == "pump/air is '12 ppm', which is not a number"
     fleet.measure("1,250")
     fleet.run(1)
     assert fleet.decisions["a"].problem("gas") == "pump/air is '1,250', which may be 1.250 or 1250"

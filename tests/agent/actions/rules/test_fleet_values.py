@@ -189,7 +189,7 @@ async def test_new_board_takes_nothing_for_unwritten_before_it_has_caught_up(
     ("when", "problem"),
     [
         ("min(sensor/+/battery/percnt, 100)", "a/battery has no percnt; it has percent, unit"),
-        ("min(sensor/+/battery/unit, 100)", "unit of a/battery is no number"),
+        ("min(sensor/+/battery/unit, 100)", "unit of a/battery is not a number"),
         ("count(sensor/+/battery/percnt)", "a/battery has no percnt; it has percent, unit"),
         ("sum(table/t/+/kgs)", "no record of the table t has a number as kgs"),
         (

@@ -377,7 +377,7 @@ def test_file_saved_on_windows_is_read(tmp_path, encoding):
         ("[ask]\nx = .5", r'line 2 has the number .5; write 0.5, or "\.5" for text$'),
         ("[ask]\nx = [1, -5.] # x", r"write -5\.0,"),
         ("[ask]\nx = 007", "write 7,"),
-        ("x = 1\nx = 2", "the same key is there twice; remove one"),
+        ("x = 1\nx = 2", "the same key appears twice; remove one"),
         ("x = ", "complete the last line"),
         ('[model.options.inputs]\nLüftung = "a"', 'line 2 .* need quotes; write "Lüftung"$'),
         ("[model.options]\ninputs = { Öl-2 = 1 }", 'line 2 .* need quotes; write "Öl-2"$'),

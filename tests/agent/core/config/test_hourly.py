@@ -32,8 +32,8 @@ def test_name_and_count_are_enough(tmp_path):
         ({"count": '"visitors"'}, "count: visitors begins with"),
         ({"count": '"resources/+/cpu_percent"'}, "neither a reading nor a count"),
         ({"count": '"sensor/bank/door/passed"'}, "reading of bank; put this table on that device"),
-        ({"count": '"count/+"'}, r"does not go with \+"),
-        ({"count": '"count/entry"', "each": "true"}, "does not go with each"),
+        ({"count": '"count/+"'}, r"does not work with \+"),
+        ({"count": '"count/entry"', "each": "true"}, "does not work with each"),
         ({"counts": "1"}, 'unknown key "counts"'),
     ],
 )

@@ -69,7 +69,7 @@ def test_valid_rules(tmp_path, changes):
         ({"publish": '[{ topic = "local/flockmq/remove", on = 1 }]'}, "below local/"),
         ({"publish": '[{ topic = "$SYS/x", on = 1 }]'}, r"below \$SYS/"),
         ({"publish": '[{ topic = "{device}/x", on = 1 }]'}, "begins with a placeholder"),
-        ({"publish": '[{ topic = "x/{value}", on = 1 }]'}, "another placeholder than {rule}, {device}, {name}"),
+        ({"publish": '[{ topic = "x/{value}", on = 1 }]'}, "a placeholder other than {rule}, {device}, {name}"),
         ({"publish": '[{ topic = "x/#", on = 1 }]'}, "wildcard"),
         ({"publish": '[{ topic = "", on = 1 }]'}, "empty"),
         ({"publish": '[{ topic = "x" }]'}, "neither on nor off"),

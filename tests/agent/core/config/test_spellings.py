@@ -100,7 +100,7 @@ def test_path_may_contain_variables(tmp_path, monkeypatch):
     ],
 )
 def test_nan_is_named(tmp_path, text, place):
-    with pytest.raises(ConfigError, match=f"{place} is nan, which is no number"):
+    with pytest.raises(ConfigError, match=f"{place} is nan, which is not a number"):
         load(written(tmp_path, f'device = "a"\n{text}'))
 
 

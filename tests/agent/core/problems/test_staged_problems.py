@@ -138,7 +138,7 @@ STAGED = [
         {"identity": {"refused": {"revoked": 1}, "last_refused": "127.0.0.1: revoked"}},
     ),
     Staged(
-        "a: clients came without TLS or a certificate", "it sent no certificate (2), most recently: 127.0.0.1",
+        "a: clients connected without TLS or a certificate", "it sent no certificate (2), most recently: 127.0.0.1",
         "--cafile",
         {"identity": {
             "refused": {"it sent no certificate": 2, "the TLS handshake timed out": 1},

@@ -57,7 +57,7 @@ async def test_caller_acts_under_its_name_only_if_that_is_proven(is_secured, by)
 
     assert (await call(*message_for(*REPORT)), device.newest.reported_by) == ({}, by)
     reason, _ = (await call("local/flockmq/nothing", b""))["refused"]
-    assert "is no operation" in reason
+    assert "is not a valid operation" in reason
 
 
 async def test_latest_refusals_are_problems_and_a_flood_is_not_logged(caplog):

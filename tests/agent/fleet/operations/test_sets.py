@@ -103,7 +103,7 @@ async def test_set_that_two_sides_have_overfilled_refuses_additions_but_no_remov
             for number in range(TASKS_MAX // 2 + 1):
                 await fleet.device(name).add_to_set("tasks", f"{name}{number}")
         await fleet.heal()
-        with pytest.raises(ValueError, match="514 elements, and 512 are possible"):
+        with pytest.raises(ValueError, match="514 elements, and the limit is 512"):
             await fleet.device("a").add_to_set("tasks", "more")
         for name in "abb":
             await fleet.device(name).remove_from_set(
@@ -216,7 +216,7 @@ async def test_full_set_takes_only_elements_that_it_has(monkeypatch):
     device = OneDevice()
     for _ in range(2):
         add_now(device, "x")
-    with pytest.raises(ValueError, match="1 are possible"):
+    with pytest.raises(ValueError, match="the limit is 1"):
         add_now(device, "y")
 
 

@@ -111,5 +111,5 @@ async def test_another_origin_and_a_heading_of_unknown_direction_are_problems():
 @pytest.mark.parametrize("near_miss", [{"ttl": 5}, {"share": True}])
 async def test_method_refuses_a_near_miss_as_a_message_does(near_miss):
     async with swarm("a") as fleet:
-        with pytest.raises(ValueError, match="has no meaning, but looks like"):
+        with pytest.raises(ValueError, match="is not a known key, but looks like"):
             await fleet.device("a").report_obstacle("r", "rock", 1, 1, **near_miss)

@@ -52,7 +52,7 @@ def test_any_json_is_a_value(text, value):
         ('"\\ud800"', "the value is not JSON"),
         ("{'a': 1}", "the value is not JSON"),
         ("[" * 100_000, "nested too deep"),
-        (f'"{"x" * VALUE_BYTES_MAX}"', "16,386 bytes, and a setting at most 16,384"),
+        (f'"{"x" * VALUE_BYTES_MAX}"', "16,386 bytes, and the limit is 16,384"),
     ],
 )
 def test_other_values_are_refused_with_the_remedy(text, reason):

@@ -121,7 +121,7 @@ def test_payload_that_is_no_caption_says_why(payload, cause):
     ("content", "cause"),
     [
         (None, "cannot be read: No such file"),
-        (b"<svg/>", "is no PNG or JPEG image"),
+        (b"<svg/>", "is not a PNG or JPEG image"),
         (b"\xff\xd8\xff" * 50, "has over"),
     ],
     ids=["missing", "no image", "too large"],

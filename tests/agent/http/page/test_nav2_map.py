@@ -33,12 +33,12 @@ async def test_map_is_placed_by_its_origin_and_keeps_its_pixels(tmp_path, negate
 @pytest.mark.parametrize(
     ("text", "image", "cause"),
     [
-        ("[", PGM, "no map of Nav2"),
+        ("[", PGM, "not a valid Nav2 map"),
         (YAML.replace("5e-1", "0"), PGM, "resolution"),
         (YAML.replace("-0]", "1.57]"), PGM, "rotated"),
         (YAML.replace("-10", ".nan"), PGM, "finite"),
         (YAML.replace("map.pgm", "other.pgm"), PGM, "other.pgm, which cannot be read"),
-        (YAML, PGM[:-1], "no whole binary PGM"),
+        (YAML, PGM[:-1], "nor a complete 8-bit binary PGM"),
         (YAML, PGM.replace(b"255", b"65535"), "8 bits"),
     ],
 )

@@ -113,7 +113,7 @@ async def test_previous_version_is_published_once_for_two_clicks(tmp_path):
         await here.publish("1", "2")
         first, second = await asyncio.gather(here.roll_back(), here.roll_back())
         done, refused = sorted((first, second))
-        assert refused == (409, "another rollback is running; wait for its end")
+        assert refused == (409, "another rollback is running; wait until it has finished")
         current = f"occupancy version 1 is current at site {SITE}, counter 3, for 365 days"
         assert done == (200, f"{current}; uploaded {len(DENSE)} bytes to a")
         assert here.current() == ("1", 3, "operator desk")
@@ -258,12 +258,12 @@ async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monk
         late = await here.device._parts.require(HttpPart).page._rollbacks.run(
             "somebody", "occupancy", "2"
         )
-        assert late.text == "the device stops, and nothing was published"
+        assert late.text == "the device is stopping, and nothing was published"
         known = read_published(here.desk, SITE, "occupancy")
         if publishes:
             assert (status, here.current()[:2], len(known)) == (200, ("1", 3), 3)
         else:
-            assert (status, text) == (409, "the device stops, and nothing was published")
+            assert (status, text) == (409, "the device is stopping, and nothing was published")
             assert (here.current()[:2], len(known)) == (("2", 2), 2)
 
     await run(story, tmp_path)

@@ -109,7 +109,7 @@ def test_first_input_may_be_a_picture_of_pixels():
         result = await infer(client, picture=picture, factor=[2])
         wanted = (picture - 100.0) / 50 * 2
         np.testing.assert_allclose(result.outputs["product"], wanted, rtol=1e-6)
-        with pytest.raises(InputRefused, match="picture has values that are no uint8"):
+        with pytest.raises(InputRefused, match="picture has values that are not valid uint8"):
             await infer(client, picture=wanted, factor=[2])
 
     run(scenario, onnx_models.two_inputs(), pixels=Pixels(100.0, 50.0))
@@ -135,7 +135,7 @@ def test_sizes_that_the_file_leaves_open_may_change():
     ("inputs", "reason"),
     [
         ({}, "inputs.float_input is missing; add its values"),
-        ({"X": [[1, 2, 3, 4]]}, "inputs.X is no input of the model; write float_input"),
+        ({"X": [[1, 2, 3, 4]]}, "inputs.X is not an input of the model; write float_input"),
         ({"float_input": [1, 2, 3]}, "has 3 values, but the model takes 4; add or remove some"),
         ({"float_input": [[1, 2, 3]]}, r"has the shape \(1, 3\), but the model takes \(any, 4\)"),
         ({"float_input": np.zeros((0, 4))}, r"has the shape \(0, 4\)"),
@@ -159,7 +159,9 @@ def test_wrong_inputs_are_refused_with_their_name(inputs, reason):
 
 def test_integers_are_not_rounded():
     async def scenario(client, _):
-        with pytest.raises(InputRefused, match="factor has values that are no int64; convert them"):
+        with pytest.raises(
+            InputRefused, match="factor has values that are not valid int64; convert them"
+        ):
             await infer(client, picture=np.ones((1, 2, 2)), factor=[1.5])
 
     run(scenario, onnx_models.two_inputs())

@@ -132,7 +132,7 @@ def test_model_may_accept_any_text():
         ([None, "a"], "inputs.x contains numbers or other values; give text"),
         ([["a"], ["b", "c"]], "inputs.x has rows of different lengths; make them equal"),
         (["a"], "inputs.x has 1 values, but the model takes 2; add or remove some"),
-        (["a", "\ud800"], "inputs.x has characters that do not exist; give text in Unicode"),
+        (["a", "\ud800"], "inputs.x has invalid characters; give text in Unicode"),
         (
             [["x" * 5_000_000, "a"]],
             "inputs.x has 2 texts of up to 5000000 characters; give shorter",

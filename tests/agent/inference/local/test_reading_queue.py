@@ -82,7 +82,10 @@ def test_delay_is_a_problem_once_the_oldest_reading_has_passed_the_deadline(queu
     assert not queue.found(9 * SECOND)
     queue.put(10, 11)
     assert not queue.found(11 * SECOND)
-    assert queue.found(11 * SECOND + 1)["delay"].why == "2 wait in its queue, the oldest for 1.0 s"
+    assert (
+        queue.found(11 * SECOND + 1)["delay"].why
+        == "2 readings are in its queue, the oldest for 1.0 s"
+    )
 
 
 def test_skipped_readings_are_a_problem_while_their_number_rises(queue):

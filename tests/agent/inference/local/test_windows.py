@@ -68,7 +68,7 @@ async def test_signal_below_local_takes_only_live_messages():
 async def test_window_with_a_step_says_at_once_that_it_fills_or_why_a_reading_is_unusable():
     async with Rig(fields({"last": 2, "step": 2, "of": PATH}), PAIR) as rig:
         await rig.send(1)
-        assert "1 of 2 readings are there; the model waits" in rig.status.last_failure
+        assert "1 of 2 readings have arrived; the model is waiting" in rig.status.last_failure
         assert (await rig.send(2, None), rig.status.failed) == ([3], 1)
 
 

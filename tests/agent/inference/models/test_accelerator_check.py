@@ -48,4 +48,4 @@ async def test_retrained_model_fails(gain):
 
 async def test_random_outputs_do_not_count_as_rounding():
     random = np.random.default_rng(2)
-    assert "another output each time" in await check(network(1), lambda _: random.random(64))
+    assert "a different output each time" in await check(network(1), lambda _: random.random(64))

@@ -159,7 +159,11 @@ def test_pack_stores_cases_that_pass(tmp_path, pack):
         ("0.3", "-100", 'fails 1 of 1 cases: "a person" gives y = '),
         ("inputs.x", "inputs.near", "inputs.near, but the model takes x (1, 4) and gives y (1, "),
         ("expect.y", "expect.speed", "expect.speed, but the model takes x (1, 4) and gives y (1, "),
-        ("expect.y", "expect.y.9", "expect.y.9 is no number of the model, which gives y (1, "),
+        (
+            "expect.y",
+            "expect.y.9",
+            "expect.y.9 is not a numeric output of the model, which gives y (1, ",
+        ),
         ("0, 1]", "1]", "inputs.x has the shape (3,), but the model takes (1, 4)"),
     ],
 )

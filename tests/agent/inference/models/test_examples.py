@@ -58,7 +58,7 @@ def test_labels_are_learnt_from_files_of_any_kind(here, call):
     space = LabelSpace.decode((here / "x" / "x.labels").read_bytes())
     assert (space.features, [*space.means]) == (3, ["drill", "saw"])
     done = call("model", "pack", "dense.tflite", *PACK)
-    assert "label drill: 10 examples, 2 of 2 held out are recognised\n" in done.out
+    assert "label drill: 10 examples, 2 of 2 held-out examples are recognised\n" in done.out
     assert "labels: digest correct, drill, saw\n" in call("model", "verify", "x").out
 
 
@@ -69,7 +69,10 @@ def test_confusions_are_shown(here, call):
     np.save(here / "examples" / "drill" / "x.npy", mixed)
     np.save(here / "examples" / "saw" / "x.npy", around(SAW, 4))
     out = call("model", "pack", "dense.tflite", *PACK).out
-    assert "label drill: 10 examples, 0 of 2 held out are recognised; 2 mistaken for saw\n" in out
+    assert (
+        "label drill: 10 examples, 0 of 2 held-out examples are recognised; 2 mistaken for saw\n"
+        in out
+    )
     assert "label saw: 4 examples; a test needs at least 5\n" in out
 
 
@@ -109,7 +112,9 @@ def test_pictures_are_examples(here, call, onnx, high):
             cv2.imwrite(str(here / "examples" / name / f"{number}.{ending}"), picture)
     assert pack(call, "colours.onnx", "--high", high)["drill"]["recognised"] == 1
     (here / "examples" / "saw" / "x.png").write_bytes(b"none")
-    assert_one_line(call("model", "pack", "colours.onnx", *PACK), "x.png is no picture that OpenCV")
+    assert_one_line(
+        call("model", "pack", "colours.onnx", *PACK), "x.png is not a picture that OpenCV"
+    )
 
 
 def save(name, values):
@@ -129,12 +134,12 @@ WRONG = {
     "drill/y.npy: it is damaged": write("y.npy", ""),
     "drill/y.npz: it is damaged": write("y.npz", "PK\x03\x04"),
     "drill/x.txt is not a supported kind of file; use .npy": write("x.txt", "1,2,3,4"),
-    "drill/x.csv: line 2 has 'a', which is no number": write("x.csv", "1,2,3,4\na,b,c,d"),
-    "drill/x.csv: line 1 has '4 mm', which is no number": write("x.csv", "1,2,3,4 mm\n1,2,3,4"),
-    "drill/x.csv: line 1 has '', which is no number": write("x.csv", "1,2,,4\n1,2,3,4"),
-    "drill/x.csv: line 1 has '83120E45', which is no number": write("x.csv", "83120E45,2,3,4"),
+    "drill/x.csv: line 2 has 'a', which is not a number": write("x.csv", "1,2,3,4\na,b,c,d"),
+    "drill/x.csv: line 1 has '4 mm', which is not a number": write("x.csv", "1,2,3,4 mm\n1,2,3,4"),
+    "drill/x.csv: line 1 has '', which is not a number": write("x.csv", "1,2,,4\n1,2,3,4"),
+    "drill/x.csv: line 1 has '83120E45', which is not a number": write("x.csv", "83120E45,2,3,4"),
     "drill/x.csv: it has no numbers": write("x.csv", "a,b,c,d"),
-    "drill/x.csv: line 2 has 3 numbers, and others 4": write("x.csv", "1,2,3,4\n1,2,3"),
+    "drill/x.csv: line 2 has 3 numbers, but other lines have 4": write("x.csv", "1,2,3,4\n1,2,3"),
     "drill/x.png: the model takes .* which is not an image": write("x.png", "none"),
     "the folder examples/saw is empty": lambda folder: (folder / "saw" / "x.npy").unlink(),
     "folders examples/Saw and saw are one label": lambda folder: shutil.copytree(folder / "saw", folder / "Saw"),

@@ -212,7 +212,7 @@ async def test_features_with_fill_refuse_text(tmp_path):
 async def test_only_a_version_that_breaks_working_settings_is_rejected(tmp_path):
     classifier = packed(tmp_path / "models", onnx_models.classifier())
     outliers = packed(tmp_path / "models", onnx_models.outlier_detector(), "2")
-    reason = "inputs.X is no input of the model; write float_input"
+    reason = "inputs.X is not an input of the model; write float_input"
 
     async with device(tmp_path, inputs={"X": ["sensor/a/flower/x"]}) as each:
         await run_version(each, classifier)

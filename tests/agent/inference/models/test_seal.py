@@ -92,7 +92,7 @@ def test_signature_covers_the_exact_bytes(fleet, key):
     with pytest.raises(ManifestSignatureError, match="wrong signature: of the manifest"):
         check(altered(payload, manifest=msgspec.Raw(made_now())), fleet)
     with pytest.raises(
-        ManifestSignatureError, match="unreadable: it was encoded anew after it was signed"
+        ManifestSignatureError, match="unreadable: it was re-encoded after it was signed"
     ):
         check(json.dumps(json.loads(payload)).encode(), fleet)
 

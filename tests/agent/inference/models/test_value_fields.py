@@ -93,7 +93,7 @@ def test_age_is_that_of_the_oldest_value():
         ({"inputs": {"x": [5]}}, r"inputs\.x is not a list of paths"),
         ({"inputs": {"x": ["motor/rms"]}}, r'inputs\.x: motor/rms begins with "motor"; begin with'),
         ({"inputs": {"x": ["sensor/+/motor/rms"]}}, "may mean several values; write a name"),
-        ({"inputs": {"x": [RMS] * 1001}}, "inputs has 1001 paths, and 1000 are possible"),
+        ({"inputs": {"x": [RMS] * 1001}}, "inputs has 1001 paths, and the limit is 1000"),
     ],
 )
 def test_wrong_options_are_explained(options, reason):
@@ -122,5 +122,5 @@ def test_input_that_keras_numbers_again_is_the_same(before, now, same):
         assert fields.inputs() == {now: [0.5]}
         assert arrays_of({before: [0.5]}, tensors)[0].tolist() == [[0.5]]
     else:
-        with pytest.raises(InputRefused, match=f"no input of the model; write {now}"):
+        with pytest.raises(InputRefused, match=f"not an input of the model; write {now}"):
             fields.fit(tensors)

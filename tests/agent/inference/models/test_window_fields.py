@@ -55,7 +55,9 @@ motor.number = 0
 def test_window_has_the_last_readings_even_if_several_come_at_once(monkeypatch):
     fed = Fed(monkeypatch, {"last": 3, "of": [RMS, PEAK]})
     assert fed.hear(motor(rms=1, peak=10))
-    with pytest.raises(InputIncomplete, match=r"^inputs\.x: 1 of 3 readings are there; the model"):
+    with pytest.raises(
+        InputIncomplete, match=r"^inputs\.x: 1 of 3 readings have arrived; the model"
+    ):
         fed.x()
     assert fed.hear(motor(rms=2, peak=20), motor(rms=3, peak=30), motor(rms=4, peak=40))
     assert fed.x() == [[[2, 20], [3, 30], [4, 40]]]
@@ -89,7 +91,7 @@ def test_window_that_does_not_fit_is_named_at_the_first_reading(monkeypatch):
     with pytest.raises(InputRefused) as refused:
         fed.x()
     assert refused.value.reason == (
-        "inputs.x: 4 readings of 2 values do not fit the model, which takes (any, 3, 2); change last or of"
+        "inputs.x: 4 readings of 2 values do not fit the model, which takes (any, 3, 2); change the key `last` or `of`"
     )
 
 
@@ -196,8 +198,8 @@ def test_true_and_false_may_have_names(monkeypatch):
         ({"last": "64", "of": RMS}, "last is '64'; write how"),
         ({"last": True, "of": RMS}, "last is True; write how"),
         ({"last": float("inf"), "of": RMS}, "last is inf; write how"),
-        ({"last": 4}, "of names no values; write { last = 64, of = "),
-        ({"last": 4, "of": []}, "of names no values"),
+        ({"last": 4}, "`of` names no values; write { last = 64, of = "),
+        ({"last": 4, "of": []}, "`of` names no values"),
         ({"last": 4, "of": "sensor/+/motor/rms"}, "may mean several values"),
         ({"last": 4, "of": RMS, "every": 1}, "every is unknown; write { value = "),
         ({"last": 4, "of": RMS, "every_s": "1s"}, "every_s is '1s'; write seconds from"),
@@ -205,8 +207,8 @@ def test_true_and_false_may_have_names(monkeypatch):
         ({"last": 4, "of": [RMS, "sensor/a/b/c"]}, "come in different messages; add every_s"),
         ({"last": 4, "of": "count/sold"}, "count/sold is a total, not a reading; add every_s"),
         ({"of": RMS}, "add last, the number of readings, or on and off, the names of true"),
-        ({"of": RMS, "on": "a"}, "on and off are two texts; write { of = "),
-        ({"of": RMS, "on": 1, "off": 0}, "on and off are two texts"),
+        ({"of": RMS, "on": "a"}, "on and off must both be text; write { of = "),
+        ({"of": RMS, "on": 1, "off": 0}, "on and off must both be text"),
         ({"of": RMS, "value": 1}, "value is unknown; write { value = "),
         ({}, "it is empty; write { value = "),
         ({"value": [1]}, r"value is \[1\]; write a number or a text"),

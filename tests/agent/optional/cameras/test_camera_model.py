@@ -208,7 +208,7 @@ def test_file_of_opencv_bends_rays_as_opencv_does(tmp_path, suffix):
         ("1", "no named values"),
         (ROS.replace("1280", "320"), "not for an image of this size"),
         (ROS.replace("719", "nan"), "finite numbers"),
-        (ROS.replace("equidistant", "omni"), "distortion_model is none of"),
+        (ROS.replace("equidistant", "omni"), "distortion_model is not one of"),
         (ROS.replace("distortion_model", "note"), "need a distortion_model"),
     ],
 )

@@ -131,7 +131,7 @@ def test_file_with_a_time_in_its_name_is_read(video, monkeypatch):
 def test_file_that_is_no_whole_video_is_explained(tmp_path):
     path = tmp_path / "yard.mp4"
     path.write_bytes(b"not yet")
-    with pytest.raises(SourceLost, match="no video that OpenCV reads, or not complete"):
+    with pytest.raises(SourceLost, match="incomplete, or not a video that OpenCV can read"):
         opened(str(path))
     source = source_of(str(path))
     path.unlink()

@@ -43,7 +43,7 @@ fallback = 0.2
     [
         ({}, []),
         ({SAFE: ""}, ["no safe direction"]),
-        ({WATCHED: ""}, ["requires no ground"]),
+        ({WATCHED: ""}, ["does not require watched ground"]),
         ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["inputs.near has no sector"]),
         ({"180": "360"}, []),
         ({BODY: ""}, ["no body"]),

@@ -63,7 +63,7 @@ async def test_classifier_answers_with_all_outputs(tmp_path):
             async with client.post(infer, json={"inputs": [tensor]} | wanted) as answer:
                 assert len((await answer.json())["outputs"]) == 1
             for changes, reason in (
-                ({"inputs": [tensor | {"name": "x"}]}, "inputs.x is no input of the model"),
+                ({"inputs": [tensor | {"name": "x"}]}, "inputs.x is not an input of the model"),
                 ({"inputs": [tensor], "outputs": [{"name": "y"}]}, "has no output 'y'"),
             ):
                 async with client.post(infer, json=changes) as answer:
@@ -145,7 +145,7 @@ async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
         ((1,), b"\0\0", "a text ends after byte"),
         ((1,), [b"\xff"], "is not an array of texts in UTF-8"),
         ((70_000,), b"", "has 70000 texts, and at most 65536 are read"),
-        ((-1, -1), [b"a"], "has the shape [-1, -1]; send lengths from 0 on"),
+        ((-1, -1), [b"a"], "has the shape [-1, -1]; send lengths of 0 or more"),
     ],
 )
 def test_unclear_texts_are_refused(shape, data, reason):

@@ -233,7 +233,7 @@ async def test_lessons_that_do_not_fit_change_nothing(tmp_path):
             each._context.here.publish(topic, lesson)
         await until(lambda: len(each._learner.report()["ignored"]) == 2, "both")
         assert each._learner.report()["ignored"] == {
-            "b": "it is about another version of the model",
+            "b": "it belongs to another version of the model",
             "c": "its means have the wrong length",
         }
         topic = topic_names.lesson_topic(site=SITE, device="d", name="motion")

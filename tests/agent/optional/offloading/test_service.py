@@ -196,7 +196,10 @@ async def test_device_that_has_just_started_waits_until_it_knows_who_runs_a_mode
     published = SimpleNamespace(manifest=lambda _: MANIFEST)
     models = SharedModels(published, Starting(), None)
     assert (await models.infer("m", [[1, 2]], deadline_ms=60_000)).device == "b"
-    for joining, why in (True, "has just started, and knows none yet"), (False, "no version of m"):
+    for joining, why in (
+        (True, "has just started, and knows no device yet"),
+        (False, "no version of m"),
+    ):
         nothing = SimpleNamespace(manifest=lambda _: None, joining=joining)
         with pytest.raises(NoAnswer, match=why):
             await SharedModels(nothing, Starting(), None).infer("m", [[1, 2]], deadline_ms=1)

@@ -122,7 +122,7 @@ async def test_teacher_that_does_not_fit_is_a_problem_until_one_fits(
         assert (await classify(camera, "red"))["kind"] == "student"
         assert "large on gateway gives no usable answers" in camera.problems
         assert cause in camera.problems
-        assert "nobody helps with large: gateway: " in shown(camera.device)
+        assert "no other device helps with large: gateway: " in shown(camera.device)
         assert "helped by" not in shown(camera.device)
         await workbench.upload(fitting, gateway)
         helpers = camera.device._inference.shared_inference.helpers

@@ -46,7 +46,7 @@ async def test_other_device_gives_the_same_answer(tmp_path):
         assert "helps b: 6 answers" in shown(a)
         assert "shares occupancy: version 1, 0 waiting" in shown(a)
         assert "helped by a: 6 answers" in shown(b)
-        assert "nobody helps with occupancy: this device needs 0.0 ms, and a " in shown(b)
+        assert "no other device helps with occupancy: this device needs 0.0 ms, and a " in shown(b)
         with pytest.raises(JobRefusedError, match="no other device"):
             await runner(b).run_remotely(job(draft, values, ["0" * 64]))
 
@@ -64,4 +64,4 @@ async def test_status_says_that_privacy_noise_needs_another_model(tmp_path):
         await a.publish_model(payload(draft, 1))
         await offered(b, draft.variants[0].content.sha256, "a")
         reason = "[ask.privacy] needs a model with 8-bit tensors"
-        await until(lambda: f"nobody helps with occupancy: {reason}" in shown(b), reason)
+        await until(lambda: f"no other device helps with occupancy: {reason}" in shown(b), reason)

@@ -156,7 +156,7 @@ async def test_unknown_sites_and_too_many_are_refused(tmp_path, monkeypatch):
 
         for name in ("No Such", "../x", "", "x" * 33):
             status_code, text = await enter(name)
-            assert (status_code, "is no site" in text) == (404, True)
+            assert (status_code, "is not a valid site name" in text) == (404, True)
         assert '"other": null' in (await enter("south"))[1]
         _, text = await enter("north")
         ticket = text.partition('"ticket": "')[2].partition('"')[0]

@@ -83,7 +83,7 @@ def test_values_that_do_not_exist_are_left_out():
         (b'{"a":null}', "no value"),
         (b"\xff\xd8\xff\xe0", "not UTF-8 text"),
         (b"83120E45", "name it with field"),
-        (b'"' + 70_000 * b"x" + b'"', "70,002 bytes, and a reading at most 65,536"),
+        (b'"' + 70_000 * b"x" + b'"', "70,002 bytes, and the limit for a reading is 65,536"),
         (DEEP * b'{"a":' + b"1" + DEEP * b"}", "nested deeper than 32 levels"),
         (60_000 * b"[", "nested too deep"),
         (30_000 * b"[" + 30_000 * b"]", "nested (too )?deep"),  # Python 3.14 can parse it

@@ -226,7 +226,7 @@ def test_wrong_clock_of_the_authority_s_machine_is_named(here, call, monkeypatch
 def test_date_of_a_clock_that_is_not_synchronised_is_shown(here, call, monkeypatch):
     moment = Moment(1_800_000_000_000, synchronised=False)
     monkeypatch.setattr(authority, "system_moment", lambda: moment)
-    warning = "dated 2027-01-15 08:00 UTC, by a clock that is not synchronised"
+    warning = "the date 2027-01-15 08:00 UTC comes from an unsynchronised clock"
     for command in (("issue", "lot-1"), ("rotate-key",), ("revoke", "lot-1")):
         assert warning in call("ca", *command)[1]
     assert "dated" not in call("ca", "list")[1] + call("ca", "renew")[1]

@@ -242,7 +242,7 @@ async def test_question_at_the_wrong_port_says_that_ports_may_be_confused(fleet,
     trust = fleet.tls("b").trust if secured else None
     async with running(("a", tmp_path, fleet.tls("a"))) as (a,):
         port = a.port if secured else a.link_port
-        with pytest.raises(IntroductionError, match="it hangs up; are the ports"):
+        with pytest.raises(IntroductionError, match="it closes the connection; are the ports"):
             await identify_device(HostLookup("127.0.0.1", port), "s", trust)
 
 

@@ -76,7 +76,7 @@ async def test_loss_is_remembered_until_it_is_older_than_the_request(
 
 
 @pytest.mark.parametrize(
-    ("mistake", "advice"), [("home/*", "* is no wildcard"), ("$past/1h/#", "the topics alone")]
+    ("mistake", "advice"), [("home/*", "* is not a wildcard"), ("$past/1h/#", "the topics alone")]
 )
 def test_filter_that_keeps_nothing_is_named(tmp_path, caplog, mistake, advice):
     with Stored(tmp_path) as stored:

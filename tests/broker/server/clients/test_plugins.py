@@ -375,8 +375,11 @@ async def test_plugins_are_not_asked_about_clients_with_a_certificate(tmp_path) 
 @pytest.mark.parametrize(
     ("path", "reason"),
     [
-        ("amqtt.plugins.sys.broker.BrokerSysPlugin", "no authentication or topic-access plugin"),
-        (HERE + "Listens", "no authentication or topic-access plugin"),
+        (
+            "amqtt.plugins.sys.broker.BrokerSysPlugin",
+            "not an authentication or topic-access plugin",
+        ),
+        (HERE + "Listens", "not an authentication or topic-access plugin"),
         (HERE + "WantsMessages", "waits for the event broker_message_received"),
         (HERE + "Missing", "it cannot be imported: AttributeError"),
         ("nowhere.at.All", "it cannot be imported: ModuleNotFoundError: No module named 'nowhere'"),

@@ -93,7 +93,7 @@ def test_since_says_what_is_missing():
         for options, reason in (
             (["--since", "1h"], r"keeps no past messages; set `keep` in \[store\]"),
             (["--since", "60"], "'60' is not a duration"),
-            (["--since", "1h", "$SYS/#"], "not for filters that begin with"),
+            (["--since", "1h", "$SYS/#"], "cannot be used with filters that begin with"),
             (["--since", "1h", "--retained", "only"], "no retained values"),
         ):
             assert_one_line(run_cli("sub", "-p", port, *options), reason)

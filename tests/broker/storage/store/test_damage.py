@@ -264,7 +264,7 @@ def test_what_can_be_read_of_a_damaged_database_is_restored(tmp_path, caplog):
     assert session.filters == {"#": 1}
     assert [message.payload for message in session.messages] == [b"waits"]
     assert f"{DATABASE}.damaged-1" in kept(tmp_path)
-    assert "what can be read of it is restored" in caplog.text
+    assert "its readable part is restored" in caplog.text
     again = boot(tmp_path)
     assert not again.first_boot
     assert again.retained == restored.retained

@@ -141,7 +141,7 @@ async def _try_model(client: InferenceClient, model: TrialModel, step: str) -> F
     compiled = read_model(model.compiled)
     if kind_of(compiled) is not Kind.EDGETPU:
         advice = "compile it with edgetpu_compiler (docs/features/coral.md#compile-a-model)"
-        return Finding("missing", f"{model.compiled} is no file for an Edge TPU", advice)
+        return Finding("missing", f"{model.compiled} is not compiled for an Edge TPU", advice)
     if model.for_cpu is None:
         return Finding("ok", f"{step} takes {(await _time(client, compiled, Kind.EDGETPU)).text}")
     async with InferenceClient() as cpu:

@@ -166,7 +166,7 @@ def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:
     for name, offloaded in together.asks.items():
         if offloaded.why_not:
             state: Literal["ok", "warn"] = "ok" if offloaded.devices else "warn"
-            yield Finding(state, f"nobody helps with {name}", printable(offloaded.why_not))
+            yield Finding(state, f"no other device helps with {name}", printable(offloaded.why_not))
         else:
             yield Finding("ok", f"{', '.join(offloaded.devices)} can help with {name}")
     for device, worker in together.helpers.items():

@@ -18,7 +18,7 @@ FREE_MB_MIN: Final = 64
 """Required free space: more than the mesh's store and the models need together."""
 MOUNTS: Final = Path("/proc/self/mounts")
 MEMORY_FILE_SYSTEMS: Final = {"tmpfs", "ramfs"}
-UNSTORED: Final = "a device that cannot store acknowledges no messages"
+UNSTORED: Final = "a device that cannot write to its disk acknowledges no messages"
 
 
 def check_state_folder(state: Path) -> Iterator[Finding]:

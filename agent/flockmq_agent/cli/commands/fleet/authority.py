@@ -107,7 +107,7 @@ def warn_if_clock_unsynchronised() -> None:
     """
     now = system_moment()
     if not now.synchronised:
-        print_line(f"dated {now}, by a clock that is not synchronised: check that it is right")
+        print_line(f"the date {now} comes from an unsynchronised clock: check that it is right")
 
 
 def issue(
@@ -421,7 +421,7 @@ async def catch_up(
         is_older = authority.is_older(_pems_in(values))
     if is_older:
         print_line(
-            f"{directory} lacked revocations or keys that the devices have, as an older copy does; it is brought up to "
+            f"{directory} lacked revocations or keys that the devices have, as an older copy does; it is now up to "
             "date"
         )
     if is_older or site != "+":  # all sites together may have 10,000 certificates

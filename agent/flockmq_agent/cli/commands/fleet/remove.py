@@ -53,7 +53,7 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
     elif removed.topics:
         print_line(f"{name} is removed: {count_of(removed.topics, 'retained topic')} deleted")
     else:
-        print_line(f"nothing is retained of {name}")
+        print_line(f"there are no retained values of {name}")
 
 
 async def _request_removal(target: Target, name: str) -> RemovalAnswer:

@@ -98,7 +98,7 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     if best is not None:
         print_line(
             f"suggested: --cut {best.tensor}, where the fewest bytes cross with a tenth of the computation on each side"
-            + "; but it is early" * best.shows_picture
+            + "; but the picture can be restored from that tensor" * best.shows_picture
         )
 
 

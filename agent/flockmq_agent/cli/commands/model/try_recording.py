@@ -174,7 +174,7 @@ def _why_no_result(report: TrialReport, device: RecordedDevice, config: Config) 
     if not device.sites:
         return "it has no messages of devices; record all topics, without a FILTER and without a prefix"
     if config.site not in device.sites:
-        return f"it is of the site {min(device.sites)}, but {config.device} is of {config.site}"
+        return f"it was recorded at the site {min(device.sites)}, but {config.device} belongs to {config.site}"
     problems = report.versions[0].no_result
     if problems:
         return max(problems, key=problems.__getitem__)

@@ -69,7 +69,7 @@ def _number(option: str, text: str) -> float:
     except ValueError:
         number = math.nan
     if not math.isfinite(number):
-        raise ModelUnusable(f"{option}: {text} is no number; write one such as 16000 or 127.5")
+        raise ModelUnusable(f"{option}: {text} is not a number; write one such as 16000 or 127.5")
     return number
 
 
@@ -184,7 +184,7 @@ def describe_usage(draft: Draft, backend: Backend) -> Iterator[str]:
             yield f"results name the best of the {len(each.classes):,} classes in {each.name}"
         if (scores := probe_scores(backend, at)) is not None and not scores.are_probabilities:
             yield (
-                f"warning: the scores in {each.name} are no probabilities, since they reach from {scores.low:.3g} to "
+                f"warning: the scores in {each.name} are not probabilities, since they range from {scores.low:.3g} to "
                 f"{scores.high:.3g}; if they are logits, add --softmax, so that a limit such as above = 0.5 works"
             )
     for each in published_tensors(outputs)[1]:

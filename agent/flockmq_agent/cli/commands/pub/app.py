@@ -94,7 +94,9 @@ def pub(
         raise ConfigError("--lines and --repeat contradict each other; leave one of them out")
     asks_password = connection.user is not None and connection.password_file is None
     if (stdin or lines) and asks_password:
-        raise ConfigError("standard input has the messages; add --password-file with the password")
+        raise ConfigError(
+            "standard input is used for the messages; add --password-file with the password"
+        )
     message = message_option if message is None else message
     check_topic(topic, deletes=delete)
     if delete and topic.startswith("local/flockmq/table/") and topic.endswith("/put"):

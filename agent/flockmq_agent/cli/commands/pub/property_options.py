@@ -63,7 +63,7 @@ class PropertyOptions(NamedTuple):
         for text in texts:
             if invalid := forbidden_character(text):
                 raise ConfigError(
-                    f"{text[:80]!r} has the character {invalid}, for which clients disconnect; take it out"
+                    f"{text[:80]!r} has the character {invalid}, for which clients disconnect; remove that character"
                 )
         texts += [self.response_topic or "", self.correlation_data or ""]
         if sum(len(os.fsencode(text)) for text in texts) > PROPERTIES_BYTES_MAX:

@@ -37,7 +37,7 @@ SOURCES: Final = {"configured": "configuration", "seed": "a seed", "mdns": "mDNS
 CATCH_UP_TEXTS: Final = {
     CATCHING_UP: "[yellow]catching up[/yellow]",
     CAUGHT_UP: "caught up with a neighbour",
-    ALONE: "alone, so operations act on what this device has seen",
+    ALONE: "no neighbour is reachable, so operations act on what this device has seen",
 }
 ROUTINE: Final = frozenset({
     "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
@@ -446,7 +446,9 @@ def _render_offloading(together: OffloadingStatus, console: Console) -> None:
             )
     for name, offloaded in together.asks.items():
         if offloaded.why_not:
-            console.print(f"nobody helps with {escaped(name)}: {escaped(offloaded.why_not)}")
+            console.print(
+                f"no other device helps with {escaped(name)}: {escaped(offloaded.why_not)}"
+            )
     if together.privacy_left is not None:
         console.print(f"privacy budget left for today: {together.privacy_left:g}")
 

@@ -85,7 +85,9 @@ def _past_filters(topic_filters: list[str], since: str) -> list[str]:
     except ValueError as error:
         raise ConfigError(f"--since: {error}") from None
     if special := [each for each in topic_filters if each.startswith("$")]:
-        raise ConfigError(f"--since is not for filters that begin with $, such as {special[0]}")
+        raise ConfigError(
+            f"--since cannot be used with filters that begin with $, such as {special[0]}"
+        )
     return [f"$past/{''.join(since.split())}/{each}" for each in topic_filters]
 
 

@@ -292,7 +292,7 @@ def foreign_problem(
 ) -> str:
     """Check the rules for hubs and bridges that types cannot express. Return the first error, or an empty string."""
     if site in RESERVED_SITE_NAMES and any(bridge.sites for bridge in bridges):
-        return f"site {site} cannot be joined with others, where that name means something else; choose another name"
+        return f"site {site} cannot be joined with others, since that name is reserved; choose another name"
     return _hub_problem(hubs) or _bridges_problem(bridges)
 
 
@@ -375,7 +375,7 @@ def _prefix_problem(bridge: BridgeConfig) -> str:
         except ValueError as error:
             return f"has an invalid {key}: {error}"
     if bridge.local_prefix.startswith(("$", "local/", "mesh/")):
-        return f"has the local_prefix {bridge.local_prefix!r}, whose topics never cross; choose another"
+        return f"has the local_prefix {bridge.local_prefix!r}, whose topics never cross a bridge; choose another"
     return ""
 
 

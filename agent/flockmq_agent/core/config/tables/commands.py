@@ -264,7 +264,7 @@ def _input_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> I
             yield f"input: {error}"
             return
         if path.floor_field is None:
-            yield f"input is no value of the floor; write a floor/ path, or {CURVE_EXAMPLE}"
+            yield f"input is not a value of the floor; write a floor/ path, or {CURVE_EXAMPLE}"
             return
         (zone, _, measure), frame = path.floor_field, path.name
     if zone:
@@ -291,7 +291,7 @@ def _reach_problems(command: ModelCommandConfig) -> Iterator[str]:
             a[0] < b[0] and command.risk(a[1]) <= command.risk(b[1]) for a, b in pairwise(reach)
         )
     ):
-        yield "reach in watched is no curve; write points as [distance, result], the nearest and safest first"
+        yield "reach in watched is not a valid curve; write points as [distance, result], the nearest and safest first"
 
 
 def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
@@ -348,7 +348,7 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
         if number is not None and not math.isfinite(number):
             yield f"{key} is {number}; write a finite number"
     if command.min is not None and command.max is not None and command.min > command.max:
-        yield f"min is {command.min:g}, which is above max, {command.max:g}; exchange them"
+        yield f"min is {command.min:g}, which is above max, {command.max:g}; swap them"
     yield from _template_problems(command.template)
     for name in command.requires:
         device, slash, sensor = name.partition("/")

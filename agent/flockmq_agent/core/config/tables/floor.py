@@ -197,7 +197,7 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
     if floor.plan is not None and floor.plan.area is not None:
         left, bottom, right, top = floor.plan.area
         if not (left < right and bottom < top and math.isfinite(right - left + top - bottom)):
-            yield "area in [floor.plan] is empty; write the least x, least y, greatest x and greatest y"
+            yield "area in [floor.plan] is empty; write the minimum x, minimum y, maximum x and maximum y"
 
 
 def _observer_problems(name: str, observer: ObserverConfig, extent_m: float) -> Iterator[str]:

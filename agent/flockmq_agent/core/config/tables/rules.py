@@ -185,7 +185,7 @@ def _commands_problem(commands: Sequence[CommandConfig]) -> str:
         for name in _IN_TOPICS:
             filled = filled.replace(f"{{{name}}}", "x")
         if "{" in filled or "}" in filled:
-            return f"{where} has another placeholder than {', '.join(f'{{{n}}}' for n in _IN_TOPICS)}; remove it"
+            return f"{where} has a placeholder other than {', '.join(f'{{{n}}}' for n in _IN_TOPICS)}; remove it"
         try:
             check_topic_name(filled)
         except TopicError as error:

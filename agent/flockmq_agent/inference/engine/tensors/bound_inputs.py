@@ -128,5 +128,7 @@ def _filled(tensor: TensorInfo, value: float) -> Array:
     with np.errstate(invalid="ignore", over="ignore"):
         array = np.full(tensor.shape, value).astype(np.float32 if tensor.is_float else tensor.dtype)
     if array.dtype.kind != "f" and array.flat[0] != value:
-        raise ModelRejected(f"takes {tensor.dtype} in {tensor.name}, and {value:g} is none")
+        raise ModelRejected(
+            f"has the input {tensor.name} of type {tensor.dtype}, which cannot hold {value:g}"
+        )
     return array

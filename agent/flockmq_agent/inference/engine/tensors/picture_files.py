@@ -13,7 +13,9 @@ def declared_pixels(data: bytes) -> int:
         width, height = struct.unpack_from(">II", data, 16)
         return int(width * height)
     if not data.startswith(b"\xff\xd8"):
-        raise ValueError("is no JPEG or PNG file; publish the file's bytes, without JSON or base64")
+        raise ValueError(
+            "is not a JPEG or PNG file; publish the file's bytes, without JSON or base64"
+        )
     at = 2
     while True:
         mark, marker, length, _, height, width = struct.unpack_from(">BBHBHH", data, at)

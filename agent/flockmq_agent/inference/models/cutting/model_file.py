@@ -123,7 +123,7 @@ class CuttableFile(ABC):
         """Return why a file cannot be cut anywhere."""
         first = next(iter(self.graph.cuts), None)
         if first is None:
-            return "nowhere between its operators does a single tensor cross"
+            return "it has no point at which only one tensor passes between operators"
         return f"at {self.activations[first].name}, {self._problem(first)}"
 
     def find(self, names: Iterable[str]) -> list[TensorKey]:

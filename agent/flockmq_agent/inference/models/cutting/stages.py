@@ -274,7 +274,7 @@ def _add_compiled(stages: list[Stage], name: str, data: bytes, *, has_softmax: b
 def _check_plans(plans: Sequence[StagePlan], cuts: int) -> None:
     if len(plans) != cuts + 1:
         raise ModelUnusable(
-            f"--cut makes {cuts + 1} stages, but --stage names {len(plans)}; name all, in the order in which they run"
+            f"--cut makes {cuts + 1} stages, but --stage names {len(plans)}; name each stage, in the order they run"
         )
     if len(plans) > STAGES_MAX:
         raise ModelUnusable(f"--cut makes {len(plans)} stages; a version has at most {STAGES_MAX}")

@@ -146,7 +146,7 @@ def names_by_number(text: str) -> dict[int, str]:
     if nameless := _NAMELESS.search(text):
         raise ValueError(f"{nameless[0]!r} has no name; write one on each line")
     if rounded := _ROUNDED.search(text):
-        raise ValueError(f"{rounded[0]!r} is no class number; write it as a whole number")
+        raise ValueError(f"{rounded[0]!r} is not a valid class number; write it as a whole number")
     lines = [line.strip().rstrip(_TRAILING_SEPARATORS) for line in text.splitlines()]
     lines = [line for line in lines if not line.startswith("#")]
     filled = [line for line in lines if line]

@@ -54,7 +54,9 @@ def in_json(text: str) -> dict[int, str]:
 def _number(value: Any) -> int:
     if isinstance(value, int) or (isinstance(value, str) and value.isdecimal()):
         return int(value)
-    raise ValueError(f"{value!r:.80} is no class number; write a list of names, or number to name")
+    raise ValueError(
+        f"{value!r:.80} is not a valid class number; write a list of names, or number to name"
+    )
 
 
 def in_label_map(text: str) -> dict[int, str]:
@@ -87,14 +89,16 @@ def in_flow(text: str) -> dict[int, str]:
     """
     inner = text.strip()
     if inner[:1] + inner[-1:] not in {"[]", "{}"}:
-        raise ValueError("its names are in brackets that do not end; write one name on each line")
+        raise ValueError(
+            "its names are in brackets that are not closed; write one name on each line"
+        )
     inner, at = inner[1:-1].strip(), 0
     names: dict[int, str] = {}
     while at < len(inner):
         entry = _ENTRY.match(inner, at)
         if entry is None:
             raise ValueError(
-                f"{inner[at : at + 80]!r} is no list of names; write one name on each line"
+                f"{inner[at : at + 80]!r} is not a list of names; write one name on each line"
             )
         quoted = entry["single"] or entry["double"]
         name = re.sub(r"\\(.)", r"\1", quoted) if quoted else (entry["bare"] or "").strip()

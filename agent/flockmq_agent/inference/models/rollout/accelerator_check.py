@@ -50,7 +50,7 @@ async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelI
     if sample.agrees(output.tolist()):
         return ""
     if not np.array_equal(await run(features), output):  # such errors would count as noise
-        return "the sample gives another output each time, and not that of its manifest"
+        return "the sample gives a different output each time, and not that of its manifest"
     noise = 0.0
     for seed in range(NOISE_RUNS):
         nudged = await asyncio.to_thread(_nudged, features, sample, info, seed)
@@ -61,7 +61,7 @@ async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelI
     off = float(np.abs(output - expected).max())
     return (
         f"the sample's output is off by {off:.3g}, which is more than rounding explains; compile this version's own "
-        f"TFLite file or, if it is that, pack with --tolerance {1.2 * off:.2g}"
+        f"TFLite file or, if you already did, pack with --tolerance {1.2 * off:.2g}"
     )
 
 

@@ -43,7 +43,7 @@ class CameraWatch:
         renames = self._floor.observers.get(name, ObserverConfig()).rename
         self._renames = {kind_name(old): kind_name(new) for old, new in renames.items()}
         self._progress = CalibrationProgress(
-            name, "no calibration runs; start it again", is_over=True
+            name, "no calibration is running; start it again", is_over=True
         )
         self._traffic: Traffic | None = None
         """Begins with the first frame that has a box."""
@@ -88,7 +88,7 @@ class CameraWatch:
             yield ProblemFinding(
                 "camera-turned",
                 f"the camera {name} has turned by about {self._turn_deg:.0f}°",
-                "it sees objects beside where the other observers do",
+                "it sees objects at different positions than the other observers",
                 f"turn it back, or run: flockmq fleet calibrate {self._device}/{name}",
                 about=name,
             )

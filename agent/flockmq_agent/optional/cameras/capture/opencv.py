@@ -221,7 +221,7 @@ def _diagnose_open_failure(source: Source) -> str:
         return "it cannot be opened: its machine answers, but gives no video; check path, name and password"
     if source.kind is SourceKind.DEVICE:
         return "it cannot be opened: another program uses it, or it gives no pictures"
-    return "it is no video that OpenCV reads, or not complete; an MP4 file can be read when its recording has ended"
+    return "it is incomplete, or not a video that OpenCV can read; an MP4 file can be read when its recording has ended"
 
 
 def _threads(pixels_per_s: float, cameras: int) -> int:

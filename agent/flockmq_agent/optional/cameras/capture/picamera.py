@@ -96,7 +96,7 @@ class PiCameraSource:
         given = camera.camera_configuration()["main"]["format"]
         if given != RGB:
             raise RuntimeError(
-                f"its pictures are {given}, as of a USB camera; write its number as source"
+                f"its pictures are {given}, as from a USB camera; write its number as source"
             )
         if "ScalerCrop" in camera.camera_controls:
             _, whole, _ = camera.camera_controls["ScalerCrop"]

@@ -73,7 +73,7 @@ def _pi_camera(where: str) -> Source:
     number = where.removeprefix(PI_CAMERA).removeprefix(":") or "0"
     if not number.isdecimal() or len(number) > 1:
         raise SensorError(
-            f'source in [sensor]: {where} is no camera module; write "{PI_CAMERA}", or "{PI_CAMERA}:1" for the '
+            f'source in [sensor]: {where} is not a camera module; write "{PI_CAMERA}", or "{PI_CAMERA}:1" for the '
             "second one"
         )
     return Source(SourceKind.PI_CAMERA, int(number), f"{PI_CAMERA}:{number}")

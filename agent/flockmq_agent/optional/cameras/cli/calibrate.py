@@ -43,7 +43,7 @@ async def calibrate(access: FleetAccess, camera: str, *, saves: bool) -> None:
     device, _, sensor = camera.partition("/")
     if not is_id(device) or not is_id(sensor or device):
         raise SensorError(
-            f"{camera!r} is no camera; write DEVICE or DEVICE/SENSOR, as flockmq status shows them"
+            f"{camera!r} is not a camera; write DEVICE or DEVICE/SENSOR, as flockmq status shows them"
         )
     progress = await _follow(access, device, sensor)
     if progress.proposal is None:

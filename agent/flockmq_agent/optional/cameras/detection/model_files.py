@@ -77,8 +77,8 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
     kind = kind_of(data)
     if kind is Kind.ONNX and not facts_of(data).outputs:
         raise SensorError(
-            f"the model {options.model} in [sensor] is no ONNX or TFLite file, or damaged; export one of "
-            "PyTorch (.pt) to ONNX first"
+            f"the model {options.model} in [sensor] is not an ONNX or TFLite file, or is damaged; export "
+            "a PyTorch model (.pt) to ONNX first"
         )
     if kind.traits.source:
         raise SensorError(

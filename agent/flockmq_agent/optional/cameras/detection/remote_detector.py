@@ -105,7 +105,7 @@ class SharedDetector(Detector):
         if self._labels is not None and (name := _renumbered(packed, self._labels)):
             yield ProblemFinding(
                 "model", f"labels in [sensor] is not used for the detector {self._name}",
-                f'it gives "{name:.40}" another number than the package, whose names count',
+                f'it gives "{name:.40}" a different number than the package, which takes precedence',
                 "remove labels; if the package is wrong, pack it with the right --labels, and publish it", NOTE,
                 about=f"{self._name}/labels",
             )  # fmt: skip

@@ -90,7 +90,7 @@ def _lens_of(fields: dict[str, Any]) -> Intrinsics:
         raise ValueError("camera_matrix is empty, or is not for an image of this size")
     model = "".join(fields.get("distortionmodel", _PINHOLES[0]))
     if model not in _FISHEYES + _PINHOLES:
-        raise ValueError(f"distortion_model is none of {', '.join(_PINHOLES + _FISHEYES)}")
+        raise ValueError(f"distortion_model is not one of {', '.join(_PINHOLES + _FISHEYES)}")
     terms = _numbers(
         fields,
         (0, 4, 5, 8, 12, 14),

@@ -71,7 +71,7 @@ def _form_flaw(pairs: Pairs) -> str:
         if not (0 <= pair[0] <= 1 and 0 <= pair[1] <= 1):
             return (
                 f"has the image point {list(pair[:2])}, which looks like pixels or metres; begin each pair with x and "
-                "y as shares from 0 to 1: divide pixels by the image's width and height"
+                "y as fractions from 0 to 1: divide pixels by the image's width and height"
             )
     image, floor = [(u, v) for u, v, _, _ in pairs], [(x, y) for _, _, x, y in pairs]
     for where, places in (("in the image", image), ("on the floor", floor)):

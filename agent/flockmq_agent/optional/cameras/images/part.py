@@ -154,7 +154,7 @@ class ImagesPart(Part):
         asked = msgspec.msgpack.decode(request.payload, type=LiveRequest)
         pictures = self.sensors.get(asked.sensor)
         if pictures is None or pictures.access != "fleet":
-            raise PermissionError(f'{asked.sensor} is no camera with pictures = "fleet"')
+            raise PermissionError(f'{asked.sensor} is not a camera with pictures = "fleet"')
         frame = await self.live(asked.sensor, LIVE_SENT_SIDE_MAX, LIVE_SENT_BYTES_MAX)
         is_new = frame is not None and frame.view.frame != asked.after
         return msgspec.msgpack.encode(frame) if is_new else b""

@@ -72,7 +72,7 @@ def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Ite
     if drives_on_floor and command.watched is None:
         yield Finding(
             "warn",
-            f"{name} requires no ground, so {source} can take unwatched ground for empty, "
+            f"{name} does not require watched ground, so {source} can mistake unwatched ground for empty, "
             "and can hit a robot whose pose is missing",
             "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
         )

@@ -67,7 +67,7 @@ def minute_ms(text: str, now: datetime) -> int:
         if start <= now and start.timestamp() >= 0:
             return int(start.timestamp()) * 1_000
     raise ConfigError(
-        f'--at {text!r} is no minute of the past; write 14:02, or "{now.date()} 14:02"'
+        f'--at {text!r} is not a time in the past; write 14:02, or "{now.date()} 14:02"'
     )
 
 

@@ -147,7 +147,7 @@ class CommandsPart(Part):
                     do += "; with safe in [[command]], no other message reaches the controller"
                 yield ProblemFinding(
                     "command_writer",
-                    f"others write to {topic}",
+                    f"other publishers write to {topic}",
                     ", ".join(writers),
                     do,
                     about=topic,

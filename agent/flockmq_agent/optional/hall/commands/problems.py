@@ -110,7 +110,7 @@ class CommandProblems:
             _, off_deg, view_deg = self._last_astray
             yield ProblemFinding(
                 "direction", f"the robot drives where {config.topic} does not look",
-                f"it has moved {off_deg:.0f} degrees off its heading, with view_deg = {view_deg:g}",
+                f"it has moved {off_deg:.0f} degrees away from its heading, with view_deg = {view_deg:g}",
                 "remove view_deg for a robot that reverses or drives sideways; otherwise check the pose's heading",
                 about=config.topic,
             )  # fmt: skip
@@ -150,7 +150,7 @@ class CommandProblems:
             )
         return (
             f"{why}, says {observers or 'the map'}",
-            "clear the way, or move the robot; mask what is no such object",
+            "clear the way, or move the robot; mask the area if the detection is false",
         )
 
     def _fallback(self, now_ns: int) -> ProblemFinding | None:

@@ -170,7 +170,7 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     for x, y, heading in moment.poses:
         ways = ways_from(floor.hall, x, y, sector.range_m)
         if not ways.is_on_floor:
-            why = f"the pose ({x:.1f}, {y:.1f}) is in solid, or outside of walls"
+            why = f"the pose ({x:.1f}, {y:.1f}) is inside a solid, or outside the walls"
             return OfGround([Deadline.missing(why)])
         ground = sector.ground((x, y, heading), floor.hall, watched.body_m)
         ground = ground._replace(cells=ground.cells & ways.in_range())

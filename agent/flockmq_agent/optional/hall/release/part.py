@@ -103,7 +103,9 @@ class ReleasePart(Part):
         ignored = message.topic, message.payload[:40]
         if ignored != self._last_ignored:
             logger.warning(
-                "%s: %r by %s releases nothing; a request is a new message `now`", *ignored, by
+                "%s: %r by %s releases nothing; publish `now` as a new message",
+                *ignored,
+                by,
             )
         self._last_ignored = ignored
 

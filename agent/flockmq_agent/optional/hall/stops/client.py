@@ -29,7 +29,7 @@ async def fetch_stops(calls: Calls, request: bytes) -> StopsAnswer:
         )  # fmt: skip
         return StopsAnswer(query, msgspec.json.decode(found, type=list[StopRecord]))
     except (CallError, Refused, ValueError, RecursionError) as error:
-        problem = f"does not give its stops ({error}); check it in `flockmq status`"
+        problem = f"does not report its stops ({error}); check it in `flockmq status`"
         if isinstance(error, CallFailed) and error.kind == "no-service":
             problem = "records no stops; it needs a [[command]], and release 0.7.0, or 0.6.0 with [history]"
         return StopsAnswer(query, problem=f"{query.device} {problem}")

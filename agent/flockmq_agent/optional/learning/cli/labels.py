@@ -77,7 +77,7 @@ class PackedLabels(NamedTuple):
             ]
             wrong = ", ".join(f"{number} mistaken for {name}" for name, number in others)
             print_line(
-                f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held out are recognised"
+                f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held-out examples are recognised"
                 + (f"; {wrong}" if wrong else "")
             )
 

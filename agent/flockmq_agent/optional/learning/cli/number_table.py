@@ -116,7 +116,9 @@ def _numbers(rows: list[_Row], notation: TableNotation) -> list[list[float]]:
         if wrong is not None:
             raise ModelUnusable(f"line {line}{_problem(wrong, notation)}")
         if table and len(cells) != len(table[0]):
-            raise ModelUnusable(f"line {line} has {len(cells)} numbers, and others {len(table[0])}")
+            raise ModelUnusable(
+                f"line {line} has {len(cells)} numbers, but other lines have {len(table[0])}"
+            )
         table.append([notation.number(cell) or 0 for cell in cells])
     return table
 
@@ -154,5 +156,5 @@ def _first_non_number(cells: Sequence[str], notation: TableNotation) -> str | No
 def _problem(cell: str, notation: TableNotation) -> str:
     ambiguity = notation.ambiguity(cell)
     if ambiguity:
-        return f" has {cell}, which {ambiguity}; save the table without marks between thousands"
-    return f" has {cell[:CELL_CHARACTERS]!r}, which is no number"
+        return f" has {cell}, which {ambiguity}; save the table without thousands separators"
+    return f" has {cell[:CELL_CHARACTERS]!r}, which is not a number"

@@ -97,7 +97,7 @@ def _files_in(folder: Path, usage: Usage, inputs: Sequence[TensorInfo]) -> Examp
         )
     if (count := sum(map(len, by_folder.values()))) > FILES_MAX:
         raise NoRefitError(
-            f"{folder} has {count:,} files, and the limit is {FILES_MAX:,}; take fewer"
+            f"{folder} has {count:,} files, and the limit is {FILES_MAX:,}; use fewer"
         )
 
     def read(path: Path, position: int) -> list[Example]:

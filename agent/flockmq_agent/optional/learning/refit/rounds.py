@@ -173,7 +173,7 @@ class Refit:
             if isinstance(reply.result, kind):
                 results[device] = reply.result
             elif reply.result is not None:
-                self._leave_out(device, "it has answered another question")
+                self._leave_out(device, "it has answered a different request")
             elif self._clock() > due_s.setdefault(device, self._clock() + self._within_s):
                 self._leave_out(
                     device,

@@ -414,7 +414,7 @@ class ServedModel:
             raise JobRefusedError(
                 "busy",
                 f"{self.name} keeps the state of one caller at a time, and has lost this caller's; the next request "
-                "begins anew",
+                "starts with a new state",
             )
         self._next_step = step.following()
         return infer()

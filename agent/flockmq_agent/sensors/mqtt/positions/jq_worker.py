@@ -84,7 +84,7 @@ def _answer(
             # `extend` keeps the results that precede a failure.
             results.extend(_limited(program.input_text(content), results_max))
     except (ValueError, RecursionError) as error:
-        failure = str(error)[:FAILURE_CHARACTERS_MAX] or "an error without a text"
+        failure = str(error)[:FAILURE_CHARACTERS_MAX] or "an error without a message"
     return results, failure, time.process_time() - start_s
 
 

@@ -251,7 +251,7 @@ class Crossing(MessageTap):
         else:
             rejection = Rejected(
                 "the topic does not cross from amqtt's port to the device",
-                "name it in `in` of [amqtt], and let the plugins allow username of that table to subscribe to it",
+                "name it in `in` of [amqtt], and let the plugins allow the username of that table to subscribe to it",
             )
         self._ingress.report_rejection(topic, payload, rejection)
         return rejection
@@ -262,7 +262,9 @@ class Crossing(MessageTap):
             raise NotBelieved("only a device's command may write this topic")
         is_devices = has_records(topic) and is_record(topic, payload)
         if is_devices or needs_signature(topic) or is_control_topic(topic):
-            raise NotBelieved("the fleet must check it, but it does not enter the fleet")
+            raise NotBelieved(
+                "this topic needs the fleet's checks, but does not cross to the fleet"
+            )
 
     def _keep_from_fleet(
         self, session: Session | None, topic: str, qos: int, *, retained: bool

@@ -227,7 +227,7 @@ class CrossingRules:
             if not self.denials:
                 logger.warning(
                     "amqtt's plugins keep %r from crossing between amqtt and the fleet; if it is to cross, let "
-                    "username of [amqtt] subscribe to it and publish it", topic[:80],
+                    "the username in [amqtt] subscribe to it and publish it", topic[:80],
                 )  # fmt: skip
             self.denials, self.last_denied = self.denials + 1, topic
         if len(self._decisions) >= _DECISIONS_MAX:

@@ -42,6 +42,6 @@ class DuplicateIdDetector:
             self._counters.shared_ids += 1
             self._counters.last_shared_id = client_id
             logger.warning(
-                "several clients have the id %r, so they throw each other out; give each one its own",
+                "several clients have the id %r, so they disconnect each other; give each one its own",
                 client_id,
             )

@@ -90,7 +90,7 @@ def _warn_of_mistakes(filters: list[str]) -> None:
     """Warn of valid filters that hardly match what they were meant for."""
     for each in filters:
         if "*" in each:
-            advice = "* is no wildcard; write + for one level, or # for all below"
+            advice = "* is not a wildcard; write + for one level, or # for all below"
             logger.warning("keep_topics in [store] has %r, but %s", each, advice)
         elif asks_for_past(each):
             logger.warning(

@@ -39,7 +39,9 @@ def limit_queues(
             record_loss(longest, longest.queue.drop_older_half(), LossCause.MEMORY_FULL)
         else:
             record_loss(longest, longest.unacknowledged, LossCause.MEMORY_FULL)
-            logger.warning("removing the session of %s: too much is in flight", longest.client_id)
+            logger.warning(
+                "removing the session of %s: too many messages are in flight", longest.client_id
+            )
             remove(longest)
     return True
 

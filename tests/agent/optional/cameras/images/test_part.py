@@ -142,7 +142,7 @@ async def test_live_view_stays_on_the_device_unless_pictures_may_leave_it(tmp_pa
         assert (await watch(shop))[0] == 200
         assert (await watch(shop, {"X-Forwarded-For": "192.0.2.7"}))[0] == 403
         assert (await watch(desk))[0] == 404
-        with pytest.raises(CallFailed, match='no camera with pictures = "fleet"'):
+        with pytest.raises(CallFailed, match='not a camera with pictures = "fleet"'):
             await live.fetch_frame(Calls(desk.node, "town"), "shop", "door", None)
         assert not heard
 

@@ -172,7 +172,7 @@ async def test_watched_sector_moves_and_turns_with_the_robot(pose, speed):
         (box(2, 0, 3, 1), {"solid": [box(2, 0, 3, 1)]}, ""),
         (box(2, -9, 9, 9), {"walls": box(-9, -9, 2, 9)}, ""),
         (box(-0.5, -0.5, 0.5, 0.5), {"body": {"kind": "robot", "radius_m": 0.6}}, ""),
-        (box(8, 8, 9, 9), {"walls": box(20, 0, 30, 9)}, "the pose (0.0, 0.0) is in solid, or outside of walls"),
+        (box(8, 8, 9, 9), {"walls": box(20, 0, 30, 9)}, "the pose (0.0, 0.0) is inside a solid, or outside the walls"),
     ],
 )  # fmt: skip
 async def test_only_ground_on_which_somebody_can_stand_needs_watching(blind, floor, why):

@@ -56,7 +56,7 @@ PAUSE = {"topic": "agv/do", "at": 0, "until": 0.3, "on": "stop", "off": "go"}
         ({"curve": [[1, 0], [4, math.inf]]}, "curve"),
         ({"curve": [[1000, 0], [4000, 1]]}, "metres"),
         ({"output": "speed"}, "remove one"),
-        ({"input": "sensor/r1/gap/m"}, "no value of the floor"),
+        ({"input": "sensor/r1/gap/m"}, "not a value of the floor"),
         ({"input": "floor/map/nearest.person"}, "distance_m"),
         ({"input": "floor/yard/nearest.distance_m"}, "the pose is in map"),
         ({"input": {"nearest": [], "view": 90}}, "view_deg"),

@@ -96,7 +96,7 @@ async def test_impossible_pose_never_starts_a_waiting_robot(y_m, has_watched):
         await asyncio.sleep(2)
         robot.said = {"y_m": y_m}
         assert await robot.limit_after(7) == 0
-        assert "is in solid, or outside of walls" in robot.why
+        assert "is inside a solid, or outside the walls" in robot.why
         robot.said = {}
         people.clear()
         assert await robot.limit_after(3) > 0
