@@ -56,7 +56,7 @@ class ReportObstacle(NamedTuple):
 
 
 class _Report(msgspec.Struct):
-    kind: floor.StateKind
+    kind: floor.Kind
     x: Coordinate | None = None
     y: Coordinate | None = None
     x_m: Coordinate | None = None
