@@ -27,8 +27,8 @@ from bench.warehouse.hall import (
 from bench.warehouse.stand_ins import LEASE_MS, Topics
 from flockmq import FloorScan, Observation, Sighting
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
-from flockmq_agent.core.config.tables.commands import WatchedConfig
 from flockmq_agent.core.interfaces.sensor import FloorDetection
+from flockmq_agent.core.optional_names.commands import WatchedConfig
 from flockmq_agent.inference.models.manifest import (
     RolloutPolicy,
     encode_manifest,

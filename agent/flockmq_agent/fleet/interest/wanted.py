@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from flockmq_agent.contract.payloads.floor import Pose
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
 

@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Pose
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
     from flockmq_agent.core.interfaces.sensor import AmbiguousKey
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 
 __all__ = ["PlacementError", "PoseHistory", "PoseReader"]
 

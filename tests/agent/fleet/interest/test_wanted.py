@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.contract.typed_names import id_for
-from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 from flockmq_agent.fleet.interest.wanted import Surroundings
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.ground import Need, Sector

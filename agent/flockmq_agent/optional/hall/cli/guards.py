@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.hall import hall_setting
-from flockmq_agent.core.config.tables.commands import curve_warning
+from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.hall_checks import outside_problems
 from flockmq_agent.inference.local import field_inputs
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
     from flockmq_agent.world.floor.ground import Need
 
 

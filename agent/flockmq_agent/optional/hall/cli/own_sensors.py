@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import ObserverConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 
 POSES: Final = tuple(
     (x, y, math.radians(heading_deg))

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
-from flockmq_agent.core.config.tables.commands import VALUE
+from flockmq_agent.core.optional_names.commands import VALUE
 from flockmq_agent.optional.hall.commands.lapses import Lapses
 from flockmq_agent.optional.hall.commands.requires import Requires
 from flockmq_agent.optional.hall.commands.settings import settings_of
@@ -27,8 +27,8 @@ from flockmq_agent.world.values.floor_basis import FloorBasis
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
     from flockmq_agent.core.parts.events import Origin
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Node

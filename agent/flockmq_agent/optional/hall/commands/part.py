@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq_agent.core.config.tables.commands import curve_warning
+from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,

@@ -10,7 +10,7 @@ import math
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 
 Order: TypeAlias = Literal["pause", "resume", "request"]
 REPEAT_S: Final = 0.5

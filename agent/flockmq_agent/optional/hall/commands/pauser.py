@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.core.config.tables.commands import fill_payload
+from flockmq_agent.core.optional_names.commands import fill_payload
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.optional.hall.commands.pause_latch import ANSWER_S, PauseLatch
 from flockmq_agent.world.values.fields import value_at
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.config.tables.commands import curve_warning
+from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import Sector

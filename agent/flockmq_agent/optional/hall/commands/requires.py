@@ -13,7 +13,7 @@ from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.optional.hall.decision.deadlines import Deadline, NamedSources
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_basis import FloorBasis

@@ -13,8 +13,8 @@ from flockmq_agent.world.values.floor_values import FloorField
 from flockmq_agent.world.values.paths import parse_path
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 
 
 def settings_of(config: ModelCommandConfig, floor: FloorConfig | None, device: str) -> Settings:

@@ -8,8 +8,8 @@ import msgspec
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.contract.payloads.hall import HallPlan
-from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 from flockmq_agent.core.parts.events import Origin
 from flockmq_agent.fleet.settings.halls import hall_in_force
 from flockmq_agent.inference.engine.results import InputRefused

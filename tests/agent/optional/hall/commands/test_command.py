@@ -8,8 +8,8 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 from flockmq_agent.core.parts.events import Origin
 from flockmq_agent.optional.hall.commands.command import Command
 from tests.agent.optional.hall.commands.robots import TOPIC, controller
