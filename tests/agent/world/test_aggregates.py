@@ -23,7 +23,7 @@ def test_values_that_have_left_leave_no_rounding_error(staying, leaving):
     assert found[:4] == (len(staying), min(staying), max(staying), statistics.mean(staying))
 
 
-def test_only_count_counts_what_is_no_number():
+def test_only_the_count_function_includes_non_numeric_values():
     found = RunningStatistics(["21.5", True, "unavailable", {"a": 1}, None]).frozen()
     assert (found.values, found.sum, found.mean) == (4, 22.5, 11.25)
 

@@ -94,7 +94,9 @@ async def test_digest_and_its_list_of_values_cover_the_same_topics():
         ("a", "differs differs"),
     ],
 )
-async def test_device_that_reports_a_difference_differs_or_else_all_do(reporting, expected):
+async def test_reporting_a_difference_flags_that_device_or_all_others_if_it_is_this_one(
+    reporting, expected
+):
     used = [
         sent.resources(
             each, problems=(Problem(DISAGREEMENT if each in reporting else "disk", "x"),)

@@ -34,7 +34,7 @@ def world_of(*messages):
 
 
 @pytest.mark.parametrize("earlier", [counted(1, (7, 2)), superseded(1, (7, 2))])
-def test_starts_add_up_in_any_order(earlier):
+def test_counts_of_several_starts_add_up_in_any_order(earlier):
     for order in permutations([earlier, counted(2, (1, 0)), count("j-3", {"1": (10, 0)})]):
         world = world_of(*order)
         assert (world.snapshot().counts, world.counts.share(KEY).sums) == ({"passed": 16}, (8, 2))

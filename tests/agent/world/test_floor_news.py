@@ -57,35 +57,35 @@ def is_news(*messages, need=PEOPLE, **required):
         pose(0, 0, 0.5),
     ],
 )
-def test_what_can_change_the_nearest_person_is_news(message):
+def test_report_that_can_change_the_nearest_person_is_relevant(message):
     assert is_news(message)
 
 
-def test_what_is_predicted_distant_or_of_another_kind_is_no_news():
+def test_predicted_or_distant_tracks_and_other_kinds_are_not_relevant():
     near = scan(0, ON_COURSE, track("2-a", 1, 0, "pallet"), track("3-a", 8, 0))
     far = scan(30, track("4-a", 30, 0), is_partial=True)
 
     assert not is_news(near, far, landmark("5-a", 1, 1), pose(0.1, 0, 0))
 
 
-def test_distant_person_is_news_for_a_row_that_is_empty():
+def test_distant_person_is_a_relevant_change_if_an_input_row_is_empty():
     assert is_news(scan(30, track("2-a", 30, 0)), need=PEOPLE._replace(rows=2))
 
 
-def test_small_steps_add_up():
+def test_small_deviations_add_up_to_a_relevant_change():
     steps = [scan(0, replace(WALKER, position=(3.9, 0.15 * n)), at=n) for n in (1, 2)]
 
     assert (is_news(steps[0]), is_news(*steps)) == (False, True)
 
 
-def test_predicted_step_into_a_zone_is_news_and_so_is_a_landmark_in_it():
+def test_predicted_step_into_a_zone_is_relevant_and_so_is_a_landmark_in_it():
     zone = Need(FRAME, "press", frozenset())
 
     assert is_news(scan(0, ON_COURSE), need=zone)
     assert is_news(landmark("2-a", 5, 0), need=zone)
 
 
-def test_scan_is_news_if_a_command_rests_on_one_that_will_soon_be_too_old():
+def test_scan_is_relevant_if_a_command_depends_on_one_that_will_soon_be_too_old():
     assert is_news(scan(0, ON_COURSE), age_ns=400 * MS)
     assert not is_news(scan(0, ON_COURSE), age_ns=500 * MS)
     assert not is_news(scan(30), age_ns=400 * MS)
@@ -110,18 +110,18 @@ async def decisions_ms(scans_ms, x=0):
 
 
 @pytest.mark.virtual_time
-async def test_each_near_scan_decides_even_after_a_delayed_one():
+async def test_each_near_scan_triggers_a_decision_even_after_a_delayed_one():
     scans_ms = [100, 200, 340, 400, 500]
     assert await decisions_ms(scans_ms) == scans_ms
 
 
 @pytest.mark.virtual_time
-async def test_near_scans_decide_at_most_ten_times_a_second():
+async def test_near_scans_trigger_decisions_at_most_ten_times_a_second():
     assert await decisions_ms(range(20, 600, 20)) == [20, 80, 180, 280, 380, 480, 580]
 
 
 @pytest.mark.virtual_time
-async def test_distant_scans_do_not_decide():
+async def test_distant_scans_trigger_no_decision():
     assert await decisions_ms([100, 200, 300], x=30) == [100]
 
 

@@ -33,7 +33,7 @@ def test_phi_is_the_logarithm_of_the_tail(elapsed_ms, mean_ms, deviation_ms, exp
 
 
 @given(st.floats(100, 10_000), st.floats(100, 1_000))
-def test_patience_is_where_phi_reaches_the_threshold(mean_ms, deviation_ms):
+def test_timeout_is_where_phi_reaches_the_threshold(mean_ms, deviation_ms):
     limit_ms = patience_ms(mean_ms, deviation_ms)
     assert phi(limit_ms, mean_ms, deviation_ms) == pytest.approx(liveness.THRESHOLD, rel=1e-6)
     assert phi(limit_ms * 1.01, mean_ms, deviation_ms) > liveness.THRESHOLD

@@ -72,7 +72,7 @@ def test_age_of_the_longest_silent_device_is_forgotten_for_a_new_one(monkeypatch
 
 
 @pytest.mark.parametrize(("made_s", "expected_s"), [(0, 10), (7, 7), (12, 10)])
-def test_age_of_a_reading_or_result_includes_its_way(made_s, expected_s):
+def test_age_of_a_reading_or_result_includes_its_transit_time(made_s, expected_s):
     sent = (replace(each, made_ns=made_s * S) for each in (measurement(x=1), inference()))
     world = snapshot_of(*sent)
     for heard in (*world.all_readings.values(), *world.inferences.values()):

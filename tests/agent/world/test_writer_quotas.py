@@ -95,7 +95,7 @@ def test_one_device_takes_at_most_16_mb_with_all_its_messages(extra):
 
 
 @pytest.mark.slow
-def test_many_small_values_take_no_more():
+def test_many_small_values_of_one_device_take_at_most_16_mb():
     subject = World(SITE, "j-1")
     with taking(16 * MIB):
         for name in FLOODS:
@@ -127,7 +127,7 @@ def test_usual_device_meets_no_limit():
     assert not subject.statistics().left_out
 
 
-def test_passing_phones_do_not_push_out_a_door_by_their_memory():
+def test_many_one_off_readings_do_not_evict_a_recurring_reading_through_the_quota():
     subject = World(SITE, "j-1")
     for at, now_ns in ((1, 1), (2, 1_000_000)):
         subject.apply(measurement("j-2", "door", at, is_open=True), now_ns)

@@ -6,7 +6,7 @@ from flockmq_broker.mesh.limits import MS
 DUE_NS = OVERDUE_MS * MS
 
 
-def test_value_is_overdue_once_after_the_last_one_by_either_way():
+def test_value_is_overdue_once_after_the_last_datagram_or_link_copy():
     for arrive in Arrivals.on_datagram, Arrivals.on_link_copy:
         arrivals = Arrivals()
         assert arrivals.next_ns() is None

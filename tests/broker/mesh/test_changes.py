@@ -36,7 +36,7 @@ def own(lane, sequence):
         ("own_held", {1: (1, 5), 3: (1, 1)}, {1: (1, 4), 3: (1, 2)}, {1: (1, 5), 3: (1, 2)}),
     ],
 )
-def test_field_has_both_turns_and_survives_one_without_it(field, older, newer, both):
+def test_merged_field_combines_two_turns_and_survives_an_empty_turn(field, older, newer, both):
     assert merged({field: older}, {field: newer}, {}) == MeshChanges(**{field: both})
 
 

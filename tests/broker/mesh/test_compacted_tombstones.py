@@ -141,7 +141,7 @@ def in_one_bucket(days, mark=0):
 
 
 @pytest.mark.parametrize(("deleted", "kept"), [(1, 1), (416, 416), (500, 416)])
-def test_expiries_take_only_the_room_that_deletions_leave_in_any_order(deleted, kept):
+def test_expiry_tombstones_use_only_the_room_that_deletions_leave_in_any_order(deleted, kept):
     # A deletion in the same millisecond as a transient value has half of the mark.
     deletions = in_one_bucket(range(1, deleted + 1), TRANSIENT_MARK + 1)
     expiries = in_one_bucket(range(600, 1_100), TRANSIENT_MARK)
@@ -152,7 +152,7 @@ def test_expiries_take_only_the_room_that_deletions_leave_in_any_order(deleted, 
         assert compacted.complete_since(0) == newest[0][0]
 
 
-def test_old_expiries_reserve_no_room():
+def test_old_expiry_tombstones_reserve_no_room():
     deletions = in_one_bucket(range(100, 100 + TOMBSTONES_PER_BUCKET))
     compacted = compacted_of(in_one_bucket(range(1, 99), TRANSIENT_MARK) + deletions)
     assert compacted.of_days(0, set(compacted.sums)) == deletions

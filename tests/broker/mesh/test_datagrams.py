@@ -127,7 +127,7 @@ def test_only_wanted_latest_values_are_delivered(options):
 
 
 @pytest.mark.parametrize("is_dead", [False, True])
-def test_origin_stops_when_the_wish_ends(is_dead):
+def test_origin_stops_when_the_subscription_ends(is_dead):
     network = row()
     mesh(network).wishes.add("a", "t", network.now_ns)
     if is_dead:
@@ -182,7 +182,7 @@ def test_tags_permissions_and_the_name_of_the_origin_are_checked(tmp_path):
     ]
 
 
-def test_only_a_new_authentic_wish_gets_an_answer_and_moves_the_address():
+def test_only_a_new_authentic_subscription_gets_an_answer_and_moves_the_address():
     sender, (near, far) = DatagramSender(), ends(1)
     sender.add(near, 0)
     first, second = (far.seal(encode_wish(Wish(5, False, []))).data for _ in range(2))
@@ -219,7 +219,7 @@ def test_expiring_message_of_a_user_keeps_no_report_of_its_turn_off_datagrams():
     assert len(network.payloads("c")) == 1
 
 
-def test_channels_and_wishes_are_limited():
+def test_channels_and_subscriptions_are_limited():
     sender, wishes = DatagramSender(), Wishes()
     for number in range(CHANNELS_MAX + 5):
         sender.add(ends(number, f"d{number}")[0], number)
@@ -230,7 +230,7 @@ def test_channels_and_wishes_are_limited():
     assert wishes.origins() == ["d0"]
 
 
-def test_stalest_wish_gives_way_to_a_new_one():
+def test_stalest_subscription_is_evicted_for_a_new_one():
     wishes, later_ns = Wishes(), 2 * STALE_MS * MS
     for number in range(ORIGINS_MAX):
         wishes.add(f"d{number}", "0", number)
@@ -305,7 +305,7 @@ def test_values_that_are_too_long_for_a_datagram_take_the_links_again():
     assert network.payloads("c").count(crowd) >= 9
 
 
-def test_values_replace_most_wishes_and_their_answers():
+def test_values_replace_most_subscription_renewals_and_their_answers():
     network = once()
     network.datagrams.clear()
     scan(network, 30, lifetime_ms=2_500)

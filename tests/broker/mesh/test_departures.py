@@ -83,7 +83,7 @@ def test_new_message_of_a_forgotten_name_is_fetched_after_an_absence():
 
 
 @pytest.mark.interpreted
-def test_names_that_sent_only_at_qos_0_give_way_too(monkeypatch):
+def test_names_that_sent_only_at_qos_0_are_evicted_too(monkeypatch):
     for module in (departures, state):
         monkeypatch.setattr(module, "STREAMS_MAX", 3)
     jobs = [f"job-{number}" for number in range(4)]

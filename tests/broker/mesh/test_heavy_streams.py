@@ -34,7 +34,7 @@ def held(network, name):
     return network.devices[name].running.statistics().log_bytes
 
 
-def test_others_keep_only_a_share_of_what_all_have(chain):
+def test_relays_trim_a_stream_to_its_quota_once_all_neighbours_have_it(chain):
     payloads = flood(chain)
     assert chain.payloads("c") == payloads
     unconfirmed = 5 * 10_100  # a neighbour says every two seconds what it has
@@ -42,13 +42,13 @@ def test_others_keep_only_a_share_of_what_all_have(chain):
     assert held(chain, "a") > 500_000
 
 
-def test_all_is_kept_while_a_device_is_absent(chain):
+def test_stream_is_not_trimmed_while_a_device_is_absent(chain):
     chain.devices["b"].running.set_all_devices_alive(are_alive=False)
     flood(chain)
     assert held(chain, "b") > 4 * SHARE_BYTES
 
 
-def test_neighbour_that_is_cut_off_misses_nothing_although_nobody_has_said_so(chain):
+def test_partitioned_neighbour_misses_nothing_even_if_it_is_not_reported_absent(chain):
     chain.partition([("b", "c")])
     payloads = flood(chain)
     chain.heal()
@@ -56,7 +56,7 @@ def test_neighbour_that_is_cut_off_misses_nothing_although_nobody_has_said_so(ch
     assert chain.payloads("c") == payloads
 
 
-def test_full_log_passes_over_bundles_that_have_gone_before(chain, monkeypatch):
+def test_eviction_from_a_full_log_skips_bundles_that_were_already_trimmed(chain, monkeypatch):
     monkeypatch.setattr(log, "LOG_BUNDLES_MAX", 30)
     assert flood(chain) == chain.payloads("c")
     kept = chain.devices["c"].running._state.log

@@ -105,7 +105,7 @@ def test_hole_is_given_up_after_ten_days():
     assert holes.take_unstored() == {STREAM: []}
 
 
-def test_oldest_hole_gives_way_and_none_is_split_in_a_full_table():
+def test_oldest_hole_is_evicted_and_none_is_split_in_a_full_table():
     holes = Holes(RestoredState(), 0)
     for number in range(HOLES_MAX + 1):
         holes.open((f"o-{number}", 5) if number != 1 else STREAM, (1, 0), (1, 9), number)

@@ -43,7 +43,7 @@ def wish(network, name="c", until_ns=NEVER_NS):
     network.run(50)
 
 
-def test_wish_fetches_every_message_through_a_relay_until_it_ends():
+def test_subscription_fetches_every_message_through_a_relay_until_it_ends():
     network = muted()
     assert scan(network, 18) == 1
     wish(network, until_ns=network.now_ns + 2_000 * MS)
@@ -137,7 +137,7 @@ def test_only_events_of_untracked_obstacles_are_flooded(tracked, duplicates):
         pytest.param(range(2, 40), marks=pytest.mark.long),
     ],
 )
-def test_promises_hold_under_faults(seeds):
+def test_muting_guarantees_hold_under_faults(seeds):
     for seed in seeds:
         assert list(InterestRun(seed).violations()) == [], seed
 
@@ -174,7 +174,7 @@ def test_new_link_gets_the_mutes_at_once_and_other_topics_stay_whole():
     assert network.payloads("b").count(b"whole") == 5
 
 
-def test_mutes_outlast_the_time_for_which_one_list_holds():
+def test_topics_stay_muted_beyond_the_lifetime_of_one_mute_list():
     network = muted()
     network.run(HOLD_MS)
     assert scan(network, 10, "b") == 1

@@ -92,7 +92,7 @@ def test_link_between_leaves_wakes_while_the_way_over_the_uplinks_is_slow(slow):
         assert uses(network)["s"] == uses(network, "s")["r"] == use
 
 
-def test_link_across_a_long_backbone_does_not_rest():
+def test_link_across_a_long_backbone_does_not_become_a_spare():
     ends = [("a", "r"), ("b", "r"), ("m", "s"), ("n", "s"), ("r", "s")]
     network = hall([*graphs.line("abcdefghijklmn"), *ends])
     assert uses(network) == {"a": "uplink", "b": "spare", "s": ""}
@@ -169,7 +169,7 @@ def publish_across_a_hang(network, origin, victim):
 
 
 @pytest.mark.parametrize("phase_ms", [0, 100, 200])
-def test_way_over_a_distant_device_overtakes_nothing_that_a_hung_uplink_has_swallowed(phase_ms):
+def test_distant_path_does_not_overtake_messages_stuck_in_a_hung_uplink(phase_ms):
     network = hall([*TRIANGLE, ("b", "pc"), ("r", "pc")])
     for ends in [("b", "pc"), ("pc", "b"), ("r", "pc"), ("pc", "r")]:
         network.path(*ends).conditions = PathConditions(14 if "b" in ends else 13, 0)

@@ -317,7 +317,7 @@ def test_log_brings_no_deleted_value_back_whose_tombstone_is_gone(monkeypatch, s
     assert counters(network, "c")["retained_too_old"], "the value has come from the log"
 
 
-def test_value_that_a_neighbour_keeps_refusing_is_named_until_it_arrives(tmp_path):
+def test_value_that_a_neighbour_keeps_refusing_is_reported_until_it_arrives(tmp_path):
     secured = TaggedFleet(tmp_path)
     network = secured.network
     network.partition([("r", "b")])

@@ -12,7 +12,7 @@ def ring(**options):
     return network
 
 
-def test_kept_message_reaches_every_device_exactly_once_in_a_cyclic_graph():
+def test_reliable_message_reaches_every_device_exactly_once_in_a_cyclic_graph():
     network = ring()
     for number in range(50):
         network.publish("a", "t", b"%d" % number, qos=1)
@@ -22,7 +22,7 @@ def test_kept_message_reaches_every_device_exactly_once_in_a_cyclic_graph():
         assert network.payloads(name) == [b"%d" % number for number in range(50)]
 
 
-def test_fresh_message_reaches_every_device_once():
+def test_best_effort_message_reaches_every_device_once():
     network = ring()
     network.publish("d", "t", b"x")
     network.run(100)
@@ -123,7 +123,7 @@ def test_messages_with_and_without_times_can_be_published_in_one_turn():
         assert network.devices[name].violations == []
 
 
-def test_fresh_messages_that_a_relay_receives_in_one_turn_all_arrive():
+def test_best_effort_messages_that_a_relay_receives_in_one_turn_all_arrive():
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(4_000)
     a, b = (network.devices[name].running for name in "ab")

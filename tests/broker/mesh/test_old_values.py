@@ -87,7 +87,7 @@ def test_value_of_a_long_split_reaches_all_earlier_releases(size, tags):
     run_line(story, PRESENT, OLD, OLD, tags=tags)
 
 
-def test_spare_that_goes_back_knows_that_it_was_away():
+def test_downgraded_spare_device_remembers_its_long_absence():
     async def story(fleet, spare, origin, other):
         await fleet.pass_days(12)
         await spare.end("stop")

@@ -30,7 +30,7 @@ def sent(monkeypatch):
     return sizes
 
 
-def test_pieces_that_a_newcomer_requests(sent):
+def test_pieces_requested_by_a_newcomer_are_spread_over_turns(sent):
     graph = Graph({"a": "a", "b": "b"}, [])
     graph.meshes["a"].publish("t", LARGE, graph.now_ns, qos=1)
     graph.run(100)
@@ -41,7 +41,7 @@ def test_pieces_that_a_newcomer_requests(sent):
 
 
 @pytest.mark.parametrize("asked", ["a", "r"])
-def test_large_values_that_are_requested(sent, monkeypatch, asked):
+def test_requested_large_values_are_spread_over_turns(sent, monkeypatch, asked):
     monkeypatch.setattr(log, "LOG_BYTES_MAX", 200_000)
     monkeypatch.setattr(
         MissingValues,

@@ -33,7 +33,7 @@ def replaced(graph):
     ]
 
 
-def test_it_says_when_the_former_value_would_have_expired(graph):
+def test_replacement_event_has_the_expiry_time_of_the_former_value(graph):
     mesh = graph.meshes["a"]
     options = {"qos": 1, "retained": True, "properties": EXPIRES_IN_20_S}
     mesh.publish("t", b"online", graph.now_ns, **options)

@@ -133,7 +133,7 @@ def test_announced_bundle_gets_time_to_arrive_before_it_is_requested():
     assert repair.due(GRAFT_TIMEOUT_MS * MS).ranges == {"b": [(*STREAM, 1, 5, 1, 6)]}
 
 
-def test_gap_that_digests_reveal_speeds_them_up_once():
+def test_gap_revealed_by_repeated_digests_is_counted_once():
     peer = neighbour("b", upto=6)
     repair = GapRepair({STREAM: ReliableStream((1, 5))}, {"b": peer})
     for _ in range(2):

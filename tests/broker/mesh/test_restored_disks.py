@@ -245,7 +245,7 @@ def test_lower_branch_arrives_although_its_origin_never_returns():
     assert not network.devices["b"].mesh.statistics().missing
 
 
-def test_moved_messages_are_not_repeated_through_a_hole():
+def test_renumbered_messages_are_not_repeated_through_a_hole():
     network, lower = fleet(), [b"lower %d" % number for number in range(5)]
     start_on_empty_disk(network, 1_010, "b", b"higher")
     start_on_empty_disk(network, 1_000, "c", lower[0])
@@ -268,7 +268,7 @@ def test_abandoned_pieces_in_a_hole_do_not_repeat_their_message_for_ever():
     assert not network.devices["b"].mesh.statistics().missing
 
 
-def test_moved_message_is_delivered_although_its_first_copy_has_come_as_history():
+def test_renumbered_message_is_delivered_although_its_first_copy_has_come_as_history():
     network = fleet_with_two_branches(1_010)
     start_on_empty_disk(network, LOW, "c", b"new")
     network.heal()
@@ -345,7 +345,9 @@ def test_start_of_an_earlier_release_counts_as_linked(tmp_path):
     assert boot(tmp_path).linked == earlier
 
 
-def test_right_clock_lifts_a_restored_disk_above_its_lost_starts(tmp_path, monkeypatch):
+def test_correct_clock_gives_a_restored_disk_an_incarnation_above_its_lost_starts(
+    tmp_path, monkeypatch
+):
     def boot_on(day, disk):
         wall_ms = 1_900_000_000_000 + day * 86_400_000
         monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.wall_ms", lambda: wall_ms)

@@ -34,7 +34,7 @@ def arrive(held, returned, topic, clock=10, payload=b"1"):
         ("flock/v1/home/setting/speed", 10, 50, False),
     ],
 )
-def test_only_a_programs_value_from_before_the_known_deletions_is_named(
+def test_only_a_programs_value_from_before_the_known_deletions_is_reported(
     topic, clock, tombstones_since, is_named
 ):
     held, returned = device(tombstones_since)
@@ -42,7 +42,7 @@ def test_only_a_programs_value_from_before_the_known_deletions_is_named(
     assert (returned.topics(), returned.is_unstored) == ((topic,) * is_named, is_named)
 
 
-def test_value_is_named_also_after_a_restart_until_it_changes_or_ten_days_pass():
+def test_returned_value_is_reported_also_after_a_restart_until_it_changes_or_ten_days_pass():
     held, returned = device()
     for topic in "stays", "replaced", "deleted", "dropped":
         arrive(held, returned, topic)
@@ -59,7 +59,7 @@ def test_value_is_named_also_after_a_restart_until_it_changes_or_ten_days_pass()
 
 
 @pytest.mark.interpreted
-def test_only_the_last_arrivals_are_named(monkeypatch):
+def test_only_the_most_recently_returned_values_are_reported(monkeypatch):
     monkeypatch.setattr(returned_values, "RETURNED_MAX", 2)
     held, returned = device()
     for topic in "abc":
@@ -67,7 +67,7 @@ def test_only_the_last_arrivals_are_named(monkeypatch):
     assert returned.topics() == ("b", "c")
 
 
-def test_named_value_is_part_of_the_next_commit():
+def test_returned_value_is_recorded_in_the_next_commit():
     restored = RestoredState(tombstones_since=50)
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000, restored=restored)
     arrive(mesh.retained, mesh._state.returned, "order")

@@ -54,7 +54,7 @@ def test_announcing_links_survive_each_failure_that_the_whole_graph_does(seed):
     ("marks", "bundles"),
     [([UPDATE, WIDE, UPDATE], [WIDE]), ([UPDATE, UPDATE], [UPDATE]), ([UPDATE, NARROW], [UPDATE, NARROW])],
 )  # fmt: skip
-def test_updates_share_the_bundle_of_a_flood_but_not_of_what_may_wait(marks, bundles):
+def test_updates_share_a_bundle_with_flooded_events_but_not_with_deferrable_ones(marks, bundles):
     mesh = Network(["a"], []).devices["a"].running
     for mark in marks:
         route = {"priority": 1, "floods": mark == WIDE, "is_update": mark == UPDATE}
@@ -100,7 +100,7 @@ def test_slow_round_trips_between_the_hubs_do_not_prolong_their_silence():
 
 
 @pytest.mark.slow
-def test_hubs_rest_their_spares_again_when_their_link_is_back():
+def test_spare_links_are_idle_again_once_the_link_between_hubs_is_back():
     rovers = Rovers(10, "hubs", 0)
 
     def frames():
@@ -126,5 +126,5 @@ def test_every_obstacle_arrives_while_packets_and_frames_are_lost(graph):
     [(3, WIDE, 3), (3, UPDATE, UPDATE), (3, NARROW, NARROW), (UPDATE, NARROW, NARROW), (0x8001, NARROW, 0x8001),
      (UPDATE, WIDE, 0x8000), (NARROW, WIDE, 0x8000), (NARROW, UPDATE, 0x8000)],
 )  # fmt: skip
-def test_stamp_never_falls_and_has_no_mark_by_chance(counter, mark, marked):
+def test_marked_stamp_never_decreases_and_never_encodes_a_mode_by_chance(counter, mark, marked):
     assert marked_stamp(7 << 16 | counter, mark) == 7 << 16 | marked

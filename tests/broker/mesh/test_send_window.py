@@ -76,7 +76,7 @@ def test_link_is_slow_if_it_was_measured_below_16_mbit_s(carried_bytes, is_slow)
     ("pauses_ms", "size_bytes"),
     [([300], 50_000), ([300, 250], 50_000), ([300, 300], 8_000), ([600], 8_000)],
 )
-def test_estimate_bridges_a_short_pause_only(pauses_ms, size_bytes):
+def test_window_estimate_survives_only_a_short_pause(pauses_ms, size_bytes):
     link = Link()
     link.carry(100_000, 100)
     for each in pauses_ms:

@@ -51,7 +51,7 @@ def chain(lengths):
 
 
 @given(st.lists(st.integers(1, 5), min_size=1, max_size=4), st.randoms(use_true_random=False))
-def test_kept_stream_passes_every_bundle_once_and_in_order(lengths, random):
+def test_reliable_stream_passes_every_bundle_once_and_in_order(lengths, random):
     rows = chain(lengths)
     arriving = rows * 2
     random.shuffle(arriving)
@@ -67,7 +67,7 @@ def test_kept_stream_passes_every_bundle_once_and_in_order(lengths, random):
     assert stream.waiting_bytes == 0
 
 
-def test_kept_stream_accepts_history_once_without_moving():
+def test_reliable_stream_accepts_history_once_without_moving():
     stream = ReliableStream((1, 3), rebuild=True)
     assert stream.accept(stored(1, 2)) == (AcceptResult.REBUILD, [])
     assert stream.knows((1, 2))
@@ -77,7 +77,7 @@ def test_kept_stream_accepts_history_once_without_moving():
     assert stream.knows((1, 1))
 
 
-def test_full_kept_stream_prefers_the_nearest_bundles():
+def test_full_reliable_stream_prefers_the_nearest_bundles():
     stream = ReliableStream()
     for sequence in range(WAITING_BUNDLES_MAX, 0, -1):
         stream.accept(stored(1, sequence + 2))
@@ -95,7 +95,7 @@ def test_jump_stops_before_waiting_bundles():
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 3_000)), max_size=60))
-def test_fresh_stream_accepts_each_sequence_once_within_its_window(rows):
+def test_best_effort_stream_accepts_each_sequence_once_within_its_window(rows):
     stream, seen, newest, incarnation = BestEffortStream(), set(), 0, 0
     for inc, sequence in rows:
         if inc > incarnation:
@@ -237,7 +237,7 @@ def outbox_behind():
     return outbox
 
 
-def test_fresh_bundles_that_arrive_in_one_turn_are_all_sent():
+def test_best_effort_bundles_that_arrive_in_one_turn_are_all_sent():
     outbox = Outbox()
     both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
     for bundle in both:
@@ -245,7 +245,7 @@ def test_fresh_bundles_that_arrive_in_one_turn_are_all_sent():
     assert pop_all(outbox) == both
 
 
-def test_fresh_bundles_are_all_sent_again_once_the_neighbour_has_caught_up():
+def test_best_effort_bundles_are_all_sent_again_once_the_neighbour_has_caught_up():
     outbox = outbox_behind()
     outbox.set_behind(is_behind=False)
     both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
@@ -254,7 +254,7 @@ def test_fresh_bundles_are_all_sent_again_once_the_neighbour_has_caught_up():
     assert pop_all(outbox) == both
 
 
-def test_newer_fresh_bundle_replaces_one_whose_topics_it_covers_while_the_neighbour_is_behind():
+def test_newer_best_effort_bundle_replaces_one_whose_topics_it_covers_while_the_neighbour_is_behind():
     outbox = outbox_behind()
     older = stored(1, 1, lane=FRESH, topics=(7,))
     other = stored(1, 2, lane=FRESH, topics=(8,))
@@ -269,7 +269,7 @@ def test_newer_fresh_bundle_replaces_one_whose_topics_it_covers_while_the_neighb
     assert pop_all(outbox) == [newer, older]
 
 
-def test_outbox_skips_expired_fresh_bundles_but_sends_kept_ones():
+def test_outbox_skips_expired_best_effort_bundles_but_sends_reliable_ones():
     outbox = Outbox()
     outbox.add(stored(1, 1, lane=FRESH, topics=(7,), expires_ns=5 * MS))
     kept = stored(1, 1, expires_ns=5 * MS)

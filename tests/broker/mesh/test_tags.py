@@ -317,7 +317,9 @@ def test_replayed_heartbeat_does_not_revive_a_dead_device_after_a_restart(tmp_pa
     assert fleet.counter("replayed") == 1
 
 
-def test_replayed_fresh_bundle_of_earlier_incarnation_is_dropped_without_a_correct_clock(fleet):
+def test_replayed_best_effort_bundle_of_earlier_incarnation_is_dropped_without_a_correct_clock(
+    fleet,
+):
     network = fleet.network
     network.publish("a", "t", b"kept", qos=1)
     network.run(200)

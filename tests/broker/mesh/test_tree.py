@@ -117,7 +117,7 @@ def test_silent_failure_of_a_relay_is_repaired_within_600_ms():
     assert counted(network, "grafts")
 
 
-def test_broken_tree_of_fresh_bundles_is_repaired():
+def test_broken_tree_of_best_effort_bundles_is_repaired():
     network = Network("abcd", [("a", "b"), ("b", "d"), ("a", "c"), ("c", "d")], seed=4)
     network.run(3_000)
     publish_rounds(network, 5, FRESH)

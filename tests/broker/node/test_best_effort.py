@@ -12,7 +12,7 @@ TRACKS = "flock/v1/town/tracks/a/eye"
 EXPIRY_OF_5_S = bytes((2, 0, 0, 0, 5))
 
 
-async def test_only_reports_and_commands_overtake(tmp_path):
+async def test_only_track_reports_and_commands_overtake_other_messages(tmp_path):
     async with chain(tmp_path, "ab") as (a, b):
         got = Listener(b)
         a.leased_topics.own("speed", is_exclusive=False)

@@ -164,7 +164,7 @@ async def test_suspension_while_no_process_runs_counts_as_time(tmp_path, step_s)
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("passed_s", [200, 2 * LIFETIME_S])
 @pytest.mark.parametrize("step_s", [40, 365 * DAY_S])
-async def test_step_that_is_taken_back_renews_no_stored_expiry_time(tmp_path, step_s, passed_s):
+async def test_reverted_clock_step_renews_no_stored_expiry_time(tmp_path, step_s, passed_s):
     with machine_in(tmp_path) as machine:
         node = await machine.start_with_messages()
         for machine.skew_s in (step_s, 0):

@@ -147,7 +147,7 @@ async def test_status_names_the_client_and_the_remedy(tmp_path):
 
 
 @pytest.mark.slow
-async def test_step_after_everything_is_due_reports_nothing(tmp_path):
+async def test_clock_step_after_all_messages_have_expired_reports_no_loss(tmp_path):
     async with device_in(tmp_path) as device:
         await device.leave_messages("queue")
         await device.reboot(0)
@@ -183,7 +183,9 @@ async def test_messages_that_are_dropped_while_the_session_moves_are_reported(tm
 @pytest.mark.slow
 @WAITING
 @pytest.mark.parametrize("ahead_s", [HOUR_S, 30], ids=["set back too little", "due anyway"])
-async def test_messages_that_are_due_by_the_corrected_clock_are_no_loss(tmp_path, place, ahead_s):
+async def test_messages_that_are_due_by_the_corrected_clock_are_not_a_loss(
+    tmp_path, place, ahead_s
+):
     async with device_in(tmp_path) as device:
         await device.leave_messages(place)
         await device.reboot(ahead_s)
@@ -194,7 +196,7 @@ async def test_messages_that_are_due_by_the_corrected_clock_are_no_loss(tmp_path
 
 
 @WAITING
-async def test_nothing_is_early_if_the_clock_was_ahead_before_the_reboot_too(tmp_path, place):
+async def test_nothing_expires_early_if_the_clock_was_also_ahead_before_the_reboot(tmp_path, place):
     async with device_in(tmp_path) as device:
         device.clocks.skew_s = HOUR_S
         await device.leave_messages(place)
@@ -231,7 +233,7 @@ async def test_messages_of_a_bridge_are_reported(tmp_path):
 
 
 @pytest.mark.slow
-async def test_many_retained_values_do_not_blur_the_count_of_a_client(tmp_path):
+async def test_many_retained_values_do_not_distort_a_clients_loss_count(tmp_path):
     async with device_in(tmp_path) as device:
         await device.leave_messages("queue")
         for hours in range(2, 3_002):
@@ -247,7 +249,9 @@ async def test_many_retained_values_do_not_blur_the_count_of_a_client(tmp_path):
 
 
 @pytest.mark.interpreted
-async def test_counts_beyond_the_limit_name_no_message_that_was_due(tmp_path, monkeypatch):
+async def test_loss_count_beyond_the_table_limit_excludes_messages_that_expired_on_time(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(early_expiry, "COUNTS_MAX", 30)
     async with device_in(tmp_path) as device:
         await device.leave_messages("queue")

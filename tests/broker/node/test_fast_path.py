@@ -86,7 +86,7 @@ async def test_idle_node_needs_no_tick(row):
 
 
 @pytest.mark.parametrize("topic", KINDS)
-async def test_busy_relay_forwards_at_once_and_keeps_its_books_with_the_tick(busy, topic):
+async def test_busy_relay_forwards_at_once_and_commits_at_the_tick(busy, topic):
     arrived = []
     busy.c.subscribe(arrived.extend, prefixes=(topic,))
     await relay(busy, topic, KINDS[topic])
@@ -145,14 +145,14 @@ def wake_in(steps):
 
 
 @pytest.mark.parametrize("properties", [b"", with_expiry(2)], ids=["lasting", "expiring"])
-async def test_users_message_at_qos_0_is_no_latest_value_and_ends_the_turn(busy, properties):
+async def test_users_message_at_qos_0_is_not_a_latest_value_and_ends_the_turn(busy, properties):
     await relay(busy, OBSTACLE, TRACKED)
     assert not busy.steps
     await relay(busy, "order", b"1", qos=0, properties=properties)
     assert {"order", "commit", OBSTACLE} <= set(busy.steps)
 
 
-async def test_read_event_reaches_the_world_behind_the_held_ones_of_its_stream(busy):
+async def test_event_with_a_reader_reaches_the_world_after_deferred_events_of_its_stream(busy):
     busy.b.subscribe(
         lambda batch: busy.steps.append(batch[0].topic[-1]),
         waits_for_disk=False,
@@ -164,7 +164,7 @@ async def test_read_event_reaches_the_world_behind_the_held_ones_of_its_stream(b
     assert busy.steps[:5] == ["1", "2", "commit", f"{OBSTACLE}-1", f"{OBSTACLE}-2"]
 
 
-async def test_report_overtakes_held_events_but_no_value_of_its_origin(busy):
+async def test_report_overtakes_deferred_events_but_no_value_of_its_origin(busy):
     await relay(busy, OBSTACLE, TRACKED)
     await relay(busy, UNREAD, b"1")
     busy.c.publish_nowait(UNREAD.replace("/a/", "/c/"), b"1")
@@ -209,7 +209,7 @@ async def test_lost_datagram_ends_the_mute_before_the_tick(row):
     assert not mutes.keys
 
 
-async def test_tick_comes_early_when_too_much_is_held(busy):
+async def test_tick_comes_early_when_too_much_is_deferred(busy):
     for number in range(HELD_MAX - 1):
         busy.a.publish_nowait(f"{UNREAD}-{number}", b"1")
     await relay(busy, "local/nothing", b"1")
@@ -223,7 +223,7 @@ async def test_busy_node_acknowledges_only_after_the_commit(busy):
     assert busy.steps[0] == "commit"
 
 
-async def test_held_event_is_delivered_when_the_node_stops(busy):
+async def test_deferred_event_is_delivered_when_the_node_stops(busy):
     await relay(busy, OBSTACLE, TRACKED)
     busy.b._turn.finish()
     assert busy.steps == ["commit", OBSTACLE]
@@ -248,7 +248,7 @@ async def test_small_fleet_gets_tracked_events_around_a_silent_link_at_once(
     assert (max(waits_ns) < TICK_NS / 10) is is_prompt, waits_ns
 
 
-async def test_report_does_not_take_a_message_at_qos_2_past_the_disk(row):
+async def test_report_does_not_cause_a_qos_2_message_to_be_sent_before_its_commit(row):
     send_frames = row.b.links.send_frames
     row.b.links.send_frames = lambda now_ns: row.steps.append("send") or send_frames(now_ns)
     row.b.publish_nowait("order", b"1", qos=2)
@@ -257,7 +257,7 @@ async def test_report_does_not_take_a_message_at_qos_2_past_the_disk(row):
     assert row.steps[:2] == ["commit", "send"]
 
 
-async def test_sensors_that_take_turns_cannot_put_an_awaited_commit_off(row):
+async def test_alternating_sensors_cannot_postpone_an_awaited_commit(row):
     async def scan(sensor):
         for _ in range(10):
             row.b.publish_nowait("order", b"1", qos=1)

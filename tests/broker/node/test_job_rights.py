@@ -182,7 +182,7 @@ async def test_waiting_jobs_are_counted_as_lost_with_the_last_right_to_them(shop
 
 
 @pytest.mark.slow
-async def test_jobs_that_wait_for_one_absent_member_are_no_loss_for_another(shop):
+async def test_jobs_that_wait_for_one_absent_member_are_not_a_loss_for_another(shop):
     await shop.boot("abc")
     blue, red = await shop.worker("a", "blue"), await shop.worker("b", "red")
     await blue.leave()

@@ -47,7 +47,7 @@ def test_lease_is_counted_in_milliseconds_and_keeps_other_properties():
     assert (later[:5], later[-2:], expiry_ms(later)) == (with_expiry(1), b"\x01\x01", 200)
 
 
-def test_other_user_property_of_that_name_is_no_lease():
+def test_other_user_property_named_lease_is_not_a_lease():
     properties = with_expiry(5) + b"\x26\x00\x05lease\x00\x06a year"
     assert read_lease(properties) is None
     assert expiry_ms(reduce_expiry(properties, 1_000)) == 4_000
@@ -83,7 +83,7 @@ async def test_device_two_hops_away_falls_back_on_time_when_the_publisher_dies(i
 
 @on_virtual_time
 @pytest.mark.parametrize("cut_s", [1.5, 8])
-async def test_each_side_of_a_partition_is_right_and_nothing_late_crosses_when_it_heals(cut_s):
+async def test_only_the_cut_off_side_falls_back_and_no_expired_command_arrives_after_healing(cut_s):
     """After the shorter cut the link still stands, and hands over all that it was given."""
     async with LocalFleet("a", "b") as fleet:
         here, there = heard(fleet["a"]), heard(fleet["b"])
@@ -137,7 +137,7 @@ async def test_late_command_is_recognised_when_its_path_changes_to_an_untimed_on
         assert payloads(got) == [b"prompt", b"stop"]
 
 
-def test_timed_message_that_seemed_too_old_is_forgotten_with_the_next():
+def test_each_timed_message_replaces_the_reference_for_estimating_ages():
     quickest = QuickestDelivery()
     quickest.reset(("a", 1), 0, 70_000, 100)
     quickest.reset(("a", 1), 100, 70_100, 600)
@@ -178,7 +178,7 @@ async def test_lease_hides_a_retained_value_and_a_local_one_stays_on_its_device(
 
 @on_virtual_time
 @pytest.mark.interpreted
-async def test_least_recently_renewed_lease_gives_way(monkeypatch):
+async def test_least_recently_renewed_lease_is_evicted(monkeypatch):
     monkeypatch.setattr(leases, "LEASES_MAX", 2)
     async with LocalFleet("a") as fleet:
         for topic in ("t/1", "t/2", "t/1", "t/3"):

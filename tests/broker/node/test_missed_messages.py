@@ -169,7 +169,7 @@ def test_description_of_subscribers(missed, text):
         ("$SYS/#", ""),
     ],
 )
-def test_lanes_of_a_filter(topic_filter, priorities):
+def test_topic_filter_determines_the_lanes_that_its_messages_can_use(topic_filter, priorities):
     found = [
         each.name for each in Priority if may_travel_on(topic_filter, lane_of(each, kept=True))
     ]

@@ -192,7 +192,7 @@ async def test_stop_button_on_a_shared_topic_is_delivered_and_named():
 
 
 @on_virtual_time
-async def test_lease_of_a_program_is_no_lease():
+async def test_lease_forged_by_a_program_causes_no_fallback():
     async with LocalFleet("a", "b") as fleet:
         got = heard(fleet["b"])
         fleet["a"]._node.publish_nowait(TOPIC, b"9", properties=FORGED + FORGED[5:])

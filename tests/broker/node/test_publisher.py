@@ -57,7 +57,7 @@ def message(clock, qos, *, retained=False):
 
 
 @pytest.mark.interpreted
-def test_messages_after_one_that_waits_wait_as_well():
+def test_messages_after_a_deferred_message_are_deferred_too():
     sessions, local = publisher()
     kinds = [(1, False, "t"), (0, False, "t"), (1, True, "t"), (1, False, "t")]
     kinds.append((0, False, "flock/v1/s/reply/b/a/x"))
@@ -226,7 +226,7 @@ def test_message_behind_an_unfinished_one_is_not_delivered_a_second_time():
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(("waited_s", "is_old"), [(0, False), (5, True)])
-async def test_report_that_has_waited_for_its_device_is_as_old_as_that(waited_s, is_old):
+async def test_age_of_a_report_includes_its_wait_for_the_device(waited_s, is_old):
     (_, local), options = publisher(), {}
     local._mesh.publish = lambda *_, **given: options.update(given)
     since_ns = time.monotonic_ns() - waited_s * 10**9
@@ -248,7 +248,7 @@ def test_only_a_reading_at_qos_1_with_a_long_expiry_is_sent_reliably(topic, qos,
 
 
 @pytest.mark.interpreted
-def test_withheld_will_takes_no_message_of_another_device_with_the_same_clock_along():
+def test_withholding_a_will_does_not_drop_another_devices_message_with_the_same_clock():
     _, local = publisher()
     local.leases.held["t"] = None
     local.leases = SimpleNamespace(check_own=lambda *_, **__: False, admit=lambda *_: True)

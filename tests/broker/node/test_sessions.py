@@ -210,7 +210,7 @@ async def test_full_disk_ends_no_connection_and_repeats_no_message_of_qos_2(tmp_
 
 @needs_mosquitto
 @pytest.mark.slow
-async def test_connected_subscriber_gets_all_that_a_cut_has_kept_back(tmp_path):
+async def test_connected_subscriber_gets_the_whole_backlog_after_a_partition(tmp_path):
     async with chain(tmp_path, "ab") as (a, b), mosquitto_sub(b, "-q", "1", "-t", "t") as out:
         a.fault_switch.silence(["b"])
         b.fault_switch.silence(["a"])

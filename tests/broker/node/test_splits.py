@@ -10,11 +10,11 @@ FAILED_BEFORE = (2, 13, 17, 27, 114, 164)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", FAILED_BEFORE)
-def test_programs_are_shown_as_they_are_and_each_will_comes_once(tmp_path, number):
+def test_client_status_is_correct_and_each_will_arrives_once_across_partitions(tmp_path, number):
     assert run_story(number, tmp_path) == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(200))
-def test_the_same_holds_in_many_stories(tmp_path, seed):
+def test_partition_invariants_hold_for_many_seeds(tmp_path, seed):
     assert run_story(seed, tmp_path) == []

@@ -122,7 +122,7 @@ async def test_stop_at_qos_1_passes_on_its_own_topic(row, publisher, is_first, i
 
 
 @pytest.mark.parametrize(("clean", "qos"), [(True, 2), (False, 1)])
-async def test_rule_overtakes_nothing_on_its_topic(row, clean, qos):
+async def test_message_of_a_rule_overtakes_nothing_on_its_topic(row, clean, qos):
     mark = AlertMark("near-1", "a", "a", "floor", "on", 0).encoded()
     async with client_of(row.b, clean=clean) as drive:
         await drive.subscribe("pause", 1)
@@ -136,7 +136,7 @@ async def test_rule_overtakes_nothing_on_its_topic(row, clean, qos):
         assert await drive.take(2) == [b"go", b"stop"]
 
 
-async def test_the_world_does_not_wait(row):
+async def test_world_gets_messages_while_the_disk_is_stalled(row):
     got = []
     row.b.subscribe(got.extend, prefixes=("data",), waits_for_disk=False)
     await stall(row)

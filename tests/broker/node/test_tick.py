@@ -22,7 +22,7 @@ def event(*topics, origin="a", priority=2, kept=True):
     return DeliveryEvent(origin, 1, messages, rebuild=False, header=header)
 
 
-def test_delivery_takes_only_those_of_its_stream_or_of_its_origins_latest_values_along():
+def test_delivery_releases_only_deferred_events_of_its_stream_or_its_origins_latest_values():
     tick = Tick()
     held = [event("1"), event("2", priority=1), event("3", origin="b")]
     held += [event("4", kept=False), event("5", priority=3, kept=False)]

@@ -135,20 +135,20 @@ def order(monkeypatch, published=(1,), *, neighbour=False, answers=False, early=
     return happened
 
 
-def test_who_was_sent_a_message_runs_before_this_device_goes_on(monkeypatch):
+def test_device_yields_the_cpu_to_receivers_before_it_delivers_locally(monkeypatch):
     assert order(monkeypatch, neighbour=True) == ["sent", "others run", "delivered here"]
     assert order(monkeypatch, answers=True) == ["others run", "delivered here"]
     before_the_end = order(monkeypatch, neighbour=True, early=1)
     assert before_the_end == ["others run", "sent", "others run", "delivered here"]
 
 
-def test_others_get_no_processor_if_they_were_sent_nothing_or_messages_come_in_crowds(monkeypatch):
+def test_cpu_is_not_yielded_if_nothing_was_sent_or_a_turn_has_many_messages(monkeypatch):
     assert order(monkeypatch) == ["delivered here"]
     crowded = order(monkeypatch, (FEW_MESSAGES + 1, 1), neighbour=True, answers=True, early=1)
     assert crowded == ["sent", "delivered here"]
 
 
-def test_time_of_other_programs_makes_no_pauses(monkeypatch):
+def test_cpu_time_of_other_programs_causes_no_batching_pauses(monkeypatch):
     """While others run, this device's clock goes on, but not its processor time."""
 
     async def pauses(used_ns):

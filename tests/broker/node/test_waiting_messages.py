@@ -49,7 +49,7 @@ async def test_scan_behind_a_refused_picture_counts_from_the_refusal(tmp_path):
 
 
 @pytest.mark.virtual_time
-async def test_pose_that_has_waited_is_that_old_on_all_devices():
+async def test_age_of_a_pose_includes_its_wait_on_all_devices():
     async with LocalFleet("a", "b") as fleet:
         node, since_ns = fleet["a"]._node, time.monotonic_ns() - 800 * MS
         made = [made_at(fleet[name]._node, POSE) for name in "ab"]
@@ -61,7 +61,7 @@ async def test_pose_that_has_waited_is_that_old_on_all_devices():
 
 
 @pytest.mark.virtual_time
-async def test_pause_counts_until_the_client_has_caught_up():
+async def test_read_pause_adds_to_message_age_until_the_client_has_caught_up():
     delay, (ours, theirs) = ReadDelay(), socket.socketpair()
 
     def read():

@@ -96,7 +96,7 @@ async def test_change_of_a_fleet_value_runs_the_model():
             assert await rig.results() == expected
 
 
-async def test_version_is_judged_by_its_names_until_values_have_come():
+async def test_version_is_checked_by_its_input_names_until_values_have_arrived():
     renamed, longer = model(tensor={"name": "renamed"}), model((1, 2))
     assert Rig(running=None).follower.describe_misfit(renamed) == ""
     assert Rig(running=renamed).follower.describe_misfit(model(tensor={"name": "third"})) == ""
@@ -185,7 +185,7 @@ async def test_model_of_objects_runs_only_for_an_object():
         assert (await rig.send(1), rig.events) == ([], [])
 
 
-async def test_floor_runs_the_model_at_once_for_news_and_on_a_timer():
+async def test_floor_runs_the_model_at_once_for_a_relevant_change_and_on_a_timer():
     async with Rig(fields(NEAREST)) as rig:
         scanned_ns = time.monotonic_ns() - 30 * MS
         rig.deliver(layout("pi", (0, 0, 0)), replace(scan(thing(1, 3, 4)), made_ns=scanned_ns))
@@ -196,7 +196,7 @@ async def test_floor_runs_the_model_at_once_for_news_and_on_a_timer():
     assert (first, second) == (30 * MS, 0), "only a new scan is the start of a latency"
 
 
-async def test_scans_without_news_run_the_model_no_more_often_than_its_timer():
+async def test_scans_without_a_relevant_change_run_the_model_no_more_often_than_its_timer():
     async with Rig(fields(NEAREST)) as rig:
         rig.deliver(layout("pi", (0, 0, 0)))
         for _ in range(20):

@@ -218,7 +218,7 @@ async def test_late_readings_of_another_device_are_a_counted_gap():
         assert (await rig.results(), rig.problems["delayed"].times) == ([1, 5], 2)
 
 
-async def test_backlog_of_an_outage_is_no_problem_but_readings_that_stay_late_are():
+async def test_backlog_of_an_outage_is_not_a_problem_but_readings_that_stay_late_are():
     async with Rig() as rig:
         await rig.send(1)
         for pause_ms in (0, READING_MS - 10, 20):
@@ -369,7 +369,7 @@ async def test_previous_version_runs_on_the_same_input_while_it_is_compared():
     assert previous.inferences == rig.worker.inferences == 1
 
 
-async def test_outcome_that_does_not_match_the_output_is_named(caplog):
+async def test_outcome_that_does_not_match_the_output_is_reported(caplog):
     features = Measuring()
     features.outcome = lambda _: [1, 2]
     async with Rig(features, PAIR) as rig:

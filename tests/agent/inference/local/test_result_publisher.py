@@ -79,7 +79,7 @@ async def test_crowd_lists_the_best_object_of_each_class_first_with_its_outputs(
 
 
 @pytest.mark.parametrize(("score", "best"), [(0.4, ""), (0.5, "jay")])
-async def test_only_class_of_a_model_is_the_best_from_a_score_of_a_half(score, best):
+async def test_single_class_is_reported_as_best_from_a_score_of_one_half(score, best):
     async with Rig(running=model(outputs=(SCORE,))) as rig:
         await rig.send(score)
     assert rig.published[0].get("best") == best

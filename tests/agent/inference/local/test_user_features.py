@@ -60,7 +60,7 @@ async def test_observations_run_the_model(keys, expected):
         assert (rig.status.superseded, rig.status.last_failure) == (2 - len(expected), "")
 
 
-async def test_result_has_the_second_of_its_reading():
+async def test_result_carries_the_tick_s_of_its_reading():
     class Reading(float):
         tick_s = 12.0
 
@@ -69,7 +69,7 @@ async def test_result_has_the_second_of_its_reading():
     assert rig.published[0]["tick_s"] == 12
 
 
-async def test_features_that_ignore_every_reading_are_named():
+async def test_features_that_ignore_every_reading_are_reported():
     async with Rig(Features(), None) as rig:
         assert (rig.status.last_failure, rig.status.problem) == ("", "")
         await rig.observe(None)
@@ -113,7 +113,7 @@ async def test_later_version_fits_if_it_can_be_filled_or_takes_what_the_running_
     assert describe(model((1, 3), tensor={"name": "renamed"})) == ""
 
 
-async def test_named_inputs_judge_a_version_only_if_they_fill_the_running_one():
+async def test_named_inputs_reject_a_version_only_if_they_fit_the_running_version():
     renamed = model(tensor={"name": "renamed"})
     assert Rig(Following(), None).follower.describe_misfit(renamed) == ""
     async with Rig(Following()) as rig:

@@ -31,13 +31,13 @@ async def reasons_after(rig, seconds):
     [PATH, "min(sensor/+/s/x)", "max(table/t/+/x)", "table/t/k/x", "setting/speed", "retained/goal",
      "floor/map/nearest.distance_m", {"last": 1, "of": PATH}],
 )  # fmt: skip
-async def test_input_that_never_comes_is_named_after_20_s(source):
+async def test_input_that_never_comes_is_reported_after_20_s(source):
     async with Rig(fields(source)) as rig:
         assert not await reasons_after(rig, 18)
         assert "inputs.x" in await reasons_after(rig, 21)
 
 
-async def test_one_reading_that_finds_another_too_old_names_it():
+async def test_stale_input_is_reported_after_a_single_reading_of_another_input():
     async with Rig(fields([PATH, "sensor/pi/t/x"]), model((1, 2))) as rig:
         rig.deliver(rig.reading(1, name="t"), rig.reading(1))
         await asyncio.sleep(11)
@@ -48,7 +48,7 @@ async def test_one_reading_that_finds_another_too_old_names_it():
 
 
 @pytest.mark.parametrize("window", [{"last": 3}, {"last": 3, "every_s": 1}, {"samples": 3}])
-async def test_window_whose_sensor_stops_before_it_is_full_is_named(window):
+async def test_window_whose_sensor_stops_before_it_is_full_is_reported(window):
     async with Rig(fields(window | {"of": PATH}), model((1, 3))) as rig:
         await rig.send(1)
         assert f"waits for more readings of {PATH}" in await reasons_after(rig, 33)

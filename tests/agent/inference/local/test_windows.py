@@ -49,7 +49,7 @@ def test_window_takes_the_order_of_the_axes_from_the_model(shape):
 
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("wrong", [[], [[1], [2]], "loud"])
-async def test_signal_begins_anew_after_what_is_no_flat_array(wrong):
+async def test_signal_begins_anew_after_a_value_that_is_not_a_flat_array(wrong):
     async with Rig(fields({"samples": 2, "of": PATH}), PAIR) as rig:
         assert (await rig.send([1], wrong, [2, 3]), rig.status.failed) == ([5], 1)
 
@@ -135,7 +135,7 @@ def test_window_of_texts_holds_python_strings_also_for_named_booleans(values, na
     assert (given.dtype, given.tolist()) == (object, [texts])
 
 
-def test_window_that_pauses_empty_again_and_again_names_their_limit():
+def test_window_repeatedly_emptied_by_pauses_reports_the_pause_limit():
     window = LastReadings("x", [parse_path(PATH)], 5)
     for at_s in 1, 2, 3, 101, 102, 103, 201:
         add(window, 1, at_s)

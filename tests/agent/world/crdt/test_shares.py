@@ -21,12 +21,12 @@ def test_join_is_commutative_associative_and_idempotent(a, b, c):
 
 
 @given(SHARES)
-def test_share_survives_its_fold_and_its_message(share):
+def test_share_survives_compaction_and_encoding(share):
     assert share.fold(1).join(share).sums == share.sums
     assert share_of(to_count(share, max(share.starts), 9), 99) == share
 
 
-def test_fold_keeps_the_latest_starts():
+def test_compaction_keeps_the_latest_starts():
     share = Share(1, (1, 0), {start: (start, 1) for start in (6, 2, 3, 4, 5)})
     assert share.fold(2) == Share(4, (10, 3), {5: (5, 1), 6: (6, 1)})
     assert share.fold(5) == share

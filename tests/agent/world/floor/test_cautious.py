@@ -79,7 +79,7 @@ def test_report_after_a_reboot_counts_although_its_clock_is_older():
         (POSE_REPORT, "b", 5.1, 1),
     ],
 )
-def test_robot_is_the_own_body_only_where_no_second_one_fits(sensor, owner, x, count):
+def test_track_is_the_own_body_only_where_no_second_robot_fits(sensor, owner, x, count):
     own = report("reader", track(body_id("reader"), 5, 7, "robot"), sensor=POSE_REPORT)
     world = world_of(own, report("b", track(body_id(owner), x, 7, "robot"), sensor=sensor))
     world.floor_state.set_own_body("robot", 0.4)
@@ -117,7 +117,7 @@ def test_shifted_track_keeps_both_places_although_another_observer_has_no_shift(
     assert places(world.floor(FRAME).cautious) == [{(5, 7), (5.5, 7)}]
 
 
-def test_place_below_the_own_body_is_no_free_ground_on_its_floor_only():
+def test_place_below_the_own_body_is_not_free_ground_on_its_floor_only():
     world = world_of()
     world.floor_state.set_own_body("robot", 0.5)
     world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))

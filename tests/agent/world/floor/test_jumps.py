@@ -62,13 +62,13 @@ def test_only_a_detection_on_its_course_replaces_that_of_a_walker(memory, ahead_
     assert len(further_places(memory)) == places
 
 
-def test_oldest_places_make_room(memory):
+def test_oldest_earlier_positions_of_a_track_are_evicted(memory):
     for x in range(JUMPS_MAX + 3):
         memory.hear("camera", thing(1, x, Y), step_ms=1)
     assert further_places(memory) == [(x, Y) for x in range(2, JUMPS_MAX + 2)]
 
 
-def test_silence_keeps_the_further_places_until_a_release(memory):
+def test_silent_observers_track_keeps_its_earlier_positions_until_a_release(memory):
     memory.hear("camera", PERSON)
     memory.lose(1, FAR).wait(60)
     [held] = memory.by_frame()["hall"].held.touching((X, Y), 0.01)
@@ -94,7 +94,7 @@ def test_discarded_track_becomes_a_place_of_its_nearest_neighbour(memory):
 
 
 @pytest.mark.parametrize("tracks", [(), (FAR,)])
-def test_detection_outlasts_a_long_age_by_the_scans_that_were_not_reported(tracks):
+def test_detection_is_kept_beyond_a_long_age_limit_to_allow_for_unreported_scans(tracks):
     memory = Memory(MISS_NS, 2_000_000_000)
     memory.hear("camera", PERSON)
     assert memory.hear("camera", *tracks, times=19) == HELD or further_places(memory)
@@ -114,9 +114,7 @@ def test_somebody_who_stood_is_remembered_when_a_neighbour_gets_their_id(memory,
 
 
 @pytest.mark.parametrize(("times", "state"), [(10, GONE), (12, POSSIBLY_OCCUPIED)])
-def test_whoever_keeps_their_place_for_a_second_stands_whatever_their_velocity(
-    memory, times, state
-):
+def test_object_in_one_place_for_a_second_is_stationary_whatever_its_velocity(memory, times, state):
     memory.hear("camera", thing(1, X - 0.35, Y, vx=1), times=5)
     memory.hear("camera", thing(1, X, Y, vx=0.5), times=times)
     assert memory.hear("camera", FAR) == state
@@ -156,7 +154,7 @@ def test_possible_occupancy_ends_when_the_track_is_back(memory):
 
 
 @pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, POSSIBLY_OCCUPIED)])
-def test_second_observer_accounts_for_somebody_whom_it_has_seen_leave(memory, step_m, state):
+def test_place_is_freed_if_a_second_observer_saw_the_person_leave(memory, step_m, state):
     memory.hear("other", PERSON, times=4)
     memory.hear("camera", PERSON, times=4)
     for step in (1, 2, 3):
@@ -165,7 +163,7 @@ def test_second_observer_accounts_for_somebody_whom_it_has_seen_leave(memory, st
 
 
 @pytest.mark.parametrize(("step_m", "state"), [(0.25, GONE), (1, POSSIBLY_OCCUPIED)])
-def test_new_track_accounts_for_somebody_if_it_leads_away_from_their_place(memory, step_m, state):
+def test_place_is_freed_if_a_new_track_leads_away_from_it(memory, step_m, state):
     memory.hear("camera", PERSON, times=4)
     memory.hear("camera", FAR)
     for step in range(4):
@@ -181,7 +179,7 @@ def test_id_that_returns_elsewhere_after_a_silence_ends_the_hold(memory, track, 
     assert memory.lose(track=track).hear("camera", FAR, times=4) == state
 
 
-def test_somebody_who_walks_off_from_beside_the_view_holds_no_robot(memory):
+def test_person_who_walks_off_from_beside_the_view_does_not_stop_a_robot(memory):
     assert memory.drive_past(PERSON, "robot").state == HELD
     assert (
         memory.hear("robot", thing(1, X + 1, Y, vx=1), covers=east_of(0.5), times=4)
@@ -189,7 +187,7 @@ def test_somebody_who_walks_off_from_beside_the_view_holds_no_robot(memory):
     )
 
 
-def test_robot_is_believed_when_its_pose_returns_elsewhere(memory):
+def test_lost_robot_is_forgotten_when_it_reports_its_pose_elsewhere(memory):
     memory.hear(f"r2/{POSE_REPORT}", PERSON, times=4, covers=None)
     memory.on_silence(f"r2/{POSE_REPORT}")
     assert memory.hear(f"r2/{POSE_REPORT}", FAR, times=4, covers=None) == GONE
@@ -213,7 +211,7 @@ def test_jump_leaves_no_place_occupied_for_a_walker_an_unread_kind_or_a_pose(mem
     assert memory.hear(name, replace(track, position=FAR.position)) == GONE
 
 
-def test_pose_is_no_guess_and_leaves_no_further_place(memory):
+def test_jump_in_a_pose_report_keeps_no_earlier_position(memory):
     memory.hear(f"r2/{POSE_REPORT}", PERSON)
     memory.hear(f"r2/{POSE_REPORT}", FAR)
     assert further_places(memory) == []
@@ -224,7 +222,7 @@ def test_jump_under_a_new_id_leaves_a_possibly_occupied_place_and_no_second_obje
     assert memory.hear("camera", thing(2, X, Y + 0.4)) == POSSIBLY_OCCUPIED
 
 
-def test_trackers_are_believed_without_reach():
+def test_track_jumps_are_trusted_without_an_evidence_age():
     memory = Memory()
     memory.hear("camera", PERSON, times=4)
     assert (memory.hear("camera", FAR), further_places(memory)) == (GONE, [])

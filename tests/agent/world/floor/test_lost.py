@@ -69,7 +69,9 @@ def test_place_must_look_empty_for_a_second_and_three_reports_in_a_row(step_ms, 
         ("robot", True, 4, {"covers": NOMINAL}, HELD),
     ],
 )  # fmt: skip
-def test_who_is_believed_while_the_observer_has_failed(name, has_missed, detections, fields, state):
+def test_only_reliable_observers_clear_the_object_of_a_failed_observer(
+    name, has_missed, detections, fields, state
+):
     memory = Memory()
     memory.hear(name, covers=HALL if has_missed else east_of(1))
     assert memory.lose(detections).hear(name, times=12, **fields) == state
@@ -87,7 +89,7 @@ LAPSES = {
 @pytest.mark.parametrize(
     ("name", "lapse"), [*(("b", each) for each in LAPSES), ("robot", "silent"), ("robot", "blind")]
 )
-def test_observer_that_has_overlooked_somebody_is_not_believed_after_its_own_failure(name, lapse):
+def test_observer_that_has_overlooked_somebody_is_not_trusted_after_its_own_failure(name, lapse):
     memory = Memory()
     memory.hear(name)
     memory.hear("camera", PERSON, times=4)
@@ -106,7 +108,7 @@ def test_radio_outage_does_not_hide_who_has_overlooked_somebody(order):
     assert memory.lose(times=6).hear("b", times=100) == HELD
 
 
-def test_observer_that_detects_somebody_after_its_failure_is_believed_again():
+def test_observer_that_detects_somebody_after_its_failure_is_trusted_again():
     memory = Memory()
     memory.hear("b")
     memory.hear("camera", PERSON, times=4)
@@ -223,7 +225,7 @@ def test_walker_of_a_failed_observer_is_held_until_anybody_sees_the_place_empty(
 
 
 @pytest.mark.parametrize("is_near", [True, False])
-def test_whoever_stood_is_remembered_at_any_distance_after_the_view_has_moved_on(is_near):
+def test_stationary_person_is_remembered_at_any_distance_after_the_view_has_moved_on(is_near):
     memory = Memory()
     memory.near_m = 99 if is_near else 0
     memory.hear("robot", covers=NOMINAL)
@@ -241,7 +243,7 @@ def test_fixed_camera_that_has_overlooked_somebody_only_ends_the_hold():
 
 
 @pytest.mark.parametrize(("miss_ns", "later"), [(0, GONE), (MISS_NS, POSSIBLY_OCCUPIED)])
-def test_walker_who_has_left_the_view_holds_no_robot_for_ever(miss_ns, later):
+def test_walker_who_has_left_the_view_does_not_stop_a_robot_for_ever(miss_ns, later):
     memory = Memory(miss_ns).drive_past(WALKER)
     assert memory.by_frame()["hall"].held[0][1].places(memory.now_ns) == [(X, Y)]
     assert [memory.wait(each) for each in (4.5, 1, 7, 2)] == [HELD, later, later, GONE]
@@ -285,7 +287,7 @@ def test_place_of_somebody_who_vanishes_in_plain_view_stays_occupied_for_a_run_o
 
 
 @pytest.mark.parametrize(("detections", "age_ms"), [(2, 100), (4, 0)], ids=["glimpse", "merged"])
-def test_track_that_was_no_missed_person_leaves_no_place_occupied(detections, age_ms):
+def test_track_that_was_not_a_missed_person_leaves_no_place_occupied(detections, age_ms):
     memory = Memory(MISS_NS)
     memory.hear("camera", PERSON, times=detections)
     memory.hear("camera", replace(PERSON, age_ms=age_ms))
@@ -296,14 +298,14 @@ def test_track_that_was_no_missed_person_leaves_no_place_occupied(detections, ag
     ("seen", "state"),
     [(thing(1, X + 0.9, Y), GONE), (thing(2, X, Y), GONE), (thing(1, X + 1.1, Y), HELD)],
 )
-def test_observer_that_had_the_object_too_is_believed(seen, state):
+def test_observer_that_had_the_object_too_is_trusted(seen, state):
     memory = Memory()
     memory.hear("b", seen, covers=NOMINAL)
     assert memory.lose().hear("b", times=12, covers=NOMINAL) == state
 
 
 @pytest.mark.parametrize("number", [1, 2])
-def test_witness_that_still_follows_the_object_answers_for_it_at_once(number):
+def test_object_is_not_lost_while_another_observer_still_tracks_it(number):
     memory = Memory()
     memory.hear("b", thing(number, X + 0.3, Y), times=4)
     memory.hear("camera", PERSON, times=4)
@@ -339,7 +341,7 @@ def test_passer_by_who_has_got_the_id_of_an_overlooked_person_takes_nothing_over
     assert {memory.hear("b", thing(1, X + 0.3, Y + dy / 4)) for dy in range(8, -8, -1)} == {HELD}
 
 
-def test_companion_takes_nothing_over():
+def test_track_of_a_companion_does_not_continue_a_lost_object():
     memory, companion = Memory(), thing(2, X + 0.4, Y)
     memory.hear("camera", PERSON, companion, times=4)
     memory.on_silence("camera")
@@ -373,7 +375,7 @@ def test_id_that_falls_silent_is_lost_until_it_is_heard_again_anywhere(obstacle,
     )
 
 
-def test_own_observer_that_follows_the_id_again_answers_for_it():
+def test_lost_object_is_found_when_its_observer_tracks_its_id_again():
     assert Memory().lose().hear("camera", thing(1, 30, 30), times=4, covers=east_of(3)) == GONE
 
 
@@ -389,7 +391,7 @@ def test_standing_object_is_restored_until_the_release():
 
 
 @pytest.mark.parametrize(("name", "state"), [("camera", GONE), ("b", HELD)])
-def test_only_its_own_observer_is_believed_beyond_its_coverage(name, state):
+def test_only_its_own_observer_is_trusted_beyond_its_coverage(name, state):
     memory, covers = Memory(), Coverage(box(0, 8, 9, 9))
     for each in ("b", "camera"):
         memory.hear(each, thing(1, 5, 7), covers=covers)
@@ -433,7 +435,7 @@ def test_lost_walkers_expire_one_after_the_other():
     assert held == [(2, 2), (1, 2), (0, 2), (0, 1), (0, 0)]
 
 
-def test_held_walker_stands_still_and_is_found_at_each_of_its_places():
+def test_lost_walker_stands_still_and_is_found_at_each_of_its_places():
     memory = Memory().lose(track=WALKER)
     ((circle, held),) = memory.by_frame()["hall"].held
     assert (held.object.vx_mps, held.object.vy_mps) == (0, 0)
@@ -444,7 +446,7 @@ def test_somebody_elsewhere_does_not_keep_a_place_from_looking_empty():
     assert Memory().lose().hear("camera", thing(2, X + 3, Y), times=12) == GONE
 
 
-def test_neighbour_under_another_id_is_no_witness():
+def test_neighbour_under_another_id_is_not_a_witness():
     memory = Memory()
     memory.hear("b", thing(2, X + 0.7, Y))
     assert memory.lose().hear("b", thing(2, X + 0.7, Y), times=12) == HELD
@@ -550,7 +552,7 @@ def test_observer_that_came_after_the_last_detection_has_not_overlooked_the_obje
     assert [each.missed_by for each in memory.failed()] == [set()]
 
 
-def test_held_object_has_an_id_of_its_own_and_is_found_at_each_of_its_places():
+def test_lost_object_has_an_id_of_its_own_and_is_found_at_each_of_its_places():
     memory = Memory()
     memory.hear("other", thing(1, X + 0.3, Y))
     memory.lose(times=1).on_silence("other")

@@ -32,7 +32,7 @@ def test_only_a_result_of_the_floor_ends_a_stop_while_evidence_is_missing(has_fl
     assert decisions.value(3, 1.5, "an input") == value
 
 
-def test_release_ends_the_start_although_no_result_has_had_its_evidence():
+def test_release_ends_the_starting_state_even_if_no_result_had_its_evidence():
     decisions = Decisions(has_floor_inputs=True)
     assert decisions.value(1, 1.5, "an input") == 0
     decisions.memory = decisions.memory.released(SETTINGS, 2 * 10**9)

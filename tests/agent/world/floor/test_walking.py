@@ -22,7 +22,9 @@ def way(of, x, y, range_m=8):
 
 
 @pytest.mark.parametrize("degrees", range(0, 360, 25))
-def test_free_way_is_the_straight_line_and_a_wavefront_is_at_most_a_twelfth_shorter(degrees):
+def test_unobstructed_path_is_the_straight_line_and_a_wavefront_is_at_most_a_twelfth_shorter(
+    degrees,
+):
     x, y = 4 * math.cos(math.radians(degrees)), 4 * math.sin(math.radians(degrees))
     assert way(hall(), x, y) == way(NO_HALL, x, y) == pytest.approx(4)
     cell = 1 << Window.around(X, Y, 8).bit(X + x, Y + y)
@@ -30,7 +32,7 @@ def test_free_way_is_the_straight_line_and_a_wavefront_is_at_most_a_twelfth_shor
 
 
 @pytest.mark.parametrize("thickness_m", [0.01, 0.2])
-def test_way_leads_around_the_end_of_a_wall(thickness_m):
+def test_walking_path_leads_around_the_end_of_a_wall(thickness_m):
     around_m = 2 * math.hypot(2, 1)
     assert 0.88 * around_m < way(hall((-9, 1, 2, 1 + thickness_m)), 0, 2) <= around_m + thickness_m
 
@@ -82,10 +84,10 @@ def test_ground_at_the_very_range_is_in_range():
     )
 
 
-def test_way_to_a_place_far_beyond_the_range_is_the_straight_line():
+def test_walking_distance_to_a_place_far_beyond_the_range_is_the_straight_line():
     assert way(hall(), 0, -30) == 30
 
 
-def test_cells_beyond_the_range_are_all_the_nearest():
+def test_nearest_returns_all_given_cells_if_none_is_in_range():
     corner = 1 << Window.around(X, Y, 4).bit(X + 3.9, Y + 3.9)
     assert ways_from(NO_HALL, X, Y, 4).nearest(corner) == corner

@@ -18,7 +18,7 @@ def conflicts(**outlines):
 
 
 @pytest.mark.parametrize("same", [(A, B, C, D), (C, D, A, B), (B, A, D, C), (A, B, C, D, A)])
-def test_same_polygon_is_no_conflict_however_it_is_written(same):
+def test_same_polygon_is_not_a_conflict_however_it_is_written(same):
     assert conflicts(a=(A, B, C, D), b=same) == {}
 
 

@@ -50,7 +50,7 @@ async def text_of(node):
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-async def test_every_device_is_asked_or_explained(tmp_path):
+async def test_trace_lists_each_devices_answer_or_why_it_has_none(tmp_path):
     async with site(tmp_path, "town", (), "abc", port=0) as devices:
         a = devices["a"].node
         broker = await start("old", tmp_path, [a])
@@ -130,7 +130,7 @@ async def test_viewer_is_told_that_it_may_not_trace(tmp_path):
 
 
 @pytest.mark.virtual_time
-async def test_readings_of_messages_count(tmp_path):
+async def test_device_that_makes_readings_of_a_topic_is_listed_as_a_receiver(tmp_path):
     """A device makes readings of what its own clients publish."""
 
     async with site(tmp_path, "town", (), "ab", port=0, sensor=LAMPS) as devices:

@@ -273,7 +273,7 @@ REASONS = [
 
 
 @pytest.mark.parametrize(("prepare", "topic", "text"), REASONS)
-def test_reason_is_named(prepare, topic, text, tmp_path):
+def test_trace_reports_why_a_message_is_not_delivered(prepare, topic, text, tmp_path):
     async def scenario():
         async with AsyncExitStack() as stack:
             stage = Stage(tmp_path, stack)

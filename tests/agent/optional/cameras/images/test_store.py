@@ -33,7 +33,7 @@ def test_the_oldest_go_if_there_is_no_room(tmp_path):
     assert [kept.at_ms for kept in album.kept()] == list(range(59, 41, -1))
 
 
-def test_old_ones_go_a_few_at_a_time(tmp_path):
+def test_expired_images_are_deleted_in_batches(tmp_path):
     """So a clock that is wrong for a moment deletes few."""
     album = ImageStore(tmp_path / "pictures", MB, 7)
     for at_ms in range(15):
