@@ -25,7 +25,7 @@ groups:
       - alert: FlockmqSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(flockmq_store_sync_seconds_bucket[10m]))) > 0.1
         for: 30m
-        annotations: {summary: "the disk of {{ $labels.instance }} needs over 0.1 s for a sync: an SD card wears out"}
+        annotations: {summary: "the disk of {{ $labels.instance }} needs over 0.1 s for a sync: its SD card may be wearing out"}
       - alert: FlockmqMessagesLost
         expr: increase(flockmq_losses_total[10m]) > 0
         annotations: {summary: "{{ $labels.instance }} missed messages that no device has any more"}
@@ -73,7 +73,7 @@ groups:
         expr: >-
           increase(flockmq_refused_bundles_total[10m]) > 0 or increase(flockmq_refused_certificates_total[10m]) > 0
           or increase(flockmq_mqtt_refused_clients_total{reason="wrong login"}[10m]) > 0
-        annotations: {summary: "{{ $labels.instance }} refuses somebody: {{ $labels.reason }}"}
+        annotations: {summary: "{{ $labels.instance }} refuses connections or messages: {{ $labels.reason }}"}
       - alert: FlockmqClientsLoseMessages
         expr: increase(flockmq_mqtt_dropped_messages_total{reason=~"slow subscriber|device full"}[10m]) > 0
         annotations: {summary: "{{ $labels.instance }} drops messages of MQTT clients: {{ $labels.reason }}"}
@@ -113,4 +113,4 @@ groups:
       - alert: FlockmqHot
         expr: flockmq_temperature_celsius > 80
         for: 5m
-        annotations: {summary: "{{ $labels.instance }} has {{ $value }} degrees: a Raspberry Pi slows down"}
+        annotations: {summary: "{{ $labels.instance }} is at {{ $value }} °C, where a Raspberry Pi slows down"}

@@ -509,7 +509,7 @@ class Store:
                     self._unfinished = self._start_journal(self._journals[-1].number + 1)
                 except OSError as error:
                     raise StoreFailed(
-                        f"{self._path.parent} accepts no new journal: {describe_disk_error(error, self._path.parent)}"
+                        f"{self._path.parent}: cannot add a journal: {describe_disk_error(error, self._path.parent)}"
                     ) from None
                 self._finish_journal(*self._unfinished)
             self._refused = ""

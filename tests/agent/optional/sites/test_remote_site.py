@@ -193,6 +193,6 @@ async def test_browser_opens_another_site_and_returns(tmp_path):
             await device.stop()
         await page.get_by_role("heading", name="north is lost").wait_for()
         await page.get_by_role("link", name="Back to south").click()
-        await page.get_by_text("This device knows no other one.").wait_for()
+        await page.get_by_text("This device knows no other devices.").wait_for()
         await browser.close()
     assert not problems

@@ -229,9 +229,9 @@ def test_date_of_a_clock_that_is_not_synchronised_is_shown(here, call, monkeypat
     warning = "the date 2027-01-15 08:00 UTC comes from an unsynchronised clock"
     for command in (("issue", "lot-1"), ("rotate-key",), ("revoke", "lot-1")):
         assert warning in call("ca", *command)[1]
-    assert "dated" not in call("ca", "list")[1] + call("ca", "renew")[1]
+    assert "unsynchronised" not in call("ca", "list")[1] + call("ca", "renew")[1]
     moment = moment._replace(synchronised=True)
-    assert "dated" not in call("ca", "issue", "lot-2")[1]
+    assert "unsynchronised" not in call("ca", "issue", "lot-2")[1]
 
 
 def test_confirmed_clock_is_accepted(here, call, monkeypatch):

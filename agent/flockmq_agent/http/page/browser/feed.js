@@ -23,7 +23,7 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
   }
   if (!answer.ok) {
     const reason = (await answer.text()).trim();
-    throw new Error(reason || `The device refuses this (${answer.status}).`);
+    throw new Error(reason || `The device refused this request (${answer.status}).`);
   }
   return answer.status === 204 ? null : answer.json();
 }

@@ -199,13 +199,13 @@ export class Fleet {
       const { name, version, devices: all } = waiting;
       return { level: "good", title, text: `${name} version ${version} reaches the devices: ${all.filter(({ step }) => step === "runs").length} of ${all.length}` };
     }
-    if (devices.length < 2) return { level: "good", title, text: other ? "Its only device is up." : "This device knows no other one." };
+    if (devices.length < 2) return { level: "good", title, text: other ? "Its only device is up." : "This device knows no other devices." };
     return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have been heard so far.` : `All ${count(up, "device")} are up.` };
   }
 
   /** Return the text for a remote site that is silent. */
   silence(known) {
-    const since = this.silent ? `Not heard since ${moment(this.silent + this.offset)}.` : "It was never heard here.";
+    const since = this.silent ? `Not heard since ${moment(this.silent + this.offset)}.` : "This device has never heard from it.";
     const old = known ? "This page shows its last known state." : "";
     return [since, old, "One of the two sites may have lost its connection to the backbone."].filter(Boolean).join(" ");
   }

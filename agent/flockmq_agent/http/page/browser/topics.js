@@ -93,7 +93,7 @@ export class Topics {
         button.disabled = this.rows >= ROWS_MAX;
         return write(button, `${whole(item.more)} more${button.disabled ? "; search for them above" : ""}`);
       }
-      if (!item.name && item.path === "\0none") return write(button, "No topic fits.");
+      if (!item.name && item.path === "\0none") return write(button, "No topic matches.");
       write(name, item.name || "(empty)");
       if (!item.isBranch) {
         write(about, item.text ?? `${bytes(item.bytes ?? 0)} of binary data`);

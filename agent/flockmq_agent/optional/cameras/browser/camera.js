@@ -11,9 +11,9 @@ const EVERY_MS = { own: 100, other: 200 }; // frames of other devices cross the 
 const CHECK_MS = 150; // the pause in typing after which the device checks the drawing
 const HINTS = {
   zone: "Click the corners of the area in which feet count, then the first corner again.",
-  line: "Click both ends. Whoever follows the arrow comes in.",
-  mask: "Click the corners of what nobody should see, then the first corner again.",
-  floor: "Click four or more points on the floor, better nine, far apart, and enter where each is.",
+  line: "Click both ends. Crossing in the arrow's direction counts as in.",
+  mask: "Click the corners of the area to hide, then the first corner again.",
+  floor: "Click four or more points on the floor, ideally nine, far apart, and enter where each is.",
   chosen: "Drag a point or the whole shape. Drag a small dot to add a point; Delete removes one.",
   none: "Choose what to draw, or click a shape to change it.",
 };

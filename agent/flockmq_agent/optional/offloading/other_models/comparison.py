@@ -49,7 +49,7 @@ def describe_output_misfit(own: ModelInterface, other: ModelInterface, *, is_tea
     mapping = class_mapping(own.classes, other.classes)
     if is_teacher and not (mapping.has_common_class or is_renamed_teacher(own, other)):
         theirs, ours = other.classes.names()[-1], own.classes.names()[-1]
-        return f'it has no class in common with this device\'s model: it has "{theirs:.40}", and ours "{ours:.40}"'
+        return f'it has no class in common with this device\'s model: it has "{theirs:.40}", not "{ours:.40}"'
     return ""
 
 
