@@ -224,7 +224,7 @@ class Forgotten(NamedTuple):
     upto: int
     """No forgotten origin had used a newer stamp."""
     names: bytes
-    """A Bloom filter of their names."""
+    """A Bloom filter of the forgotten origins' names."""
 
 
 class MeshChanges(msgspec.Struct, omit_defaults=True):

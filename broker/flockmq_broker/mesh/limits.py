@@ -128,7 +128,7 @@ NEWEST_ORIGIN_BYTES_MAX: Final = 4 * 1024 * 1024
 """Memory for the newest events of one device's obstacles, including removed ones: about 2,500 small events, where a
 world holds 560 of each device."""
 NEWEST_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Memory for those of all devices: about 10,000 small events, where a world holds 8,192."""
+"""Memory for the newest events of all devices: about 10,000 small events, where a world holds 8,192."""
 WAITING_BUNDLES_MAX: Final = 1_024
 """Bundles in the reorder buffer of one stream, where they wait for a gap to close. Beyond this limit the bundle
 farthest ahead is dropped, and repair fetches it again."""

@@ -18,7 +18,7 @@ from flockmq_broker.mqtt.user_properties.alert import read_mark
 SILENT_MS: Final = 3_000
 """A publisher is gone when its newest message is this old: three repetitions of a command. A will takes longer."""
 NAMED_MS: Final = 60_000
-"""How long another writer is named, so that a person or a monitor has time to see it."""
+"""How long another writer is reported, so that a person or a monitor has time to see it."""
 NAMED_MAX: Final = 4
 """The most recent other writers that are named for one topic. More would not fit into a line of the status."""
 
@@ -31,13 +31,13 @@ class Ownership:
         """Whether this device has a command on the topic."""
         self.holder = ""
         self.silent_from_ms = 0
-        """When the holder is gone, unless it is heard again."""
+        """When the holder counts as gone, unless it publishes again."""
         self.claimants: dict[str, bytes] = {}
         """The devices that claim the topic, with their safest payloads. If there are any, the topic is exclusive."""
         self._challengers: dict[str, int] = {}
         """The claimants that were refused since the holder's last message, with their incarnations."""
         self._rivals: dict[str, int] = {}
-        """The challengers after which the holder was heard again."""
+        """The `_challengers` that competed with a live holder: the holder published again after them."""
         self._others: dict[str, int] = {}
         """When other writers have last written, the least recent first."""
 

@@ -100,7 +100,7 @@ class NodeStatistics:
     lost: MissedMessages
     """The missing messages that were given up."""
     last_gap: str
-    """Describes the last such loss."""
+    """Describes the last loss of missing messages."""
     retained: RetainedStatistics
     last_problem: str
     """Describes the last fault of a neighbour or the disk."""

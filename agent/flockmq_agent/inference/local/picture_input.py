@@ -48,7 +48,7 @@ class PictureSource:
         """The newest picture, RGB of shape (height, width, 3)."""
         self.captured_ns = 0
         self.original: Original | None = None
-        """What that picture was made from; None unless the device asks other models."""
+        """What `picture` was made from; None unless the device asks other models."""
         self.takes_objects = isinstance(self.config, ObjectsInput)
         self.object: DetectedObject | None = None
         """The object that the picture shows, if the input takes `objects`."""

@@ -35,7 +35,7 @@ class UserFeatures(InputAdapter):
         self.by_name = not hasattr(features, "fill")
         self._features: Features = features
         self._named: GivesInputs = features
-        """The same object, for use if `by_name` is set."""
+        """The features, typed for use if `by_name` is set."""
         paths = features.paths if self.by_name and isinstance(features, FollowsValues) else ()
         super().__init__(context, features, paths)
         context.world.floor_state.age_readers.add("features")  # they may read anything

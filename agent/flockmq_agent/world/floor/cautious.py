@@ -28,7 +28,7 @@ MISSED_MS: Final = 1_000
 """How long a track counts after its last detection. A detector that finds somebody in 70 % of five frames a second
 misses them for longer less than 0.1 % of the time."""
 MISSED_PERIODS: Final = 2.5
-"""The same limit for a slow observer, in its periods: a track outlasts two misses."""
+"""The equivalent of MISSED_MS for a slow observer, in its periods: a track outlasts two misses."""
 SAME_PLACE_M: Final = 0.5
 """Two detections that are nearer than this cannot be two people."""
 SAME_OBJECT_M: Final = 1.5
@@ -42,7 +42,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     object: FloorObject
     members: Sequence[Member] = ()
     is_lost: bool = False
-    """Whether its observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
+    """Whether the object's observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
 
     def places(self, at_ns: int) -> list[Point]:
         """Return where the object may be at a time: wherever a track has detected it, or predicts it.

@@ -42,7 +42,7 @@ class Views(NamedTuple):
     """The areas that observers cover near some ground, and the detections there that they cannot locate."""
 
     coverages: tuple[Coverage, ...]
-    """Those of the usable scans, the newest first."""
+    """The coverages of the usable scans, the newest first."""
     unplaced: tuple[Unplaced, ...] = ()
 
 

@@ -58,11 +58,11 @@ class Others(NamedTuple):
 
     seen_by: frozenset[str]
     missed_by: frozenset[str]
-    """The observers that covered its place and did not have it, at that time or just before a failure."""
+    """The observers that covered the object's place but missed it, at its last detection or just before a failure."""
     ids: frozenset[str] = frozenset()
-    """The ids under which the others had it."""
+    """The ids under which the other observers tracked the object."""
     beside: frozenset[str] = frozenset()
-    """The ids of the other objects that its own observer had."""
+    """The ids of the other objects that the track's own observer reported."""
     failed: frozenset[str] = frozenset()
     """The observers that missed the object and may have failed since. They are unreliable until they detect it."""
 
@@ -79,17 +79,17 @@ class Followed:
     began_at: Point
     last: Member
     detected_ns: int
-    """When it was last detected. With an ambiguous age this is the later time, so that it is remembered for longer."""
+    """When the track was last detected. With an ambiguous age it is the later time, so it is remembered longer."""
     patches: Mapping[str, Patch]
-    """The reports of all observers at its last detection."""
+    """The reports of all observers at the track's last detection."""
     on_course_ns: int
-    """When it began, or last jumped."""
+    """When the track began, or last jumped."""
     rest: Member
-    """The report since which it has stayed within `COURSE_M`."""
+    """The report since which the track has stayed within `COURSE_M`."""
     has_heir: bool = False
-    """Whether it has ended, and a neighbour's track keeps its detection."""
+    """Whether the track has ended, and a neighbour's track keeps its detection."""
     renamed_ns: float = -math.inf
-    """When a merge last gave it another id. Its course until then may be that of a bystander."""
+    """When a merge last gave the track another id. Its course until then may be that of a bystander."""
     former_id: str = ""
     """The id of the track that was last merged into this one; empty if none was."""
     shifted_rest: Member | None = None
@@ -97,7 +97,7 @@ class Followed:
     other_interpretation: Member | None = None
     """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
     missed_by: frozenset[str] = frozenset()
-    """The observers that were missing it when they or its observer failed, and have not reported its id since."""
+    """The observers that missed the object when they or its observer failed, and have not reported its id since."""
 
     @property
     def is_sustained(self) -> bool:
@@ -190,7 +190,7 @@ class Step(NamedTuple):
 
     ended: list[Followed]
     jumped: list[Followed]
-    """As they were before the jump."""
+    """The tracks that have jumped, as they were before the jump."""
     patch: Patch
     """The report's patch, with the additional positions of the tracks that have jumped."""
 

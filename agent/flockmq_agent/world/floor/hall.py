@@ -27,7 +27,7 @@ TILES_MAX: Final = 256
 WINDOWS_MAX: Final = 16
 """Cached masks of open cells: a few windows for each command of a device, and 0.6 MB at most."""
 DEPTH_M_MAX: Final = 5.0
-"""How far from a place free ground is sought. A place that is deeper in a shelf holds no robot."""
+"""How far from a place free ground is sought. A place that is deeper in a shelf stops no robot."""
 
 
 class Shelf(NamedTuple):
@@ -35,7 +35,7 @@ class Shelf(NamedTuple):
 
     outline: Polygon
     height_m: float = math.inf
-    """A camera that is higher sees the ground behind it."""
+    """The shelf's height. A camera that is higher sees the ground behind the shelf."""
 
 
 class Hall:

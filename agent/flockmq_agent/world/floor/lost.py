@@ -63,11 +63,11 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
 
 EMPTY_NS: Final = 1_000_000_000
-"""How long a place must look empty to end a hold, which is as long as a missed track counts."""
+"""How long a lost object's place must look empty before robots may go on: as long as a missed track counts."""
 MISS_NS: Final = 8_000_000_000
 """How long a detector may overlook somebody in plain view. SSD's longest miss in PETS 2009 lasts 7 s."""
 WALKED_NS: Final = 5_000_000_000
-"""How long a walker who has left the view is held. By then they are several metres away, or have stopped."""
+"""How long a walker who has left the view still stops a robot. By then they are metres away, or have stopped."""
 STOOD_NS: Final = 300_000_000_000
 """How long a place stays possibly occupied if only observers other than witnesses see it empty: a robot's round."""
 STANDING_MPS: Final = 0.3
@@ -101,13 +101,13 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
     sensor: str
     track: Track
     outside_m: float
-    """How far outside of its observer's coverage it was detected; usually 0."""
+    """How far outside of its observer's coverage the object was detected; usually 0."""
     reports: int
     """3 if the track was sustained, and less if it was detected only briefly."""
     seen_by: frozenset[str]
-    """The other witnesses."""
+    """The other observers that had detected the object."""
     missed_by: frozenset[str]
-    """The observers that covered its place, and did not have it."""
+    """The observers that covered the object's place, but did not detect it."""
     is_doubted: bool = False
     """Whether the hold has ended, so that the place is only possibly occupied. The field keeps its stored name."""
 
@@ -146,9 +146,9 @@ class _Lost:
     has_failed: bool = True
     """Whether its observer is silent or blind, or is fixed and has lost that part of its view."""
     hold_ended_ns: int = 0
-    """When the hold ended."""
+    """When the object ceased to stop robots, and its place became only possibly occupied."""
     discarded_ns: int | None = None
-    """When it is forgotten, if its tracker has discarded it as a false detection or has merged it."""
+    """When the object is forgotten, if its tracker has discarded it as a false detection or has merged it."""
     empty: dict[str, tuple[int, Observing]] = field(default_factory=dict)
     """By observer whose scans count: since when it has seen the place empty, and the last report that did."""
 
@@ -184,7 +184,7 @@ class LostObjects:
         self._evidence_ns = age_ns and max(EMPTY_NS, age_ns + UNREPORTED_NS)
         self._following = Following(self._evidence_ns)
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
-        """By observer that has such detections: their frame and ground."""
+        """By observer with detections that it cannot locate: their frame and possible area."""
         self._lost: list[_Lost] = []
         self._expiry_ns = math.inf
         """No lost object reaches its next stage by a time-out before this time."""

@@ -33,7 +33,7 @@ class Nearby(msgspec.Struct, frozen=True, gc=False):
     """A place at which an object may be, relative to this device."""
 
     distance_m: float
-    """The way on foot; for one of the search's bodies, to its edge."""
+    """The walking distance; for a robot's body of known size, to its edge."""
     ahead_m: float
     left_m: float
     place: Point

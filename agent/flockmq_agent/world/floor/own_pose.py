@@ -36,7 +36,7 @@ SURPRISE_PER_S: Final = 3.0
 SUSPECT_NS: Final = 5_000_000_000
 """How long a pose is suspect after a jump of any size. A localisation that restarts converges sooner (an estimate)."""
 UNDONE_NS: Final = 1_000_000_000
-"""The same for a jump back to the earlier pose: for this long, tracks that the wrong pose has placed still count."""
+"""How long a pose is suspect after a jump back to the earlier one: tracks placed from the wrong pose last this long."""
 BRAKING_NS: Final = 500_000_000
 """A robot that brakes for a second gets as far as it would at full speed in this time."""
 _time: Final = itemgetter(0)
@@ -82,7 +82,7 @@ class OwnPose(NamedTuple):
     ambiguous_key: str = ""
     """A key of the newest reading that releases interpret differently."""
     ambiguous_ns: float = 0.0
-    """By how much that key makes the pose older for a command; infinite if it makes it unusable."""
+    """By how much `ambiguous_key` makes the pose older for a command; infinite if it makes it unusable."""
 
     @property
     def expires_ns(self) -> int:

@@ -41,9 +41,9 @@ ROAM_M: Final = 2.0
 SHRINK: Final = 0.85
 """The factor by which the range of a view with too many points shrinks in each step."""
 RANGE_M_MIN: Final = 0.01
-"""A view that has shrunk below the precision of coordinates is none."""
+"""A view that has shrunk below the precision of coordinates counts as empty."""
 CLEARANCE_M: Final = 0.005
-"""A sensor that is nearer to a side is on it."""
+"""A sensor that is nearer than this to a wall or a shelf counts as being on it."""
 STEPS_OUT_M: Final = (0.02, 0.05, 0.1, 0.2, 0.3)
 """How far from a sensor on a wall or a shelf free ground is sought, to allow for the errors of pose and plan."""
 RAISED_STEPS_OUT_M: Final = (0.5, 0.75, 1.0)
@@ -76,7 +76,7 @@ class Occluders:
         self.visible = lru_cache(maxsize=1)(self._visible)
         """`_visible` with its last answer, since a fixed sensor asks the same after each scan."""
         self.shadows = lru_cache(maxsize=1)(self._shadows)
-        """Likewise for `_shadows`."""
+        """`_shadows` with its last answer cached, like `visible`."""
 
     def _visible(self, pose: Pose, range_m: float, view_deg: float) -> Polygon | None:
         """Return the part of a sector that no wall or tall shelf hides; None if the sensor is not on free ground."""

@@ -22,7 +22,7 @@ DIAGONAL_SHARE: Final = math.sqrt(2) - 1
 ERROR_CELLS: Final = 2
 """How far a place may be from where it was detected. Somebody that near to a thin wall may be on either side."""
 DETOUR_M_MAX: Final = 10.0
-"""The longest way to an object that is measured, in about a millisecond. A longer one counts as just beyond it."""
+"""The longest walking distance that is measured, in about a millisecond. A longer one counts as just beyond it."""
 WAVEFRONTS_MAX: Final = 4
 """Cached wavefronts: those of a standing device for a few ranges. One of 4 m takes 60 kB."""
 

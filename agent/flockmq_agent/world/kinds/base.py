@@ -59,9 +59,9 @@ class StateKind(NamedTuple):
     """A kind of shared state. If it has a `merge`, each merged value is retained on `local/flockmq/{name}/NAME`."""
 
     name: str
-    """Its level in the topics of operations."""
+    """The kind's level in the topics of operations."""
     operations: Mapping[str, Form]
-    """By verb."""
+    """The kind's operations, by verb."""
     field: str = ""
     """The field of `Snapshot` that has an entry for each name that was written."""
     classes: tuple[str, ...] = ()

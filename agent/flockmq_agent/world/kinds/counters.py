@@ -56,7 +56,7 @@ class KnownShares:
     message: Count | None = None
     """The newest message on the device's topic."""
     newest: Share = field(default_factory=Share)
-    """The share in that message."""
+    """The share in `message`."""
     superseded: dict[str, Share] = field(default_factory=dict)
     """The superseded shares on `outdone-count/`, by the id in their topic."""
     joined: Share = field(default_factory=Share)

@@ -21,7 +21,7 @@ _NUMBER_MAX: Final = 1e300
 
 
 class AggregateValues(NamedTuple):
-    """The result of each function. Without a number, only `values` has one."""
+    """The result of each aggregate function. If no value is a number, all but the count (`values`) are None."""
 
     values: int = 0
     """The result of `count`."""
@@ -44,7 +44,7 @@ class RunningStatistics:
     def __init__(self, values: Iterable[object] = ()) -> None:
         self._values = 0
         self._numbers: list[float] = []
-        """In order."""
+        """The numeric values, sorted."""
         self._scaled_sum = 0
         for value in values:
             self.add(value)

@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 POLL_MS: Final = 100
 """How often the driver calls `due_wishes`, and so how soon an unanswered wish is repeated: the period of a scan."""
 REPEAT_MS: Final = 500
-"""How often an answered wish is repeated. An origin learns a new address of this device within this time."""
+"""How often an answered subscription is repeated. An origin learns a new address of this device within this time."""
 FLOWING_REPEAT_MS: Final = 1_500
-"""How often a wish is repeated while values arrive. It holds for 5 s, so two in a row may be lost."""
+"""How often a subscription is renewed while values arrive. It lasts for 5 s, so two in a row may be lost."""
 SILENT_MS: Final = 2_000
 """A channel works while its last datagram is younger than this, which is also the time-out of a link."""
 HURRIED_MS: Final = 60_000
-"""How long into an outage wishes are repeated with each poll: a drive through a dead spot, by estimate."""
+"""How long into an outage subscriptions are repeated with each poll: a drive through a dead spot, by estimate."""
 
 
 class _Origin:
@@ -41,7 +41,7 @@ class _Origin:
         self.channel = channel
         self.heard_ns = self.wished_ns = self.value_ns = -HURRIED_MS * MS
         self.topics: list[int] = []
-        """The topics of the last wish."""
+        """The topics of the last subscription that was sent."""
         self.must_reset = False
         self.parts = PartAssembler()
 

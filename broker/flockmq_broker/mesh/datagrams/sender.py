@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
 
 CHANNELS_MAX: Final = 256
-"""One channel for each device of a large site. The one whose last wish is oldest gives way."""
+"""One channel for each device of a large site. The least recently renewed one is evicted."""
 WISH_MS: Final = 5_000
-"""How long a wish holds: through a slow roam. The kernel queues what is sent to a host that has gone."""
+"""How long a subscription lasts: through a slow Wi-Fi roam. The kernel queues what is sent to a host that has gone."""
 NS_PER_BYTE: Final = 10_000
 """Datagrams have no congestion control, so a channel carries at most 100 kB/s: fifteen times an observer's reports."""
 BURST_MS: Final = 200

@@ -10,7 +10,7 @@ OVERDUE_MS: Final = 250
 """When the next value of a topic is overdue. Track reports come at least every 200 ms, so the one at 400 ms takes the
 links again, in time for a command whose inputs may be 500 ms old. Slower topics always take both ways."""
 DISTRUST_MS: Final = 5_000
-"""How long a topic takes both ways after a datagram was lost or overdue: for good from about 5 % loss on."""
+"""How long a topic also uses the links after a lost or overdue datagram: permanently from about 5 % loss on."""
 
 
 class Arrivals:

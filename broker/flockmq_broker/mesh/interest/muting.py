@@ -55,7 +55,7 @@ class Muting:
         self.arrivals = Arrivals()
         self._topics: dict[int, _Topic] = {}
         self._repeats: dict[int, int] = {}
-        """By key whose mute has ended: how often to say so again."""
+        """By key of an unmuted topic: how many more times to tell the neighbours."""
         self._renew_ns = 0
 
     def is_unread(self, origin: str, topic: str) -> bool:
@@ -102,7 +102,7 @@ class Muting:
             self.needs_review |= key in self.muted
 
     def expect_next(self, header: Header, now_ns: int) -> None:
-        """Note a best-effort bundle from a link, so that a leaf notices if the next wished value does not follow."""
+        """Note a best-effort bundle from a link, so that a leaf notices if the next subscribed value is overdue."""
         for topic_hash in header.topics:
             if self._state.wishes.has(header.origin, topic_hash) and self.arrivals.on_link_copy(
                 mute_key(header.origin, topic_hash), now_ns

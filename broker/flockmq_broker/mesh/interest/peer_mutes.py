@@ -13,9 +13,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.control import Mutes
 
 RENEW_MS: Final = 15_000
-"""How often a device repeats its whole list, which has 2 kB in a hall of 100 observers."""
+"""How often a device repeats its whole list of muted topics, which has 2 kB in a hall of 100 observers."""
 HOLD_MS: Final = 40_000
-"""How long a list holds: one repetition may be lost."""
+"""How long a neighbour's list of muted topics is valid: one repetition may be lost."""
 
 
 @lru_cache(MUTES_MAX)

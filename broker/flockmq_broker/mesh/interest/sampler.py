@@ -26,7 +26,7 @@ class Skipped(NamedTuple):
     message: Message
     published_ns: int
     due_ns: int
-    """When to repeat it for all devices."""
+    """When to repeat the message for all devices."""
 
 
 class _Topic:

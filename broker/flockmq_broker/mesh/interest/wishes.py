@@ -12,7 +12,7 @@ ORIGINS_MAX: Final = 64
 TOPICS_MAX: Final = 64
 """The topics of one origin, which then take 512 bytes of a datagram."""
 STALE_MS: Final = 3_000
-"""A wish gives way to one that ends this much later: three renewals, so that no current wish is displaced."""
+"""A subscription may be evicted for one that ends this much later: three renewals, so no current one is evicted."""
 
 
 class Wishes:

@@ -12,7 +12,7 @@ UNKNOWN: Final = 0
 WIRED: Final = 1
 WIRELESS: Final = 2
 NEUTRAL: Final = 3
-"""What a device says that is no leaf and serves none for now. Unlike UNKNOWN, it may follow another medium."""
+"""The medium of a device that neither is a leaf nor serves one now. Unlike UNKNOWN, it may follow another medium."""
 MEDIUM_NAMES: Final = {WIRED: "wired", WIRELESS: "wireless"}
 
 ORDINARY: Final = 0
@@ -26,9 +26,9 @@ USE_NAMES: Final = {UPLINK: "uplink", SPARE: "spare"}
 HOPS_MAX: Final = 16
 """A root that is this many links away counts as unreachable, as in RIP. A longer chain falls into several backbones."""
 ALL_LANES: Final = 0x3FF
-"""What a leaf awaits while it relays."""
+"""The mask of all lanes. While a leaf relays, no lane may be batched for it."""
 DETACHED: Final = Attachment(0, "", HOPS_MAX, ORDINARY, 0)
-"""What holds for an end that has said nothing."""
+"""The ATTACHMENT that is assumed for an end that has sent none."""
 
 
 class LinkRole:

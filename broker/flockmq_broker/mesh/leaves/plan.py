@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
 
 DETOUR_MS: Final = 20
-"""How much a resting link may add to a round trip. One way, that is a tenth of the time between two scans."""
+"""How much idling a link may add to a round trip. One way, that is a tenth of the time between two scans."""
 HYSTERESIS_MS: Final = 5
-"""A link begins to rest only if its detour is this much below the limit. An estimate of the jitter of a radio."""
+"""A link becomes a spare only if its detour is this much below the limit. An estimate of the jitter of a radio."""
 SHORT_MS: Final = DETOUR_MS // 2
 """The longest round trip of a link within one hall. The path between two leaves has at least two such links."""
 

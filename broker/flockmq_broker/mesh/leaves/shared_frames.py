@@ -72,7 +72,7 @@ class SharedFrame:
         self._outbox = outbox
         self._count = self._sent_ns = 0
         self.due_ns: int | None = None
-        """When the held bundles are sent; None if there are none."""
+        """When the batched bundles are sent; None if there are none."""
 
     def add(self, stored: EncodedBundle, now_ns: int) -> int:
         """Queue a bundle, and hold it unless the link was idle for a tick. Return `due_ns` if that is new, else 0."""
@@ -103,7 +103,7 @@ class AwaitedLanes:
         self._topics: dict[int, str] = {}
         """By lane: a topic that is read."""
         self.lanes = 0
-        """A bit for each of these lanes."""
+        """A bit mask of the lanes on which the leaf reads a topic."""
 
     def hear(self, stored: EncodedBundle) -> bool:
         """Note a new bundle from an uplink. Return whether `lanes` has changed."""

@@ -72,7 +72,7 @@ class SendWindow:
         self.sent_bytes = 0
         """Bytes sent since the link came up, without control records. The sender adds to it."""
         self.delivered_bytes = 0
-        """How many of these have left the link."""
+        """How many of `sent_bytes` have left the link."""
         self.size_bytes = 0
         self.step_bytes = 0
         """The bytes between two pings, and the preferred length of a record: what the link carries in QUEUE_MS / 2."""

@@ -95,9 +95,9 @@ class MapExchange:
         self.horizon: int | None = None
         """The tombstone horizon in the neighbour's digest; None before the first one. Releases after 0.7.0 send 0."""
         self._offered: dict[tuple[str, int], int] = {}
-        """By topic and stamp: how often the neighbour has got a value below that horizon."""
+        """By topic and stamp: how often the neighbour has got a value below its horizon."""
         self._lacking: dict[tuple[str, int], int] = {}
-        """By topic and stamp: when the neighbour was first found to lack such a value."""
+        """By topic and stamp: when the neighbour was first found to lack a value below its horizon."""
         self.is_direct = True
         """False for a link through a hub, on which the neighbour has shown no certificate."""
         self.compacted = TombstoneExchange(now_ns)

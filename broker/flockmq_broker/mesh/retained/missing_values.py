@@ -102,7 +102,7 @@ class MissingValues:
         self._clock = 0
         """The stamp of the value that is being received."""
         self._pieces: dict[int, Piece] = {}
-        """The received pieces of that value, by index."""
+        """The received pieces of the incoming value, by index."""
 
     # Requests.
 

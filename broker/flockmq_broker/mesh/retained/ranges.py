@@ -30,7 +30,7 @@ _BITS: Final = 4
 _KEY_BITS: Final = DIGITS * _BITS
 
 _Rows = dict[int, tuple[str, int]]
-"""By key: topic and mark."""
+"""By key: the topic and the hash of its entry."""
 
 
 def contains(within: Range, key: int) -> bool:

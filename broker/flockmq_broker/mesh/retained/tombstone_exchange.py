@@ -56,7 +56,7 @@ class TombstoneExchange:
         self._fingerprint: int | None = None
         """The checksum of the neighbour's tombstones; None before its first digest, and for releases up to 0.7.0."""
         self._is_steady = False
-        """Whether that checksum was the same in the digest before, or is the first. If not, it is still changing."""
+        """Whether `_fingerprint` is the first, or equals that of the previous digest. If not, it is still changing."""
         self._fetch_after_ns = now_ns
         self._pause_ms = TOMBSTONES_PAUSE_MS
         self._answers: dict[int, None] = {}

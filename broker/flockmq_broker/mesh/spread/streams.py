@@ -64,7 +64,7 @@ class ReliableStream:
         self.branches: tuple[Span, ...] = ()
         """In an own stream: the ranges between incarnations that are history too (`repair/own_branches.py`)."""
         self.repeats: RepeatFilter | None = None
-        """Set from the start of an incarnation until its first bundle that is no repetition."""
+        """Set from the start of an incarnation until its first bundle that is not a duplicate."""
         self._rebuilt: set[Position] = set()
 
     @property

@@ -27,9 +27,9 @@ class Lease(NamedTuple):
     """How long a message holds, and what replaces it afterwards."""
 
     left_ms: int
-    """Less than 10**7."""
+    """The remaining time, less than 10**7 ms."""
     until_ms: int
-    """When it ends, on the publisher's monotonic clock."""
+    """When the lease ends, on the publisher's monotonic clock."""
     fallback: bytes
     """UTF-8 text."""
 

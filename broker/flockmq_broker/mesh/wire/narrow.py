@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 WIDE: Final = 0
 NARROW: Final = 0x7FFF
-"""The highest counter that is neither a will's nor a large value's."""
+"""The logical counter that marks a narrow bundle: the highest that is neither a will's nor a large value's."""
 UPDATE: Final = 0x7FFE
 _COUNTER_MASK: Final = 0xFFFF
 _EITHER_MASK: Final = 0xFFFE
-"""Leaves UPDATE of both marks."""
+"""Maps both NARROW and UPDATE to UPDATE, so that one comparison detects either."""
 
 
 def marked_stamp(clock: int, mark: int) -> int:

@@ -52,9 +52,9 @@ class LastMessage(msgspec.Struct, frozen=True):
     """The last message that arrived on the topic."""
 
     origin: str
-    """The device through which it was published."""
+    """The device through which the message was published."""
     at_ms: int
-    """When it was published, by that device's clock."""
+    """When the message was published, by its origin's clock."""
     qos: int
     retained: bool
 
