@@ -62,9 +62,7 @@ async def test_late_readings_of_another_device_are_a_counted_gap(workbench):
 
 
 @pytest.mark.slow
-async def test_backlog_of_an_outage_is_not_a_problem_but_readings_that_stay_late_are(
-    workbench, monkeypatch
-):
+async def test_backlog_of_an_outage_is_fine_but_lasting_delay_is_a_problem(workbench, monkeypatch):
     async with workbench.device(f'{MODEL}inputs.x = "sensor/far/s/x"') as pi:
         await pi.publish(workbench.version(kinds.linear([[1]])))
         deliver(pi, [1], origin="far")

@@ -94,9 +94,7 @@ async def test_digest_and_its_list_of_values_cover_the_same_topics():
         ("a", "differs differs"),
     ],
 )
-async def test_reporting_a_difference_flags_that_device_or_all_others_if_it_is_this_one(
-    reporting, expected
-):
+async def test_difference_flags_its_reporter_or_all_peers_if_it_is_own(reporting, expected):
     used = [
         sent.resources(
             each, problems=(Problem(DISAGREEMENT if each in reporting else "disk", "x"),)

@@ -345,9 +345,7 @@ def test_start_of_an_earlier_release_counts_as_linked(tmp_path):
     assert boot(tmp_path).linked == earlier
 
 
-def test_correct_clock_gives_a_restored_disk_an_incarnation_above_its_lost_starts(
-    tmp_path, monkeypatch
-):
+def test_correct_clock_gives_a_restored_disk_the_highest_incarnation(tmp_path, monkeypatch):
     def boot_on(day, disk):
         wall_ms = 1_900_000_000_000 + day * 86_400_000
         monkeypatch.setattr("flockmq_broker.storage.store.tables.mesh.wall_ms", lambda: wall_ms)

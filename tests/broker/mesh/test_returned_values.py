@@ -34,7 +34,7 @@ def arrive(held, returned, topic, clock=10, payload=b"1"):
         ("flock/v1/home/setting/speed", 10, 50, False),
     ],
 )
-def test_only_a_programs_value_from_before_the_known_deletions_is_reported(
+def test_only_a_user_value_older_than_known_deletions_is_reported(
     topic, clock, tombstones_since, is_named
 ):
     held, returned = device(tombstones_since)

@@ -317,7 +317,7 @@ def test_replayed_heartbeat_does_not_revive_a_dead_device_after_a_restart(tmp_pa
     assert fleet.counter("replayed") == 1
 
 
-def test_replayed_best_effort_bundle_of_earlier_incarnation_is_dropped_without_a_correct_clock(
+def test_replayed_best_effort_bundle_of_old_incarnation_is_dropped_with_a_wrong_clock(
     fleet,
 ):
     network = fleet.network

@@ -183,9 +183,7 @@ async def test_messages_that_are_dropped_while_the_session_moves_are_reported(tm
 @pytest.mark.slow
 @WAITING
 @pytest.mark.parametrize("ahead_s", [HOUR_S, 30], ids=["set back too little", "due anyway"])
-async def test_messages_that_are_due_by_the_corrected_clock_are_not_a_loss(
-    tmp_path, place, ahead_s
-):
+async def test_messages_expired_by_the_corrected_clock_are_not_a_loss(tmp_path, place, ahead_s):
     async with device_in(tmp_path) as device:
         await device.leave_messages(place)
         await device.reboot(ahead_s)
@@ -249,9 +247,7 @@ async def test_many_retained_values_do_not_distort_a_clients_loss_count(tmp_path
 
 
 @pytest.mark.interpreted
-async def test_loss_count_beyond_the_table_limit_excludes_messages_that_expired_on_time(
-    tmp_path, monkeypatch
-):
+async def test_loss_count_beyond_the_limit_excludes_regular_expiries(tmp_path, monkeypatch):
     monkeypatch.setattr(early_expiry, "COUNTS_MAX", 30)
     async with device_in(tmp_path) as device:
         await device.leave_messages("queue")

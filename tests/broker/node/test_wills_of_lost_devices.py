@@ -157,7 +157,7 @@ async def test_program_that_said_goodbye_or_has_moved_has_no_will(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("other_will", [None, ("other", b"gone", 1, False)])
 @pytest.mark.parametrize("elsewhere", ["b", "c"])
-async def test_program_that_has_restarted_elsewhere_with_another_will_is_not_reported_as_lost(
+async def test_program_restarted_elsewhere_with_another_will_is_not_reported_as_lost(
     tmp_path, elsewhere, other_will
 ):
     async with chain(tmp_path, "abc") as (a, b, c):

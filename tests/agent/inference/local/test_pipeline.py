@@ -218,7 +218,7 @@ async def test_late_readings_of_another_device_are_a_counted_gap():
         assert (await rig.results(), rig.problems["delayed"].times) == ([1, 5], 2)
 
 
-async def test_backlog_of_an_outage_is_not_a_problem_but_readings_that_stay_late_are():
+async def test_backlog_of_an_outage_is_fine_but_lasting_delay_is_a_problem():
     async with Rig() as rig:
         await rig.send(1)
         for pause_ms in (0, READING_MS - 10, 20):

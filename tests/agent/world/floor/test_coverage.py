@@ -80,7 +80,7 @@ def test_shelf_in_a_zone_needs_no_watching_but_a_zone_in_a_shelf_does(shelf, bli
         (Unplaced(spot(7, 7, 1)), True),
     ],
 )
-def test_unlocated_detection_leaves_ground_unwatched_despite_other_coverage(unplaced, is_watched):
+def test_unlocated_detection_overrides_other_coverage(unplaced, is_watched):
     seeing, partial = (
         report("a", covers=Coverage(spot(0, 0, 9))),
         report("b", is_partial=True, unplaced=unplaced),

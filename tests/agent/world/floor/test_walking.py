@@ -22,7 +22,7 @@ def way(of, x, y, range_m=8):
 
 
 @pytest.mark.parametrize("degrees", range(0, 360, 25))
-def test_unobstructed_path_is_the_straight_line_and_a_wavefront_is_at_most_a_twelfth_shorter(
+def test_unobstructed_path_is_straight_and_a_wavefront_is_at_most_a_twelfth_shorter(
     degrees,
 ):
     x, y = 4 * math.cos(math.radians(degrees)), 4 * math.sin(math.radians(degrees))

@@ -347,9 +347,7 @@ async def test_obstacle_event_is_no_scan():
         (Unplaced(kinds=("pallet",)), FULL),
     ],
 )
-async def test_unlocated_detection_leaves_ground_unwatched_despite_other_coverage(
-    guard, unplaced, speed
-):
+async def test_unlocated_detection_overrides_other_coverage(guard, unplaced, speed):
     drive = Drive(**guard)
     drive.sees("lidar")
     drive.sees("camera", covers=None, is_partial=True, unplaced=unplaced)
