@@ -19,6 +19,8 @@ _OF_THE_MACHINE: Final = frozenset({"state", "tls.identity", "http.host"})
 """The keys with which rover.toml describes a container. They are not taken over."""
 _IN_COMPOSE: Final = "/swarm/"
 """Where Compose mounts the folder."""
+_WITH_OPTIONS: Final = ("sensor.", "model.", "broker.plugins.")
+"""The tables with options of factories and plugins, in which any key may name a file."""
 
 
 class Merged(NamedTuple):
@@ -67,8 +69,8 @@ def _for_this_machine(value: Any, key: str, folder: Path) -> Any:
         return [_for_this_machine(each, key, folder) for each in value]
     if isinstance(value, str) and value:
         name = value.removeprefix(_IN_COMPOSE)
-        may_be_path = name != value or Path(name).suffix or is_path_key(key.rpartition(".")[2])
-        if may_be_path and exists(folder / name):
+        is_file_option = key.startswith(_WITH_OPTIONS) and (name != value or Path(name).suffix)
+        if (is_file_option or is_path_key(key.rpartition(".")[2])) and exists(folder / name):
             return str(folder / name)
     return value
 

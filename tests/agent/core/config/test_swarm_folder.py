@@ -63,3 +63,16 @@ def test_files_and_modules_of_the_folder_are_found(board, tmp_path, written):
 def test_error_names_the_swarms_file(board, shared):
     with pytest.raises(ConfigError, match=r"swarm/rover\.toml"):
         board(shared)
+
+
+def test_topics_and_payloads_stay_text_beside_files_of_the_same_name(board, tmp_path):
+    for name in ("sounds", "alarm.wav"):
+        (tmp_path / "swarm" / name).touch()
+    config = board(
+        "[[rule]]\nname = 'full'\nwhen = 'count/samples'\nabove = 9\n"
+        "publish = [{topic = '/swarm/sounds', on = 'alarm.wav'}]\n"
+        "[[sensor]]\nname = 'ear'\nfactory = 'ear:make'\noptions.sample = 'alarm.wav'\n"
+    )
+    (message,) = config.rule[0].publish
+    assert (message.topic, message.on) == ("/swarm/sounds", "alarm.wav")
+    assert config.sensors[0].options == {"sample": str(tmp_path / "swarm/alarm.wav")}
