@@ -74,12 +74,15 @@ def connect(address: tuple[str, int], fingerprint: bytes) -> ssl.SSLSocket:
 
 
 def save(path: Path, content: object) -> None:
-    """Write a file that only its owner can read, and that survives a power cut."""
+    """Write a file that only its owner can read, completely or not at all."""
     os.umask(0o077)
-    with path.open("w") as file:
+    unfinished = Path(f"{path}.next")
+    with unfinished.open("w") as file:
         json.dump(content, file)
         file.flush()
         os.fsync(file.fileno())
+    unfinished.replace(path)
+    os.fsync(os.open(path.parent, os.O_RDONLY))
 
 
 def main(code: str, at: str, path: str) -> None:

@@ -29,9 +29,14 @@ def device_file_option(*, help: str) -> Any:  # noqa: A002 - typer's name for it
     return typer.Option(parser=expanded, metavar="PATH", help=help, callback=_resolve_default)
 
 
+def is_omitted(context: typer.Context, name: str) -> bool:
+    """Return whether the command line leaves an option out."""
+    source = context.get_parameter_source(name)
+    return source is not None and source.name == "DEFAULT"
+
+
 def _resolve_default(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
-    source = context.get_parameter_source(option.name or "")
-    return default_path(value) if source and source.name == "DEFAULT" else value
+    return default_path(value) if is_omitted(context, option.name or "") else value
 
 
 def number_option(*names: str, help: str, **limits: Any) -> Any:  # noqa: A002 - typer's name for it

@@ -5,6 +5,7 @@ import os
 import pytest
 
 from flockmq_agent.cli.board import service_files
+from flockmq_agent.cli.commands.fleet import enroll
 from flockmq_agent.core.config.device_config import load
 from tests.support.program import run_cli
 
@@ -61,3 +62,23 @@ def test_first_device_joins_the_fleets_site(tmp_path):
     assert "not a valid id" in run_cli("fleet", "init", "--site", "My Farm", cwd=tmp_path).err
     assert run_cli("fleet", "init", "--site", "farm", "--device", "desk", cwd=tmp_path).code == 0
     assert load(tmp_path / "device.toml").site == "farm"
+
+
+@pytest.mark.parametrize(
+    ("options", "existing", "expected"),
+    [
+        ("", "", "service/identity service/device.toml"),
+        ("--identity mine", "", "mine device.toml"),
+        ("--config mine.toml", "", "identity mine.toml"),
+        ("", "identity", "identity device.toml"),
+        ("", "service/identity/own.key", "identity device.toml"),
+    ],
+)
+def test_enrolment_uses_both_files_of_a_new_service_or_neither(
+    service, monkeypatch, options, existing, expected
+):
+    paths = []
+    monkeypatch.setattr(enroll, "enroll", lambda _code, _at, *given: paths.extend(given))
+    (service.parent / existing).mkdir(parents=True, exist_ok=True)
+    run_cli("fleet", "enroll", "CODE", "--at", "127.0.0.1", *options.split())
+    assert [os.path.relpath(each) for each in paths] == expected.split()

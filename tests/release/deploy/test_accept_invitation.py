@@ -17,10 +17,10 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def invitation(tmp_path):
+def invitation(tmp_path, request):
     assert run_cli("fleet", "init", "--site", "farm", cwd=tmp_path).code == 0
     words = "fleet", "invite", "scout", "--listen", "127.0.0.1", "--port", 0, "--json"
-    with running(*words, cwd=tmp_path) as process:
+    with running(*words, "--role", getattr(request, "param", "device"), cwd=tmp_path) as process:
         shown = json.loads(process.stdout.readline())
         yield process, shown["code"], shown["at"][0]
 
@@ -55,3 +55,41 @@ def test_mistakes_are_named_and_leave_the_invitation_open(invitation, tmp_path):
         assert reason in accept(*arguments, saved).stderr
         assert not saved.exists()
     assert accept(code, at, saved).returncode == 0
+
+
+def store(saved):
+    """Run the installer's function that stores an invitation, in the folder of that file."""
+    installer = (ROOT / "deploy/pi/install").read_text().rpartition('\nmain "$@"')[0]
+    step = f"{sys.executable} -m flockmq_agent.cli.board.installer_steps enrol"
+    script = f"{installer}\nINVITATION={saved.name}; run_step() {{ {step}; }}; store_invitation ."
+    return subprocess.run(
+        ["bash", "-c", script], cwd=saved.parent, capture_output=True, text=True, timeout=DEADLINE_S, check=False
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize("invitation", ["operator"], indirect=True)
+def test_invitation_for_another_role_leaves_no_key_on_the_board(invitation, tmp_path):
+    accept(*invitation[1:], saved := tmp_path / "saved")
+    refused = store(saved)
+    assert refused.returncode != 0
+    assert "without --role" in refused.stderr
+    assert not saved.exists()
+    assert not (tmp_path / "identity").exists()
+
+
+def test_invitation_of_an_interrupted_run_does_not_replace_a_later_identity(invitation, tmp_path):
+    accept(*invitation[1:], saved := tmp_path / "saved")
+    run_cli("fleet", "issue", "other", "--out", "identity", cwd=tmp_path)
+    key = (tmp_path / "identity/own.key").read_bytes()
+    assert store(saved).returncode == 0
+    assert (tmp_path / "identity/own.key").read_bytes() == key
+    assert not saved.exists()
+
+
+def test_invitation_is_kept_until_it_can_be_stored(invitation, tmp_path):
+    accept(*invitation[1:], saved := tmp_path / "saved")
+    (tmp_path / "identity").touch()
+    assert store(saved).returncode != 0
+    (tmp_path / "identity").unlink()
+    assert store(saved).returncode == 0
+    assert load(tmp_path / "device.toml").device == "scout"

@@ -4,7 +4,7 @@
     check NEW INSTALLED     checks device.toml with the swarm's folder NEW, and writes device.toml.next, which names the
                             folder INSTALLED. Prints the agent's arguments: the device's name and its MQTT port
 
-A step that fails prints the reason, and exits with status 1.
+A step that fails prints the reason, and exits with status 1, or with 3 if the invitation is unusable.
 """
 
 from __future__ import annotations
@@ -20,17 +20,16 @@ import msgspec
 
 from flockmq_agent.cli.board.service_files import CONFIG
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
-from flockmq_agent.cli.commands.fleet.enroll import store_identity
-from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq_agent.cli.commands.fleet.enroll import store_answer
 from flockmq_agent.cli.commands.fleet.own_device import IDENTITY
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.core.config.default_ports import without_replaced_tables
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.file import BYTES_MAX, read_table
 from flockmq_agent.core.config.swarm_folder import SETTINGS, merge_swarm
-from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.errors import EnrolmentFailed, FlockmqError
 from flockmq_broker.api.runtime import read_text, write_file
-from flockmq_broker.api.security import EnrolmentAnswer  # noqa: TC001 - msgspec reads the annotation
+from flockmq_broker.api.security import KEY_FILE, EnrolmentAnswer
 
 NEXT_CONFIG: Final = Path("device.toml.next")
 
@@ -43,14 +42,15 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 def enrol(saved: bytes) -> None:
-    """Write the identity and device.toml of an accepted invitation."""
+    """Write the identity and device.toml of an accepted invitation, unless the board has another identity by now."""
     accepted = msgspec.json.decode(saved, type=Accepted)
-    answer = accepted.answer
-    if not store_identity(answer, accepted.key.encode(), IDENTITY):
-        raise ConfigError(
-            f"a board must be a device; delete {IDENTITY.absolute()}, and invite it without --role"
+    key, stored = accepted.key.encode(), IDENTITY / KEY_FILE
+    if stored.exists() and stored.read_bytes() != key:
+        sys.stderr.write(
+            f"flockmq: the invitation for {accepted.answer.name} is discarded, since this board has an identity\n"
         )
-    write_config(answer.name, answer.site, answer.seeds, IDENTITY, CONFIG, answer.backbone)
+        return
+    store_answer(accepted.answer, key, IDENTITY, CONFIG, needs_device=True)
 
 
 def check(new: str, installed: str) -> str:
@@ -94,6 +94,9 @@ def main() -> None:
                 sys.stdout.write(f"{arguments}\n")
             case _:
                 sys.exit(__doc__)
+    except EnrolmentFailed as error:
+        sys.stderr.write(f"flockmq: {error}\n")
+        sys.exit(3)
     except (AgentError, FlockmqError) as error:
         sys.exit(f"flockmq: {error}")
 

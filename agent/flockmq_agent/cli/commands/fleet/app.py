@@ -9,8 +9,8 @@ import typer
 from flockmq_agent.cli.arguments import (
     Json,
     RoleName,
-    device_file_option,
     host_of,
+    is_omitted,
     number_option,
     path_option,
 )
@@ -196,6 +196,7 @@ def invite(
 
 @app.command()
 def enroll(
+    context: typer.Context,
     code: Annotated[
         list[str],
         typer.Argument(metavar="CODE", help="The code that `flockmq fleet invite` shows."),
@@ -203,16 +204,18 @@ def enroll(
     at: Annotated[
         str, typer.Option(help="HOST or HOST:PORT of the machine that runs `flockmq fleet invite`.")
     ],
-    identity: Annotated[Path, device_file_option(help="Identity folder to create.")] = Path(
-        "identity"
+    identity: Annotated[Path, path_option(help="Identity folder to create.")] = Path("identity"),
+    config: Annotated[Path, path_option(help="Configuration to create, unless it exists.")] = Path(
+        "device.toml"
     ),
-    config: Annotated[
-        Path, device_file_option(help="Configuration to create, unless it exists.")
-    ] = Path("device.toml"),
 ) -> None:
     """Join a fleet with a code from `flockmq fleet invite`."""
+    from flockmq_agent.cli.commands.fleet.enroll import default_folder
     from flockmq_agent.cli.commands.fleet.enroll import enroll as do_enroll
 
+    if is_omitted(context, "identity") and is_omitted(context, "config"):
+        folder = default_folder(identity)
+        identity, config = folder / identity, folder / config
     do_enroll(" ".join(code), at, identity, config)
 
 

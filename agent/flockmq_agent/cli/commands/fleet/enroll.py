@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.board.service_files import become_service_user
+from flockmq_agent.cli.board import service_files
 from flockmq_agent.cli.commands.fleet.new_config import write_config
 from flockmq_agent.cli.commands.run.systemd import how_to_start
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
 from flockmq_broker.api.errors import EnrolmentFailed, IdentityUnusable
@@ -53,6 +54,13 @@ RETRY_S: Final = 1.0
 """Delay between attempts. This value and ATTEMPTS are estimates; the user can run the command again."""
 
 
+def default_folder(identity: Path) -> Path:
+    """Return the folder for both new files. It is the service's only while the service has no identity."""
+    if exists(service_files.FOLDER / identity / KEY_FILE):
+        return identity.parent
+    return service_files.default_path(identity).parent
+
+
 def enroll(text: str, at: str, identity: Path, config: Path) -> None:
     """Join a fleet.
 
@@ -73,7 +81,7 @@ def enroll(text: str, at: str, identity: Path, config: Path) -> None:
         raise EnrolmentFailed(
             f"--at is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7:{ENROLMENT_PORT}"
         ) from None
-    become_service_user(identity, config)
+    service_files.become_service_user(identity, config)
     if path_exists(identity / KEY_FILE):
         raise EnrolmentFailed(
             f"{identity} already contains an identity; remove it, or choose another folder with --identity"
@@ -148,16 +156,17 @@ async def _connect(
 
 
 def _store(answer: EnrolmentAnswer, key: bytes, identity: Path, config: Path) -> None:
-    if store_identity(answer, key, identity):
-        write_config(answer.name, answer.site, answer.seeds, identity, config, answer.backbone)
+    if store_answer(answer, key, identity, config):
         print_line(f"start it with {how_to_start(config)}")
 
 
-def store_identity(answer: EnrolmentAnswer, key: bytes, identity: Path) -> bool:
-    """Check the authority's answer, write the identity folder, and return whether the new member is a device.
+def store_answer(
+    answer: EnrolmentAnswer, key: bytes, identity: Path, config: Path, *, needs_device: bool = False
+) -> bool:
+    """Check the authority's answer, write the new member's files, and return whether it is a device.
 
     Raises:
-        EnrolmentFailed: The answer is not a usable identity.
+        EnrolmentFailed: The answer is not a usable identity, or not that of a device although one is needed.
         SecretUnusable: The identity cannot be written.
     """
     authority, certificate = answer.authority.encode(), answer.certificate.encode()
@@ -168,6 +177,14 @@ def store_identity(answer: EnrolmentAnswer, key: bytes, identity: Path) -> bool:
             own = Trust(folder, lambda: Moment(0, synchronised=False)).identity
         except IdentityUnusable as error:
             raise EnrolmentFailed(f"the authority sent an unusable identity: {error}") from None
+    is_device = own.role == "device"
+    if needs_device and not is_device:
+        raise EnrolmentFailed(
+            f"this invitation is for the role {own.role}, but a board must be a device; "
+            f"run `flockmq fleet revoke {own.name}`, and invite the board without --role"
+        )
     write_identity(identity, authority, certificate, key, fleet_key)
     print_line(f"this is {own.role} {own.name} of fleet {own.fleet}; its identity is in {identity}")
-    return own.role == "device"
+    if is_device:
+        write_config(own.name, answer.site, answer.seeds, identity, config, answer.backbone)
+    return is_device
