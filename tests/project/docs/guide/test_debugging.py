@@ -10,6 +10,7 @@ import pytest
 from flockmq_agent.apps.swarm.layout import AMQTT_PORT
 from tests.agent.apps.swarm.live import calm_swarm
 from tests.project.docs.pages import commands, section
+from tests.support.paths import ROOT
 from tests.support.program import output_of, poll_until
 from tools.upgrade_notes import is_said
 
@@ -31,6 +32,7 @@ EXPECTED = [
     '{"kind":"rock","state":"present","x_m":2.0,"y_m":1.0,',
     '"obstacle":"Granite_1"',
     '"payload":"a few"',
+    'catch-up {"state":"caught_up"',
     'set/tasks ["survey"]',
     "rock Granite_1",
     '"name":"drive","version":"1"',
@@ -44,9 +46,11 @@ EXPECTED = [
 
 @pytest.mark.slow
 def test_index_quotes_messages_of_the_code():
-    index = section(PAGE, "Warnings") + section(PAGE, "Refusals")
+    index = "".join(section(PAGE, each) for each in ("Warnings", "Refusals", "On a board"))
+    installer = (ROOT / "deploy/pi/install").read_text()
     quoted = re.findall(r'(?m)^\| "(.*?)" \|', index)
     assert len(quoted) >= 20
+    quoted = [each for each in quoted if each not in installer]
     assert [each for each in quoted if not is_said([one.strip() for one in each.split("…")])] == []
 
 
