@@ -39,7 +39,7 @@ async def test_map_is_placed_by_its_origin_and_keeps_its_pixels(tmp_path, negate
         (YAML.replace("-10", ".nan"), PGM, "finite"),
         (YAML.replace("map.pgm", "other.pgm"), PGM, "other.pgm, which cannot be read"),
         (YAML, PGM[:-1], "nor a complete 8-bit binary PGM"),
-        (YAML, PGM.replace(b"255", b"65535"), "8 bits"),
+        (YAML, PGM.replace(b"255", b"65535"), "8-bit"),
     ],
 )
 async def test_unusable_map_is_named_and_not_drawn(tmp_path, text, image, cause):
