@@ -119,7 +119,7 @@ def test_upgrade_that_would_end_a_running_device_changes_nothing(machine, tmp_pa
     assert "systemctl restart flockmq" not in machine.calls()
     assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq; ! ls /opt/flockmq.next"))
     machine.set_service("inactive")  # then nothing runs that it could end
-    assert "the device does not run" in done(machine.install(stricter))
+    assert "the device is not running" in done(machine.install(stricter))
 
 
 @pytest.mark.slow
@@ -148,7 +148,7 @@ def test_files_of_others_stay(machine, tmp_path):
     before = machine.files()
     told = failed(machine.install(make_wheel(tmp_path, "1")))
     assert f"leaves them alone: /opt/flockmq /opt/flockmq.previous {UNIT}" in told
-    assert "has made nothing here" in done(machine.install("--remove", "--yes"))
+    assert "has installed nothing here" in done(machine.install("--remove", "--yes"))
     assert machine.files() == before
     assert machine.calls() == []
 
@@ -249,5 +249,5 @@ def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
     machine.fail()
     compiled.unlink()
     told = done(install_source(machine, source, free_mb=850))
-    assert "this failed, so it installs plain Python" in told
+    assert "compiling failed; installing plain Python instead" in told
     assert "flockmq 1 doctor" in told
