@@ -60,7 +60,7 @@ class OptionalFeature(NamedTuple):
     @property
     def is_installed(self) -> bool:
         """Whether this installation has the feature."""
-        return (self.path / "__init__.py").exists()
+        return (self.path / "__init__.py").is_file()
 
     def full_name(self, name: str) -> str:
         """Return the absolute form of `module` or `module:name`."""
