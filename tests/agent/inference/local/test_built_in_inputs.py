@@ -159,11 +159,11 @@ async def test_result_is_not_repeated_after_another_input_has_changed():
 async def test_teacher_gets_the_picture_at_its_own_size_from_the_original():
     rig, pictures = Rig(fields(PICTURES), GREY), []
 
-    def client(_ask, local, _describe, _features, filled_picture):
+    def client(local, _describe, _features, filled_picture):
         pictures.append(filled_picture)
         return local
 
-    rig.own.enable_offloading(SimpleNamespace(client=client), SimpleNamespace(stages=()))
+    rig.own.run_through(client, is_split=False)
     async with rig:
         original = Original(lambda size: np.full((*size, 3), 9), 48)
         rig.own.inputs.take_picture(picture(1), time.monotonic_ns(), original)

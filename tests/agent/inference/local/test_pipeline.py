@@ -269,13 +269,12 @@ async def test_saturated_input_of_a_quantised_model_is_a_problem_while_it_lasts(
 
 @pytest.mark.parametrize("learns", [False, True])
 async def test_output_that_is_too_large_to_publish_is_a_problem_unless_it_is_for_learning(
-    learns, monkeypatch, tmp_path
+    learns, monkeypatch
 ):
     monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
-    monkeypatch.setattr("flockmq_agent.optional.learning.learner.Learner", lambda *_: None)
     async with Rig() as rig:
         if learns:
-            rig.own.learn(None, tmp_path)
+            rig.own.enable_learning(None)
         await rig.send(1)
         assert list(rig.problems) == ([] if learns else ["m/outputs"])
 
@@ -379,7 +378,7 @@ async def test_outcome_that_does_not_match_the_output_is_reported(caplog):
 
 
 @pytest.mark.parametrize("may_publish", [True, False])
-async def test_learner_gets_each_input_and_labels_the_result(may_publish, monkeypatch, tmp_path):
+async def test_learner_gets_each_input_and_labels_the_result(may_publish):
     inputs, started = [], asyncio.Event()
 
     async def run():
@@ -392,9 +391,8 @@ async def test_learner_gets_each_input_and_labels_the_result(may_publish, monkey
         may_publish=lambda _: may_publish,
         summary=lambda: "one lesson",
     )
-    monkeypatch.setattr("flockmq_agent.optional.learning.learner.Learner", lambda *_: learner)
     rig = Rig()
-    assert rig.own.learn(None, tmp_path) is learner
+    rig.own.enable_learning(learner)
     async with rig:
         await rig.send(4)
     assert started.is_set() and inputs == [{"x": [4]}]
@@ -409,7 +407,7 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
     remote = SummingWorker()
     remote.in_use = model(sha256="1")
 
-    def client(_ask, _local, describe, _features, picture):
+    def client(_local, describe, _features, picture):
         async def infer_named(fill):
             assert picture() is None
             filled, result = await remote.infer_named(fill)
@@ -418,7 +416,7 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
 
         return SimpleNamespace(infer_named=infer_named)
 
-    rig.own.enable_offloading(SimpleNamespace(client=client), SimpleNamespace(stages=stages))
+    rig.own.run_through(client, is_split=bool(stages))
     assert [each.name for each in rig.own.in_use.inputs] == (["x"] if stages else ["x", "far"])
     async with rig:
         now_ns = time.monotonic_ns()
