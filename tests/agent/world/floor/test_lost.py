@@ -69,9 +69,7 @@ def test_place_must_look_empty_for_a_second_and_three_reports_in_a_row(step_ms, 
         ("robot", True, 4, {"covers": NOMINAL}, HELD),
     ],
 )  # fmt: skip
-def test_only_reliable_observers_clear_the_object_of_a_failed_observer(
-    name, has_missed, detections, fields, state
-):
+def test_only_reliable_observers_clear_a_lost_object(name, has_missed, detections, fields, state):
     memory = Memory()
     memory.hear(name, covers=HALL if has_missed else east_of(1))
     assert memory.lose(detections).hear(name, times=12, **fields) == state
