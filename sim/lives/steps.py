@@ -379,7 +379,10 @@ class Step:
         await self._heal()
 
     async def _backup(self) -> None:
-        await self._end(board := self._running())
+        board = self._running()
+        # The copy may be restored after the way back, which needs a clean stop.
+        may_go_back = board.release.name == PRESENT and len(self._fleet.releases) > 1
+        await self._end(board, is_clean=may_go_back)
         self._tell(f"the disk of {board.name} is copied")
         board.back_up()
         await self._start(board)

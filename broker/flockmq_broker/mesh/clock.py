@@ -48,8 +48,9 @@ LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
 WILL_MARK: Final = 1 << (LOGICAL_BITS - 1)
 """The bit in the logical part that marks the stamp of a will. No device issues 32,768 stamps in a millisecond."""
 TRANSIENT_MARK: Final = 1 << (LOGICAL_BITS - 2) | 1
-"""The two bits that mark the stamp of a transient value. Earlier releases do not count up to the high one. It stays set
-for the rest of the millisecond, so the low one tells transient values from others."""
+"""The two bits that mark the stamp of a transient value. The high one stays set for the rest of the millisecond, so the
+low one tells transient values from others. Earlier releases set both by chance only while their clock is behind their
+last stamp: after 16,384 more stamps, or if that stamp was marked. A deletion with such a stamp counts as an expiry."""
 
 
 def wall_ms_of(clock: int) -> int:

@@ -167,3 +167,24 @@ def test_other_release_finds_all_records_lifetimes_and_tombstones(run_boards, be
         assert keys(board) == {"stays"}
 
     run_boards(story, before, after)
+
+
+def test_way_back_after_a_kill_is_reported_and_a_neighbour_restores_the_records(run_boards):
+    async def story(fleet, board, other):
+        await put(board, "removed")
+        await board.end("stop")
+        await board.start()
+        await remove(board, "removed")
+        await put(board, "stays")
+        await fleet.wait(5)
+        await other.end("stop")
+        await board.end("kill")
+        board.release = other.release
+        await board.start()
+        assert keys(board) == {"removed"}
+        assert board.device.node.statistics().damaged_files
+        await other.start()
+        await fleet.wait(20)
+        assert keys(board) == keys(other) == {"stays"}
+
+    run_boards(story, PRESENT, OLD)
