@@ -9,7 +9,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from sim.devices.releases import PRESENT
-from sim.lives.return_judge import PRESENT_S, ReturnJudge, Truth
+from sim.lives.return_judge import PRESENT_S, Picture, ReturnJudge, Truth
 from sim.lives.state_steps import StateStep
 from sim.lives.steps import CHECK
 from sim.lives.view import OBSTACLE_SPACING_M, Key
@@ -58,14 +58,13 @@ class Outing(StateStep):
         rovers = list(dict.fromkeys(rovers))
         await self._drive(1, "dog")
         await self._leave(rovers)
-        if 0 < sum(each.is_running for each in rovers) < len(rovers):
-            self._truth.carried_away = dict(self._truth.places)
+        carried = dict(self._truth.places) if any(each.is_running for each in rovers) else {}
         await self._place("hole", RESTING_TTL_S)
         await self._drive(away_s / 2, "dog", "walker", "van")
         await self._take_away("dog", "walker")
         await self._drive(away_s / 2)
 
-        judges = [await self._return(each) for each in rovers]
+        judges = [await self._return(each, carried) for each in rovers]
         until_s = fleet.ledger.now() + LINK_S
         while fleet.ledger.now() < min(until_s, max(each.first_event_s for each in judges)):
             await self._drive(1)
@@ -95,12 +94,13 @@ class Outing(StateStep):
             if self._pick([True, False]):
                 await self._end(each)
 
-    async def _return(self, rover: Board) -> ReturnJudge:
+    async def _return(self, rover: Board, carried: Picture) -> ReturnJudge:
+        """Bring a rover back. `carried` is the old picture, if one of the absent rovers has kept running."""
         self._tell(f"{rover.name} is in range again")
         self._fleet.heal(rover)
-        if not rover.is_running:
+        if restarts := not rover.is_running:
             await self._start(rover)
-        return ReturnJudge(self._fleet, rover, self._truth)
+        return ReturnJudge(self._fleet, rover, self._truth, carried if restarts else {})
 
     # The scout's agent.
 

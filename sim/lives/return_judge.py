@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from sim.lives.judge import Finding
 from sim.lives.view import PREFIX, Key
@@ -19,8 +19,9 @@ if TYPE_CHECKING:
     from sim.lives.board import Board
     from sim.lives.fleet import Fleet
 
-__all__ = ["ReturnJudge", "Truth"]
+__all__ = ["Picture", "ReturnJudge", "Truth"]
 
+Picture: TypeAlias = dict[str, float | None]
 PRESENT_S: Final = 1.0
 """How far a world may lag behind the agent, and how long it may take from the first missed event to the present."""
 
@@ -30,10 +31,8 @@ class Truth:
 
     def __init__(self, origin: str) -> None:
         self.origin = origin
-        self.places: dict[str, float | None] = {}
+        self.places: Picture = {}
         """By obstacle: its `y_m`; None once it is removed."""
-        self.carried_away: dict[str, float | None] = {}
-        """The old picture of a rover that has kept running. A companion that restarts may link to that rover first."""
         self._ended_s: dict[str, dict[float | None, float]] = defaultdict(dict)
 
     def note(self, obstacle: str, y_m: float | None, now_s: float) -> None:
@@ -48,11 +47,16 @@ class Truth:
 
 
 class ReturnJudge:
-    """Watches a running rover from before its link until `close`. The next check reports its findings."""
+    """Watches a running rover from before its link until `close`. The next check reports its findings.
 
-    def __init__(self, fleet: Fleet, rover: Board, truth: Truth) -> None:
+    A restarted rover may first link to a companion that was away with it, and fetch their old picture, `lost`. It
+    cannot tell these obstacles from resting ones, so it must show them, but only until it has seen anything newer.
+    """
+
+    def __init__(self, fleet: Fleet, rover: Board, truth: Truth, lost: Picture) -> None:
         self._fleet, self._rover, self._truth = fleet, rover, truth
         self._shown = rover.read(self._picture)
+        self._lost = lost
         self.first_event_s = inf
         self._findings: dict[tuple[str, str], str] = {}
         prefixes = (f"{PREFIX}/obstacle/{truth.origin}/",)
@@ -69,7 +73,7 @@ class ReturnJudge:
             key = Key("obstacle", f"{self._truth.origin}/{obstacle}")
             self._fleet.history.passing_findings.append(Finding(verdict, key, [rover], text))
 
-    def _picture(self, device: Device) -> dict[str, float | None]:
+    def _picture(self, device: Device) -> Picture:
         obstacles = device.world.snapshot().obstacles.values()
         return {
             each.obstacle: each.event.y_m for each in obstacles if each.device == self._truth.origin
@@ -83,14 +87,16 @@ class ReturnJudge:
             if self._truth.places.get(obstacle) is not None and obstacle not in picture:
                 self._find("withheld", obstacle, "lacks it, although an event has arrived")
 
-    def _compare(self, picture: dict[str, float | None], *, is_due: bool) -> None:
+    def _compare(self, picture: Picture, *, is_due: bool) -> None:
         """Allow only the present, or the rover's old picture until the present `is_due`."""
+        if self._shown.items() <= picture.items() <= self._lost.items():
+            self._shown = picture
+        else:
+            self._lost = {}
         for obstacle, true_m in self._truth.places.items():
             y_m = picture.get(obstacle)
             if self._truth.is_past(obstacle, y_m, self._fleet.ledger.now()):
-                before_m = self._shown.get(obstacle)
-                is_restored = before_m is None and y_m == self._truth.carried_away.get(obstacle)
-                if y_m != before_m and not is_restored:
+                if y_m != self._shown.get(obstacle):
                     self._find("ghost", obstacle, f"begins to show y_m = {y_m} instead of {true_m}")
                 elif is_due:
                     self._find("outdated", obstacle, f"still shows y_m = {y_m} instead of {true_m}")
