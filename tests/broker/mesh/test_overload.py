@@ -50,6 +50,17 @@ def test_only_a_neighbour_that_sends_but_does_not_answer_is_backlogged():
     assert not peer.is_backlogged
 
 
+def test_lost_ping_does_not_make_a_quick_link_seem_backlogged():
+    radio = Radio(ab=100)
+    peer = radio.mesh("b")._state.peers["a"]
+    radio.scan(1)
+    peer.send_ping(radio.network.now_ns)
+    radio.scan(0.2)
+    peer.window.on_ping(radio.network.now_ns)  # as if a hub had dropped it
+    radio.scan(1.4)
+    assert not peer.is_backlogged
+
+
 def gap_ms(kind):
     """Return for how long `b` misses the messages of `a` when the slow link to its parent falls silent."""
     radio = Radio(latency_ms=100, ar=100, rb=100, ad=100, db=100)
