@@ -50,7 +50,9 @@ class CatchUpPart(Part, CatchesUp):
     def __init__(self, context: PartContext) -> None:
         self._node, self._world, self._here = context.node, context.world, context.here
         self._emit = context.parts.emit
-        self._expects_neighbours = context.config.expects_neighbours
+        config = context.config
+        self._expects_neighbours = config.expects_neighbours
+        self._has_addresses = bool(config.neighbour or config.hub or config.discovery.seeds)
         self._world.catch_up = CATCHING_UP
         self._is_running = False
         self._is_starting = True
@@ -62,13 +64,15 @@ class CatchUpPart(Part, CatchesUp):
         """When a link to another device last went down."""
         self._links_changed = asyncio.Event()
         self._is_stored_as_new = bool(self._node.stored_values.restored(_NEW_BOARD))
-        self._is_new = self._is_stored_as_new or (self._node.joining and bool(context.config.rule))
+        self._is_new = self._is_stored_as_new or (self._node.joining and bool(config.rule))
         """Whether the device has never caught up. Only rules ask, so other devices do not store it."""
 
-    def has_fleet(self) -> bool:
-        """Return whether the device expects neighbours, or knows of other devices."""
-        own = self._world.device
-        return self._expects_neighbours or any(n != own for n in self._world.snapshot().status)
+    def may_lack_writes(self) -> bool:
+        """Return whether the device has not caught up, although others exist. mDNS alone does not show that they do."""
+        if self._world.catch_up == CAUGHT_UP:
+            return False
+        has_found_one = self._expects_neighbours and bool(self._awaited())
+        return self._has_addresses or has_found_one or self._knows_others()
 
     def is_worth_waiting(self) -> bool:
         """Return whether the device is catching up, and has been for less than CATCH_UP_S."""
@@ -98,7 +102,7 @@ class CatchUpPart(Part, CatchesUp):
         report["catch_up"] = self._world.catch_up
 
     def problems(self) -> Iterator[ProblemFinding]:
-        if self._world.catch_up == CATCHING_UP and (self._links or self.has_fleet()):
+        if self._world.catch_up == CATCHING_UP and (self._links or self._may_have_fleet()):
             awaited = ", ".join(self._awaited())
             yield ProblemFinding(
                 CATCH_UP, "catching up, so its view of the fleet may be out of date",
@@ -138,6 +142,12 @@ class CatchUpPart(Part, CatchesUp):
             return POLL_S if time.monotonic() < self._deadline_s else SLOW_POLL_S
         return SLOW_POLL_S if self._links and not self._known_neighbours() else None
 
+    def _knows_others(self) -> bool:
+        return any(name != self._world.device for name in self._world.snapshot().status)
+
+    def _may_have_fleet(self) -> bool:
+        return self._expects_neighbours or self._knows_others()
+
     def _awaited(self) -> list[str]:
         return sorted(name for name, is_matched in self._links.items() if not is_matched)
 
@@ -158,7 +168,7 @@ class CatchUpPart(Part, CatchesUp):
         is_late = state == CATCHING_UP and time.monotonic() >= self._deadline_s
         if any(self._links[name] for name in neighbours) and (is_late or not self._awaited()):
             return CAUGHT_UP
-        expects_link = self._is_starting and not is_late and self.has_fleet()
+        expects_link = self._is_starting and not is_late and self._may_have_fleet()
         return CATCHING_UP if self._awaited() or expects_link else ALONE
 
     def _update(self) -> None:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import msgspec
 
-from flockmq_agent.contract.catch_up import ALONE, CAUGHT_UP
+from flockmq_agent.contract.catch_up import ALONE
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.contract.limits import OPERATION_S
 from flockmq_agent.contract.operations import OperationMessage
@@ -169,7 +169,7 @@ class OperationsPart(Part):
 
     def _apply(self, operation: Operation) -> Unfinished:
         unfinished = self.writers[operation.kind].apply(operation)
-        if operation.undoes and self._world.catch_up != CAUGHT_UP and self._catch_up.has_fleet():
+        if operation.undoes and self._catch_up.may_lack_writes():
             state = "alone" if self._world.catch_up == ALONE else "still catching up"
             self._partitioned = ProblemFinding(
                 "partition", f"`{operation.verb}` on {operation.subject} has acted as in a partition",

@@ -14,6 +14,7 @@ from flockmq_agent.fleet.operations import held
 from flockmq_broker.api.errors import StoreFailed
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.properties import SESSION_EXPIRY
+from flockmq_broker.services.discovery.neighbourhood import Neighbourhood
 from tests.agent.fleet.operations.swarm import LOCAL, merged, problems, send, swarm
 from tests.broker.server.clients.client5 import client5, publish5
 
@@ -136,6 +137,16 @@ async def test_device_without_neighbours_waits_for_nothing():
         async with asyncio.timeout(held.POLL_S / 2):
             await fleet.device("robot").set_count("deliveries", 3)
         assert not notes(fleet)
+
+
+async def test_only_device_of_a_fleet_with_mdns_is_in_no_partition(tmp_path, monkeypatch):
+    monkeypatch.setattr(Neighbourhood, "_start_mdns", lambda _: asyncio.Event().wait())
+    config = {"device": "robot", "state": str(tmp_path), "discovery": {"mdns": True}}
+    async with Device(config | {"broker": {"port": 0}}) as device:
+        await device.set_count("deliveries", 3)
+        await asyncio.sleep(1)
+        await device.remove_from_set("tasks", "dig")
+        assert "partition" not in str(device.report()["problems"])
 
 
 @pytest.mark.filterwarnings("ignore:robot has not started")
