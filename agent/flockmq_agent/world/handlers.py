@@ -17,7 +17,7 @@ from flockmq_agent.world.outcomes import Applied
 from flockmq_agent.world.view import Key, View, heard_since
 
 
-class Handler(NamedTuple):
+class ValueHandler(NamedTuple):
     """How the values of one topic class reach the snapshots."""
 
     store: Callable[[Any, Any], object]
@@ -39,18 +39,20 @@ class Handlers:
         self._device, self._views, self._liveness, self._floor = device, views, liveness, floor
         self.withheld_labels: dict[str, tuple[int, str]] = {}
         """By model: the timestamp and label of this device's newest result, if other devices may not see the label."""
-        self.by_class = {name: Handler(view.set) for name, view in views.items()} | {
-            "heartbeat": Handler(lambda *_: None, self._on_heartbeat),
-            "status": Handler(views["status"].set, self._on_status),
-            "link": Handler(views["link"].set, self._on_link),
-            "resources": Handler(views["resources"].set, partial(_store_heard, views["resources"])),
-            "alert": Handler(views["alert"].set, partial(_store_heard, views["alert"])),
-            "model": Handler(views["model"].set, self._on_model),
-            "inference": Handler(views["inference"].set, self._on_result),
-            "obstacle": Handler(floor.set_obstacle),
-            "tracks": Handler(floor.set_report),
-            "landmark": Handler(floor.set_landmark, self._on_landmark),
-            "floor": Handler(floor.set_layout),
+        self.by_class = {name: ValueHandler(view.set) for name, view in views.items()} | {
+            "heartbeat": ValueHandler(lambda *_: None, self._on_heartbeat),
+            "status": ValueHandler(views["status"].set, self._on_status),
+            "link": ValueHandler(views["link"].set, self._on_link),
+            "resources": ValueHandler(
+                views["resources"].set, partial(_store_heard, views["resources"])
+            ),
+            "alert": ValueHandler(views["alert"].set, partial(_store_heard, views["alert"])),
+            "model": ValueHandler(views["model"].set, self._on_model),
+            "inference": ValueHandler(views["inference"].set, self._on_result),
+            "obstacle": ValueHandler(floor.set_obstacle),
+            "tracks": ValueHandler(floor.set_report),
+            "landmark": ValueHandler(floor.set_landmark, self._on_landmark),
+            "floor": ValueHandler(floor.set_layout),
         }
 
     def _on_heartbeat(self, device: str, beat: Heartbeat, message: Applied, now_ns: int) -> None:

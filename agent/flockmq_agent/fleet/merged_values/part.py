@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.world.kinds.base import StateKind
+    from flockmq_agent.world.kinds.base import SharedKind
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.topics import Delivered
 
@@ -97,7 +97,7 @@ class MergedValuesPart(Part):
             if payload != b"[]" or topic_filter == OBSTACLES_TOPIC:
                 yield OBSTACLES_TOPIC, payload, 0
 
-    def _on_replica(self, kind: StateKind, message: Delivered, _: object) -> None:
+    def _on_replica(self, kind: SharedKind, message: Delivered, _: object) -> None:
         if message.topic.rpartition("/")[2] not in kind.unlisted:
             self._compare_soon()
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.world.kinds.base import StateKind
+    from flockmq_agent.world.kinds.base import SharedKind
     from flockmq_broker.api.node import Request
     from flockmq_broker.api.topics import Delivered
 
@@ -70,7 +70,7 @@ class StateWriter(Part):
     nothing, and raises `OperationRefused`, or `Refused` while the mesh is full.
     """
 
-    def __init__(self, context: PartContext, kind: StateKind) -> None:
+    def __init__(self, context: PartContext, kind: SharedKind) -> None:
         self._here, self._world, self._emit = context.here, context.world, context.parts.emit
         site, device = self._here.site, self._here.device
         self._prefix = f"flock/v1/{site}/{kind.classes[0]}/{device}/" if kind.classes else ""

@@ -21,7 +21,7 @@ from flockmq_agent.contract.operations import (
 )
 from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.world.kinds import sets
-from flockmq_agent.world.kinds.base import Paths, StateKind
+from flockmq_agent.world.kinds.base import Paths, SharedKind
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_broker.api.topics import is_id
 
@@ -83,7 +83,7 @@ _EXAMPLE: Final = (
     'or JSON such as {"timeout_s": 30, "battery": 80}'
 )
 _FORMS: Final = "alive/devices/ or alive/agents/, and then size, has.DEVICE or has.DEVICE/AGENT"
-KIND: Final = StateKind(
+KIND: Final = SharedKind(
     "agent",
     {"heartbeat": Form(_read_heartbeat, _EXAMPLE), "goodbye": Form(_read_goodbye)},
     paths=Paths("alive", _FORMS, _split_path, _find),

@@ -1,4 +1,4 @@
-"""`StateKind`: what the reducer, the paths, the operations and the merged values ask of a kind of shared state.
+"""`SharedKind`: what the reducer, the paths, the operations and the merged values ask of a kind of shared state.
 
 A kind does no I/O, since programs and mirrors of other sites merge it without a device. The part that publishes a
 device's own replica is in `fleet/operations/`, under the same file name. CONTRIBUTING.md says how to add a kind.
@@ -55,7 +55,7 @@ class Paths(NamedTuple):
     """Returns the value for a name and a field at a monotonic time; None if there is none."""
 
 
-class StateKind(NamedTuple):
+class SharedKind(NamedTuple):
     """A kind of shared state. If it has a `merge`, each merged value is retained on `local/flockmq/{name}/NAME`."""
 
     name: str

@@ -10,7 +10,7 @@ versions instead of joining them, and so does a deletion.
 
 If shares have resets (`crdt/resets.py`), the total is the newest reset's, plus what none of them replaces.
 
-The path `count/NAME` is not among a `StateKind`'s `paths`. Rules and models follow a total message by message, like a
+The path `count/NAME` is not among a `SharedKind`'s `paths`. Rules and models follow a total message by message, like a
 reading, so the row `count` of `CLASSES` declares it.
 """
 
@@ -40,7 +40,7 @@ from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.resets import Mark, Reset, replaced_by
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
-from flockmq_agent.world.kinds.base import Merge, StateKind
+from flockmq_agent.world.kinds.base import Merge, SharedKind
 from flockmq_agent.world.view import Key, View
 
 OBSTACLES_COUNT: Final = "obstacles"
@@ -259,7 +259,7 @@ def _read_total(text: str) -> int:
     return _whole(text, total, -COUNT_MAX, COUNT_MAX)
 
 
-KIND: Final = StateKind(
+KIND: Final = SharedKind(
     "count",
     {
         "add": Form(_read_addition, 'a number such as 1 or -3, or {"amount": 1, "id": "rock-17"},'),

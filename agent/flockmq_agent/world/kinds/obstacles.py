@@ -26,7 +26,7 @@ from flockmq_agent.contract.payloads import floor
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, Coordinate, Point
 from flockmq_agent.contract.position_keys import OTHER_UNIT, PlacementError, read_frame, read_number
 from flockmq_agent.contract.text.non_finite import describe_non_finite, non_finite_fields
-from flockmq_agent.world.kinds.base import StateKind
+from flockmq_agent.world.kinds.base import SharedKind
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_broker.api.topics import TTL_MS_MAX
 
@@ -185,6 +185,6 @@ _EXAMPLE: Final = (
     '{"kind": "rock", "x": 3, "y": 1} or {"kind": "rock", "lat": 53.54, "lon": 9.98}, '
     'optionally with "ttl_s", "frame" and "shared",'
 )
-KIND: Final = StateKind(
+KIND: Final = SharedKind(
     "obstacle", {"report": Form(_read_report, _EXAMPLE), "remove": Form()}, classes=("obstacle",)
 )

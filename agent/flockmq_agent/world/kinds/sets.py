@@ -16,7 +16,7 @@ from flockmq_agent.contract.operations import Form, read_typed
 from flockmq_agent.contract.typed_names import id_for, normal_text, read_name, unless_id
 from flockmq_agent.world.crdt.maps import JoinMap
 from flockmq_agent.world.crdt.orset import OrSet
-from flockmq_agent.world.kinds.base import Merge, Paths, StateKind
+from flockmq_agent.world.kinds.base import Merge, Paths, SharedKind
 from flockmq_agent.world.view import View
 
 HAS: Final = "has."
@@ -126,7 +126,7 @@ _PATHS: Final = Paths(
     lambda world, name, field, _: field_of(world.sets.get(name, ()), field),
 )  # fmt: skip
 _ELEMENT: Final = Form(_read_element, "one element as text, such as dig")
-KIND: Final = StateKind(
+KIND: Final = SharedKind(
     "set",
     {"add": _ELEMENT, "remove": _ELEMENT._replace(undoes=True)},
     field="tasks",

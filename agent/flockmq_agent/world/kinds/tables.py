@@ -25,7 +25,7 @@ from flockmq_agent.contract.operations import (
 )
 from flockmq_agent.contract.text.non_finite import with_nulls
 from flockmq_agent.contract.typed_names import read_name
-from flockmq_agent.world.kinds.base import Paths, StateKind
+from flockmq_agent.world.kinds.base import Paths, SharedKind
 from flockmq_agent.world.retained_values import decode_value
 from flockmq_agent.world.snapshot import Snapshot
 from flockmq_agent.world.tables import TableQuery
@@ -103,7 +103,7 @@ def _find(world: Snapshot, name: str, field: str, _now_ns: int) -> Any:
 
 _EXAMPLE: Final = 'JSON such as {"depth_m": 4}, optionally with "ttl_s",'
 _FORMS: Final = "table/NAME/KEY or table/NAME/KEY/FIELD, with + as the key in a function"
-KIND: Final = StateKind(
+KIND: Final = SharedKind(
     "table",
     {
         "put": Form(_read_record, _EXAMPLE, "NAME/KEY"),

@@ -9,7 +9,7 @@ from rich.console import Console
 from flockmq_agent.cli.commands.status.world import read_world, render
 from flockmq_agent.http.page.fleet_view import FleetView
 from flockmq_agent.world.current_values import world_report
-from flockmq_agent.world.kinds.base import StateKind
+from flockmq_agent.world.kinds.base import SharedKind
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.snapshot import Snapshot
@@ -21,7 +21,7 @@ class WithMaxima(Snapshot, frozen=True):
 
 @pytest.fixture
 def snapshot(monkeypatch):
-    monkeypatch.setitem(NAMED_KINDS, "max", StateKind("max", {}, field="maxima"))
+    monkeypatch.setitem(NAMED_KINDS, "max", SharedKind("max", {}, field="maxima"))
     return WithMaxima(**msgspec.structs.asdict(World("mars", "a").snapshot()), maxima={"depth": 7})
 
 
