@@ -15,8 +15,9 @@ Plain brokers and earlier releases do not do that, so the device also reads its 
 (`Node.recall`).
 
 A device at its limit deletes its shares of the oldest counters at 0. If shares only cancel each other out, as when one
-device adds and another subtracts, no single one may go. The device then first sets the counter to 0. The others delete
-the shares that this reset replaces, and the share with the reset goes last.
+device adds and another subtracts, no single one may go. The device then waits until the fleet agrees on the counter
+(`settled_counters.py`), and sets it to 0. The others delete the shares that this reset replaces, and the share with the
+reset goes last.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -41,6 +42,7 @@ from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.fleet.operations.applied_ids import AppliedIds
 from flockmq_agent.fleet.operations.earlier_devices import misreading_negative_resets
 from flockmq_agent.fleet.operations.part import StateWriter
+from flockmq_agent.fleet.operations.settled_counters import SettledCounters
 from flockmq_agent.world.crdt.resets import Mark, Reset
 from flockmq_agent.world.crdt.shares import Share, Sums, add_up
 from flockmq_agent.world.kinds.counters import (
@@ -119,6 +121,7 @@ class FleetCounters(StateWriter):
         """By the id of a counter."""
         self._deleted: set[str] = set()
         """The counters whose shares this device has deleted in this turn."""
+        self._settled = SettledCounters(time.monotonic())
 
     def listens(self) -> Listeners:
         return {"count": self._on_share, CountEvent: self._on_count}
@@ -169,6 +172,7 @@ class FleetCounters(StateWriter):
     def check(self) -> None:
         """Delete this device's shares of the counters at 0 that a full device is waiting to give up."""
         counts, device = self._world.counts, self._here.device
+        self._settled.review(self._world.snapshot(), time.monotonic())
         by_setter: dict[str, list[str]] = {}
         for counter in sorted(counts.with_resets - self._deleted):
             if device in (shares := counts.shares(counter)) and len(shares) > 1:
@@ -181,7 +185,8 @@ class FleetCounters(StateWriter):
                 continue
             with suppress(Refused):  # the next call tries again
                 for counter in counters:
-                    if not total_of(shares := self._shares(counter)) and _is_void(device, shares):
+                    shares = self._shares(counter)
+                    if not total_of(shares) and _is_reset_to_zero(shares):
                         self._delete(counter)
 
     def restate_resets(self) -> None:
@@ -199,6 +204,7 @@ class FleetCounters(StateWriter):
     def _on_share(self, message: Delivered, _: object) -> None:
         """Handle a message on `count/` that the world has applied."""
         device, name = message.topic.split("/")[-2:]
+        self._settled.note_change(name, time.monotonic())
         if device != self._here.device:
             # The message has replaced the older share on this disk, so a kill before the next second would lose it.
             self._retain_if_superseded(device, name)
@@ -253,6 +259,9 @@ class FleetCounters(StateWriter):
             self._check_quota(counter, payload)
         self._here.publish_effect(self._prefix + counter, payload)
         self._own[counter] = own
+        self._settled.note_change(
+            counter, time.monotonic()
+        )  # the world has it only after this turn
 
     def _check_quota(self, counter: str, payload: bytes) -> None:
         """Raise OperationRefused if a share would make the worlds evict another. A reset grows with the fleet."""
@@ -288,11 +297,13 @@ class FleetCounters(StateWriter):
         if len(written) >= COUNTER_SHARES_MAX and not deleted:
             raise OperationRefused(
                 f"{len(written) - in_use} counters at 0 still have shares of other devices, so {name} is not counted",
-                "connect or upgrade those devices and try again, or reuse the name of a counter",
+                "reuse the name of a counter, or try again when all devices are upgraded and connected for a minute",
             )
 
     def _retire(self, counter: str, shares: Mapping[str, Share]) -> bool:
         """Take the next step towards giving up a counter at 0. Return False if that is up to other devices."""
+        if counter not in self._settled and _cancel_out(shares):
+            return False
         if _is_void(self._here.device, shares):
             self._delete(counter)
         elif _is_reset_to_zero(shares) or self._world.devices_without(Feature.SHARED_STATE):
@@ -390,6 +401,13 @@ def _is_reset_to_zero(shares: Mapping[str, Share]) -> bool:
         total_of({device: replace(share, reset=None), setter: shares[setter]})
         for device, share in shares.items()
     )
+
+
+def _cancel_out(shares: Mapping[str, Share]) -> bool:
+    """Return whether a counter at 0 has shares that are not 0 themselves."""
+    if newest_setter(shares):
+        return not _is_reset_to_zero(shares)
+    return any(_net_of([each]) for each in shares.values())
 
 
 def _is_void(device: str, shares: Mapping[str, Share]) -> bool:

@@ -29,7 +29,8 @@ def few_counters(monkeypatch):
     ],
     ids=str,
 )
-async def test_counter_at_zero_gives_up_its_place_whoever_has_written_it(steps):
+async def test_counter_at_zero_gives_up_its_place_whoever_has_written_it(steps, monkeypatch):
+    monkeypatch.setattr("flockmq_agent.fleet.operations.settled_counters.SETTLED_S", 2)
     rule = {"name": "open", "when": "count/+", "above": 1}
     async with swarm(*"abcd", rule=[rule]) as fleet:
         totals = {}
@@ -72,6 +73,28 @@ async def test_giving_up_a_counter_loses_nothing_from_beyond_a_partition(verb, d
         await fleet.heal()
         await asyncio.sleep(3)
         assert [await merged(fleet, each, "count/stock") for each in "abc"] == [30] * 3
+
+
+@pytest.mark.parametrize(
+    ("other", "verb", "amount", "total"),
+    [("a", "add", -1, -1), ("b", "add", -1, -1), ("b", "set", 30, 29)],
+)
+async def test_counter_that_is_zero_only_within_a_partition_is_not_reset(
+    other, verb, amount, total
+):
+    async with swarm(*"abc") as fleet:
+        await send(fleet, "a", "count/stock/add", "1")
+        await asyncio.sleep(35)
+        fleet.cut(other)
+        await send(fleet, other, f"count/stock/{verb}", str(amount))
+        await send(fleet, "c", "count/stock/add", "-1")
+        for number in range(24):
+            for device in "abc":
+                await send(fleet, device, f"count/{device}-{number}/add", "0")
+            await asyncio.sleep(0.1 if number < 14 else 4)
+        await fleet.heal()
+        await asyncio.sleep(3)
+        assert [await merged(fleet, each, "count/stock") for each in "abc"] == [total] * 3
 
 
 @pytest.mark.parametrize("remover", "ab")
