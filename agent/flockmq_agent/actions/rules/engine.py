@@ -21,7 +21,7 @@ A reading that returns after a restart is no new event. If its alert has been de
 rule ignores it until the next one.
 
 A value that ends, such as a removed record, ends its alert (`endings.py`). If the rule follows messages, whose names
-may never recur, the alert is then deleted too.
+may never recur, the alert is then deleted too. The removal or revocation of a device ends all its values.
 
 A rule about the object that is nearest to a device, or with `{device}` in its path, has no standby: each device acts on
 its own value.
@@ -58,7 +58,7 @@ from flockmq_agent.world.kinds.registry import MERGED_KINDS
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_broker.api.node import wall_ms_of
-from flockmq_broker.api.topics import NAME_CHARACTERS_MAX, as_id, is_id
+from flockmq_broker.api.topics import as_id, is_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -120,7 +120,7 @@ class _WatchedValue:
     def __init__(self, now_ns: int) -> None:
         self.value: Any = None
         self.name = ""
-        """The name of the reading, counter, set or record as it was typed, if that is not an id."""
+        """The name of the reading, counter or set as it was typed, if that is not an id."""
         self.sources: Sources = ()
         """The sources of the last derived value that could keep an alert on."""
         self.clock = 0
@@ -192,6 +192,8 @@ class RuleEngine:
         """Values that are no longer watched and whose alerts must be deleted."""
         self._statuses: Mapping[str, Any] = {}
         """The devices that have a status in the world."""
+        self._of_removed_devices: set[AlertKey] = set()
+        """The alerts that this device must still end. It keeps them although `fleet remove` has deleted them."""
         self.has_changed = False
         """Whether the state has changed since the last call of `remember`."""
         self._world_alerts: Mapping[AlertKey, Heard[Alert]] = {}
@@ -267,6 +269,7 @@ class RuleEngine:
             self._listening_ns = now_ns
             for watched in self._watched.values():
                 watched.deaf_ns += now_ns - self._evaluated_ns
+        self._note_removed_devices(world.status)
         self._evaluated_ns, self._statuses, self.next_deadline_ns = now_ns, world.status, None
         self._elect(world, now_ns)
         self._update_alerts(world.alerts, now_ns, clock)
@@ -468,6 +471,20 @@ class RuleEngine:
             else:
                 self._add_deadline(self._first_ns.setdefault(name, now_ns) + TAKEOVER_NS)
 
+    def _note_removed_devices(self, statuses: Mapping[str, Any]) -> None:
+        """Find the alerts about devices that have lost their status since the last evaluation."""
+        if statuses is self._statuses:
+            return
+        removed = self._statuses.keys() - statuses.keys() - {self._device}
+        self._of_removed_devices = {
+            key for key in self._of_removed_devices if key[1] not in statuses
+        }
+        self._of_removed_devices.update(
+            key
+            for key in self._alerts
+            if key[1] in removed and self._is_on(key) and self.acts(key[0])
+        )
+
     def _update_alerts(
         self, heard: Mapping[AlertKey, Heard[Alert]], now_ns: int, clock: int
     ) -> None:
@@ -498,6 +515,8 @@ class RuleEngine:
                     self._forget(key)  # the sensor was removed
 
     def _forget_alert(self, key: AlertKey) -> None:
+        if key in self._of_removed_devices:
+            return
         for known in (self._alerts, self._on_ns, self._alert_received_ns, self._webhook_pending):
             known.pop(key, None)
         self._published_clocks.pop(key, None)
@@ -549,7 +568,9 @@ class RuleEngine:
         for key in self._alerts | self._watched:
             rule, watched = self._rules[key[0]], self._watched.get(key)
             name = self._alerts[key].shown_name if watched is None else watched.name or key[2]
-            if rule.is_looked_up or not endings.has_match_ended(rule, key[1], name):
+            if rule.is_looked_up or not (
+                key in self._of_removed_devices or endings.has_match_ended(rule, key[1], name)
+            ):
                 continue
             if self._is_on(key) or key in self._partial or key in self._webhook_pending:
                 self._end(rule, key)
@@ -559,7 +580,7 @@ class RuleEngine:
     def _end(self, rule: Rule, key: AlertKey) -> None:
         """Record that a value has ended, so that its alert ends."""
         # The mere absence of a value that this device has never had is no newer than an alert. A deletion is.
-        is_news = key in self._watched or rule.path.is_regular
+        is_news = key in self._watched or key in self._of_removed_devices or rule.path.is_regular
         watched = self._watched.setdefault(key, _WatchedValue(self._started_ns))
         self._restored.pop(key, None)
         if not watched.is_dismissed or watched.holds is None:
@@ -599,7 +620,8 @@ class RuleEngine:
             if value is not None:
                 self._record_value(rule, key, value, now_ns)
                 watched = self._watched[key]
-                watched.name = _typed_name(rule.path)
+                if rule.path.kind in MERGED_KINDS and not rule.path.function:
+                    watched.name = unless_id(rule.path.name)
                 watched.sources = () if watched.holds is False else sources_of(rule, world, now_ns)
             elif (watched or self._is_on(key)) and endings.has_derived_ended(
                 rule, watched.sources if watched else ()
@@ -638,6 +660,7 @@ class RuleEngine:
             self._give_up(next(iter(self._evicted)))
 
     def _give_up(self, key: AlertKey) -> None:
+        self._of_removed_devices.discard(key)
         if key in self._alerts:
             self._obsolete.append(key)
         self._forget(key)
@@ -824,16 +847,6 @@ class RuleEngine:
             and self._watched[other].holds is not False
             for other in self._watched.keys() - self._evicted.keys()
         )
-
-
-def _typed_name(path: ValuePath) -> str:
-    """Return the name of a path's one value as it was typed; empty if that is the name in the alert's topic."""
-    if path.function or path.kind not in {"table", *MERGED_KINDS}:
-        return ""
-    # A record is `table-key`, since `{name}` must remain one level of a topic.
-    name = path.name.replace("/", "-")
-    name = name if len(name) <= NAME_CHARACTERS_MAX else path.table_query.key
-    return "" if name == _alert_name(path) else name
 
 
 def _alert_name(path: ValuePath) -> str:

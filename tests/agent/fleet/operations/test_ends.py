@@ -235,24 +235,44 @@ async def test_alert_that_arrives_before_its_record_stays_on():
         assert (horn, a.report()["rules"]["r"]["on"]) == ([], 1)
 
 
+async def test_commands_about_a_record_keep_the_topics_of_release_0_10():
+    async with LocalFleet() as fleet:
+        a = await fleet.add_device(with_horn("a", "table/Way points/Zelt/kg", ABOVE, "horn/{name}"))
+        horn = listen(a)
+        await a.put_record("Way points", "Zelt", {"kg": 5})
+        await asyncio.sleep(12)
+        await a.clear_table("Way points")
+        await asyncio.sleep(1)
+        assert horn == ["horn/way-points-zelt ON", "horn/way-points-zelt OFF"]
+
+
+@pytest.mark.parametrize("remover", "ac")
 @pytest.mark.parametrize(
-    ("table", "key", "name"),
+    ("when", "condition"),
     [
-        ("Way points", "Zelt", "Way points-Zelt"),
-        ("jobs", "tow", "jobs-tow"),
-        ("T" * 40, "K" * 40, "K" * 40),
+        ("sensor/+/zelt/kg", ABOVE),
+        ("sensor/b/zelt/kg", {"silent_s": 5}),
+        ("status/b/state", {"equals": "lost"}),
     ],
 )
-async def test_alert_about_a_record_has_its_typed_name(table, key, name):
+async def test_removal_of_a_device_ends_the_alerts_about_it(when, condition, remover):
     async with LocalFleet() as fleet:
-        a = await fleet.add_device(with_horn("a", f"table/{table}/{key}/kg", ABOVE, "horn/{name}"))
-        horn = listen(a)
-        await a.put_record(table, key, {"kg": 5})
+        for name in "ac":
+            await fleet.add_device(with_horn(name, when, condition))
+        standby = fleet.device("c")
+        horn = listen(standby)
+        await READING[0](await fleet.add_device({"device": "b"}))
         await asyncio.sleep(12)
-        assert a.report()["problems"][0]["what"] == f"r: {name} kg is 5, above 0.5"
-        await a.clear_table(table)
-        await asyncio.sleep(1)
-        assert horn == [f"horn/{name} ON", f"horn/{name} OFF"]
+        await fleet.kill("b")
+        await asyncio.sleep(15)
+        assert horn == ["horn ON"]
+        await fleet.device(remover).publish(LOCAL + "remove", "b")
+        await asyncio.sleep(5)
+        assert horn == ["horn ON", "horn OFF"]
+        assert not standby.world.snapshot().alerts
+        await fleet.kill("a")
+        await asyncio.sleep(15)
+        assert horn == ["horn ON", "horn OFF"]
 
 
 async def test_empty_value_reaches_subscribers_and_those_who_name_it():

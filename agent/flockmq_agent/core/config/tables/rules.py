@@ -32,7 +32,7 @@ class CommandConfig(ConfigTable, frozen=True):
 
     topic: Annotated[str, Meta(max_length=256)]
     """The topic. It may contain `{rule}`, `{device}` and `{name}`, but not in the first level. It may not begin with
-    `flock/`, `mesh/`, `local/` or `$`. The `{name}` of a record is `TABLE-KEY`."""
+    `flock/`, `mesh/`, `local/` or `$`. The `{name}` of a record is its table and key as one id, such as `jobs-tow`."""
     on: Scalar | None = None
     """The payload to send when the condition becomes true; by default nothing is sent. It may contain the topic's
     placeholders, and `{value}`, `{state}` and `{id}`."""
