@@ -205,6 +205,7 @@ class InputAdapter(ABC):
             return
         # The model's own results must not trigger it, or it would run in an endless loop.
         runs = any(message.topic != self._context.results_topic for message in messages)
+        self._note_arrival()
         if self._hearing is not None:
             try:
                 runs = self._hearing.hear(messages, self._context.world.snapshot()) and runs
@@ -232,6 +233,9 @@ class InputAdapter(ABC):
     def discarded(self) -> int:
         """The number of readings that windows have removed before the model ran on them."""
         return 0
+
+    def _note_arrival(self) -> None:  # noqa: B027 - optional
+        """Record that a message with one of the model's values has arrived."""
 
     def _advance(self) -> bool:
         """Move on to further inputs that the last message has completed. Return whether there were any."""

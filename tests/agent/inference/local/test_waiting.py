@@ -47,6 +47,31 @@ async def test_stale_input_is_reported_after_a_single_reading_of_another_input()
         assert not await reasons_after(rig, 21)
 
 
+@pytest.mark.parametrize("source", [PATH, {"last": 1, "of": PATH}])
+@pytest.mark.parametrize(("interval_s", "quiet_s"), [(1, 18), (60, 170)])
+async def test_only_input_is_named_when_its_regular_readings_stop(source, interval_s, quiet_s):
+    async with Rig(fields(source)) as rig:
+        for _ in range(10):
+            await asyncio.sleep(interval_s)
+            assert not rig.problems
+            await rig.send(1)
+        await asyncio.sleep(quiet_s)
+        assert not rig.problems
+        await asyncio.sleep(3 + interval_s)
+        (problem,) = rig.problems.values()
+        assert PATH in problem.why
+        await rig.send(1)
+        assert not rig.problems
+
+
+async def test_input_that_comes_only_now_and_then_may_pause():
+    async with Rig(fields(PATH)) as rig:
+        for pause_s in [1, 1, 300, 2, 40] * 4:
+            await rig.send(1)
+            await asyncio.sleep(pause_s)
+            assert not rig.problems
+
+
 @pytest.mark.parametrize("window", [{"last": 3}, {"last": 3, "every_s": 1}, {"samples": 3}])
 async def test_window_whose_sensor_stops_before_it_is_full_is_reported(window):
     async with Rig(fields(window | {"of": PATH}), model((1, 3))) as rig:
