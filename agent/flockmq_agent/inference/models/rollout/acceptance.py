@@ -27,6 +27,7 @@ from flockmq_agent.core.signed_documents.selection import (
     SupersededError,
     read_document,
 )
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import (
     InvalidManifestError,
     Manifest,
@@ -47,9 +48,10 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.history import ManifestHistory
     from flockmq_agent.core.signed_documents.selection import Document
-    from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_broker.api.security import ModelTrust, Moment
 
+KINDS: Final = (Kind.TFLITE, Kind.ONNX)
+"""For programs of release 0.9.0: the kinds that run on any CPU, in order of preference."""
 UNSIGNED_ADVICE: Final = (
     "this fleet has no identities, so manifests cannot be signed; create identities (docs/guide/security.md), or set "
     "unsigned = true in [model] to accept manifests from anyone"
