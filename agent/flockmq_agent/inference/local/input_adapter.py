@@ -97,7 +97,7 @@ class AdapterContext(NamedTuple):
     note_readings: Callable[[int], None]
     """Records that readings have arrived, given the number of those that newer ones have replaced already."""
     note_invalid: Callable[[str], None]
-    """Records that a message on this topic was no valid reading."""
+    """Records that a message on this topic was not a valid reading."""
 
 
 class InputAdapter(ABC):
