@@ -17,7 +17,7 @@ def expired(swarm):
 
 
 @pytest.mark.slow
-def test_starved_rovers_send_at_most_half_as_much_again():
+def test_cpu_starved_rovers_send_less_than_50_percent_more():
     quick, starved = (LoadedSwarm(10, load, 1) for load in (Load(), Load((2, 40), (100, 600))))
     quick.run(4_000)
     starved.run(10_000)
@@ -90,7 +90,7 @@ def gap_ms(kind):
 @pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("kind", ["scan", "command", "reading"])
-def test_patience_with_slow_links_delays_readings_but_no_scans_or_commands(kind, monkeypatch):
+def test_longer_timeout_on_slow_links_delays_readings_but_no_scans_or_commands(kind, monkeypatch):
     patient_ms = gap_ms(kind)
     monkeypatch.setattr(tree, "TREE_ALIVE_RTTS", 0)
     if kind == "reading":
