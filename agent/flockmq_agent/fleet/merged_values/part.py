@@ -125,10 +125,11 @@ class MergedValuesPart(Part):
         if not self._is_running:
             return
         for topic, before in self._world.retained.topics.items():
-            entry = self._node.retained_entry(topic)
-            self._world.retained.set(
-                topic, entry.payload if entry else before and _empty_payload(topic)
-            )
+            parent, _, name = topic.rpartition("/")
+            if entry := self._node.retained_entry(topic):
+                self._world.retained.set(topic, entry.payload)
+            elif before or name in self._published.get(parent, ()):
+                self._world.retained.set(topic, _empty_payload(topic))
         world, now_ns = self._world.snapshot(), time.monotonic_ns()
         agents = world.agents(now_ns)
         values = (

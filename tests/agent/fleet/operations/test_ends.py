@@ -286,3 +286,12 @@ async def test_empty_value_reaches_subscribers_and_those_who_name_it():
         assert [json.loads(each.partition(" ")[2]) for each in heard] == [["gauze"], []]
         assert await merged(fleet, "a", "set/Order") == []
         assert LOCAL + "set/Order" not in topics._retained
+
+
+async def test_path_to_the_topic_of_a_counter_at_zero_has_a_value():
+    async with LocalFleet() as fleet:
+        a = await fleet.add_device(with_horn("a", f"retained/{LOCAL}count/zelt", BELOW))
+        horn = listen(a)
+        await COUNTER_ENDS["set"](a)
+        await asyncio.sleep(12)
+        assert horn == ["horn ON"]
