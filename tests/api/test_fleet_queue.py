@@ -64,6 +64,7 @@ class Robots:
         return sum(robot == name for _, robot in self.done)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(RUNS))
 @pytest.mark.virtual_time
 async def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
@@ -253,6 +254,7 @@ async def test_robot_waits_until_it_knows_all_among_whom_jobs_are_divided():
         assert await robots.finish(40) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_has_failed():

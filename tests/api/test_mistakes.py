@@ -12,6 +12,7 @@ from flockmq.testing import LocalFleet, until
 NEAR = flockmq.Neighbour("b", "127.0.0.1", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_wrong_arguments_are_named():
     async with LocalFleet("a") as fleet:

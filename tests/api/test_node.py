@@ -227,6 +227,7 @@ def test_wrong_arguments_are_explained(arguments, reason):
         flockmq.Node("garden", **{"port": 0} | arguments)
 
 
+@pytest.mark.slow
 async def test_nodes_with_identities_link_by_tls(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
 

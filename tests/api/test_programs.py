@@ -35,6 +35,7 @@ async def running(*programs):
             task.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_two_robots_do_each_task_once():
     port = free_ports(2)

@@ -118,6 +118,7 @@ async def test_program_that_fails_fails_the_test():
         await story()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_whole_devices_know_each_others_first_readings_and_notice_a_loss():
     async with LocalFleet() as fleet:

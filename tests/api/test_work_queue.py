@@ -78,6 +78,7 @@ def test_program_that_fails_is_not_done_with_its_message(fails, tmp_path):
     assert run(again()) == (b"paint" if fails else b"sweep")
 
 
+@pytest.mark.slow
 async def test_job_that_fails_goes_back_to_the_queue_and_others_are_done_at_the_end_of_their_block():
     async with asyncio.timeout(DEADLINE_S):
         async with flockmq.Node("kitchen", port=0) as node:
@@ -98,6 +99,7 @@ async def test_job_that_fails_goes_back_to_the_queue_and_others_are_done_at_the_
             assert done == [b"1", b"2", b"0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_job_of_a_worker_that_ended_goes_to_another_although_its_stream_is_still_there(
     is_cancelled, caplog

@@ -298,6 +298,7 @@ def make(device, options):
         )
 
 
+@pytest.mark.slow
 def test_device_with_sensor_and_model_runs_and_stops(tmp_path):
     config = device_toml(
         tmp_path,

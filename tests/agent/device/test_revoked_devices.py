@@ -183,7 +183,7 @@ def test_report_made_after_the_revocation_is_never_deleted():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("end", ["kill", "stop"])

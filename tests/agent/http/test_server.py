@@ -377,6 +377,7 @@ async def test_anonymous_viewers_only_read(tmp_path, quick_hashes):
     await run(story, tmp_path, users=users(tmp_path, Anonymous.VIEWER))
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_other_addresses_need_a_certificate_or_a_password(
     tmp_path, monkeypatch, quick_hashes
@@ -421,6 +422,7 @@ async def test_usual_clients_accept_the_certificate(tmp_path):
     await run(story, tmp_path, host="0.0.0.0", tls=tls)
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_renewed_certificate_is_served_at_once(tmp_path):
     fleet = FleetIdentities(tmp_path)

@@ -61,7 +61,7 @@ def copies(listener, prefix):
     return Counter((m.topic, m.payload) for m in listener.received if m.topic.startswith(prefix))
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_each_message_crosses_once_and_does_not_return(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):

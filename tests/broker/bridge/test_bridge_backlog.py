@@ -105,6 +105,7 @@ async def test_messages_wait_over_a_restart_and_a_change_of_the_filters(tmp_path
         assert site.received("out/fresh") == []
 
 
+@pytest.mark.slow
 async def test_messages_keep_their_order_when_a_filter_loses_its_keep(tmp_path):
     async with site_without_hub(tmp_path) as site:
         gateway = await site.start("a", KEPT)

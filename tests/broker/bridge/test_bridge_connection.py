@@ -34,7 +34,7 @@ async def pings_in_a_minute(broker):
     return broker.pings - before
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "demanded_s", "pings"),
     [({}, 0, {2}), ({"keep_alive_s": 600}, 0, {0}), ({"keep_alive_s": 600}, 14, {4, 5})],
@@ -52,6 +52,7 @@ async def test_bridge_with_a_standby_pings_often(tmp_path):
         assert await pings_in_a_minute(broker) >= 58
 
 
+@pytest.mark.slow
 async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_alive(monkeypatch):
     # The kernel acknowledges on real time, which would look like a slow link.
     monkeypatch.setattr(Client, "_all_unsent_bytes", lambda _: 0)

@@ -48,7 +48,7 @@ REFUSALS = {
 }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("habits", REFUSALS.values(), ids=REFUSALS)
 async def test_backlog_slows_down_to_the_brokers_rate_and_loses_nothing(tmp_path, habits):
     async with bridged(tmp_path, replace(habits, messages_s=100)) as (broker, _, node):
@@ -94,6 +94,7 @@ async def test_configured_rate_holds_and_qos_0_leaves_half_of_it_to_the_backlog(
         assert status(node).counters["out_fresh_dropped"] == 500 - sent["out/new"]
 
 
+@pytest.mark.slow
 async def test_many_filters_are_subscribed_in_small_packets(tmp_path):
     inward = tuple(Filter(f"{n}/{rest}", 1) for n in range(20) for rest in ("#", "covered"))
     async with bridged(tmp_path, replace(AWS, keeps_sessions=True), inward) as (broker, site, _):

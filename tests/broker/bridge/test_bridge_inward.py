@@ -169,6 +169,7 @@ async def test_messages_are_acknowledged_once_they_can_be_stored(monkeypatch):
     await until(lambda: connection.acknowledged == [1], "the acknowledgement")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "size_bytes"),
     [(INCOMING_MAX + 1, 1), (INCOMING_BYTES_MAX // 200_000 + 1, 200_000)],

@@ -101,6 +101,7 @@ def machine(broker):
     )
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_properties_cross_in_both_directions(tmp_path):
     async with foreign("mosquitto", tmp_path) as broker, machine(broker) as outside:
@@ -130,6 +131,7 @@ async def test_properties_cross_in_both_directions(tmp_path):
                 assert expiry_s == 0 if is_old else 900 <= expiry_s <= 1_000
 
 
+@pytest.mark.slow
 @needs_mosquitto
 @pytest.mark.parametrize("restarts", [False, True], ids=["disconnection", "restart"])
 async def test_changes_of_properties_alone_reach_the_other_side(tmp_path, restarts):

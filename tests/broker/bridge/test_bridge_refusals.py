@@ -82,7 +82,7 @@ async def keep_publishing(node, seconds, *topics, size_bytes=1):
     return payloads
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @ANSWERS
 async def test_refusal_of_everything_after_a_restart_with_a_backlog_loses_nothing(tmp_path, answer):
     async with bridged(tmp_path, habits_of(answer)) as (broker, site, first):

@@ -142,7 +142,7 @@ async def change_at_broker(broker):
     await set_at_broker(broker, BROKER_CHANGES_QOS_0, qos=0)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs_win(
     tmp_path, kind

@@ -75,6 +75,7 @@ async def test_example_of_a_bridge_works(tmp_path, monkeypatch):
         await device.stop()
 
 
+@pytest.mark.slow
 def test_examples_of_prefixes_and_rates_reach_the_bridge(tmp_path):
     def bridge_of(words):
         (tmp_path / "device.toml").write_text(toml(words) + "\n[broker]\nport = 0\n")

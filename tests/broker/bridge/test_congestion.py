@@ -33,6 +33,7 @@ async def publish_while_nothing_is_read(node, client, connections):
         writer.transport.resume_reading()
 
 
+@pytest.mark.slow
 async def test_bridge_continues_when_the_broker_reads_again(tmp_path):
     async with HostedBroker(Habits()) as broker, AsyncExitStack() as stack:
         address = BrokerAddress("127.0.0.1", broker.port)

@@ -90,6 +90,7 @@ async def answer(port, tls, host="127.0.0.1"):
     return "good"
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_brokers_certificate_is_checked_for_authority_name_and_dates(plant, tmp_path):
     authority, ports = plant

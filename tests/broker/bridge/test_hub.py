@@ -70,6 +70,7 @@ def payloads(count, start=0):
     return [b"%d" % number for number in range(start, start + count)]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("named", [True, False], ids=["named", "announced"])
 async def test_devices_exchange_messages_through_a_hub(tmp_path, kind, named):
@@ -107,6 +108,7 @@ async def test_no_qos_1_message_is_lost_when_the_hub_restarts(tmp_path, kind):
         assert received.payloads("t") == payloads(100)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_session_of_a_device_that_has_left_the_hub_is_removed(tmp_path):
     async with faulty_hub() as hub:
@@ -120,6 +122,7 @@ async def test_session_of_a_device_that_has_left_the_hub_is_removed(tmp_path):
         await a.stop()
 
 
+@pytest.mark.slow
 async def test_devices_with_steady_links_send_no_padding_through_a_hub(tmp_path):
     fleet = FleetIdentities(tmp_path)
     async with faulty_hub() as hub, contextlib.AsyncExitStack() as stack:
@@ -135,6 +138,7 @@ async def test_devices_with_steady_links_send_no_padding_through_a_hub(tmp_path)
         assert max(len(payload) for _, payload in hub.seen) < nodes[0].links.pacer.beat_bytes
 
 
+@pytest.mark.slow
 async def test_direct_link_replaces_the_hub_until_it_is_lost(tmp_path):
     async with faulty_hub() as hub, pair(tmp_path, hub) as (a, b):
         received = Listener(b)
@@ -176,6 +180,7 @@ async def test_more_devices_than_one_may_have_links_are_all_connected(tmp_path, 
         await until(lambda: reached() == nodes.keys(), "one graph of all")
 
 
+@pytest.mark.slow
 async def test_devices_at_two_hubs_use_the_same_one(tmp_path):
     async with faulty_hub() as one, faulty_hub() as other:
         nodes = [await start(name, tmp_path, hubs=at(one) + at(other)) for name in "ab"]

@@ -116,6 +116,7 @@ def test_envelope_adds_42_bytes():
     assert len(envelope) == 65_536 + ENVELOPE_BYTES == 65_536 + 42
 
 
+@pytest.mark.slow
 def test_unanswered_offers_are_repeated_at_growing_intervals():
     hub = Hub()
     hub.deliver = lambda to, data: []

@@ -184,6 +184,7 @@ def test_streams_are_limited_when_digests_keep_naming_new_ones():
     assert mesh.statistics().streams <= STREAMS_MAX
 
 
+@pytest.mark.slow
 def test_request_that_repeats_a_stream_is_answered_once():
     mesh = mesh_with_neighbour()
     for _ in range(200):
@@ -210,6 +211,7 @@ def test_queued_resends_hold_no_bundles_in_memory():
     assert mesh.frames_to_send("h", 1 << 20, NOW_NS)
 
 
+@pytest.mark.slow
 def test_evicted_bundles_leave_the_expiry_index():
     log = BundleLog()
     for sequence in range(1, 3 * LOG_BUNDLES_MAX // 10):
@@ -259,6 +261,7 @@ def test_deletions_of_missing_topics_evict_no_values():
     assert len(mesh.retained) <= RETAINED_ENTRIES_MAX
 
 
+@pytest.mark.slow
 def test_byte_limit_holds_for_growing_values_and_evictions_are_reported_once():
     held = RetainedMap()
     for number in range(500):

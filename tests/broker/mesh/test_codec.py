@@ -30,6 +30,7 @@ from tests.broker.mesh.hostile_neighbour import HostileNeighbour
 from tests.broker.mesh.strategies import headers, ids
 
 
+@pytest.mark.slow
 @given(headers())
 def test_header_round_trips(header):
     assert decode_header(encode_header(header)) == header
@@ -106,6 +107,7 @@ MESSAGES = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(MESSAGES, min_size=1))
 def test_body_round_trips(messages):
     header, body = bundle_of(messages)

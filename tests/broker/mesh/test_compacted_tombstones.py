@@ -158,6 +158,7 @@ def test_old_expiry_tombstones_reserve_no_room():
     assert compacted.of_days(0, set(compacted.sums)) == deletions
 
 
+@pytest.mark.slow
 def test_waiting_tombstones_are_counted_across_kills_and_merged_when_many(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.storage.store.state_store.WAITING_TOMBSTONES_MAX", 400)
     tombstones = in_one_bucket(range(1, 301)) + in_one_bucket(range(301, 751), TRANSIENT_MARK)

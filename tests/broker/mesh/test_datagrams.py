@@ -71,6 +71,7 @@ def ends(seed, receiver="c"):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_values_come_once_in_order_and_with_their_true_age_and_other_topics_lose_nothing(seed):
     ages = Ages("c")
@@ -242,6 +243,7 @@ def test_stalest_subscription_is_evicted_for_a_new_one():
     assert [wishes.add("d0", topic, later_ns) for topic in "xy"] == [True, False]
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=80), st.sampled_from(["t", "flock/v1/town/tracks/a/eye"]))
 def test_no_plaintext_of_a_member_raises(noise, topic):
     network = row(topics=(topic,))

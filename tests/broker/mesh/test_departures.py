@@ -53,6 +53,7 @@ def test_only_unnamed_programs_are_forgotten_for_their_silence():
     assert network.devices["b"].running.statistics().log_bundles == 2
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_new_names_are_accepted_for_ever_and_used_ones_stay(monkeypatch):
     for module in (departures, state):

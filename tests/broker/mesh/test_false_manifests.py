@@ -57,6 +57,7 @@ def test_signed_manifest_reaches_all_devices(fleet, key):
     assert retained_manifest(fleet, "r") == retained_manifest(fleet) == signed
 
 
+@pytest.mark.slow
 def test_unsigned_value_does_not_replace_signed_one(fleet, key):
     """Neither a high counter nor a high rank helps. A deletion is unsigned too."""
     signed = key.sign(encoded_manifest(counter=3))
@@ -91,6 +92,7 @@ def test_relay_passes_signed_manifest_to_device_that_was_disconnected(fleet, key
     assert retained_manifest(fleet) == retained_manifest(fleet, "a")
 
 
+@pytest.mark.slow
 def test_manifest_of_revoked_operator_is_dropped_and_replaced_by_any_other(fleet, key):
     """This holds even for the highest counter, and if a neighbour does not know of the revocation yet."""
     other = ModelKey(fleet.identities.join("lab", Role.OPERATOR), WALL_MS + 1_000)

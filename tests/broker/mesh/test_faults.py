@@ -40,6 +40,7 @@ def test_message_survives_restart_of_relay_before_it_was_forwarded(seed):
     assert new_payloads(network, "c") == [b"0", b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leaves", [4, 16])
 def test_message_reaches_all_leaves_after_restart_of_hub(leaves):
     names = ["hub", "a", *(f"l{number}" for number in range(leaves))]
@@ -125,6 +126,7 @@ def test_neighbour_that_holds_a_missing_bundle_is_found_before_the_gap_is_given_
         assert network.devices[name].gaps == []
 
 
+@pytest.mark.slow
 def test_bundles_held_behind_a_neighbours_gap_are_not_given_up():
     network = Network("abcd", [("a", "b"), ("a", "c"), ("b", "c"), ("b", "d")])
     network.run(4_000)
@@ -193,6 +195,7 @@ def lose_disk_and_meet(network, first, *, old, new):
     network.run(500)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("old", [1, 2, 5])
 def test_device_without_disk_that_meets_a_newcomer_first_loses_and_repeats_nothing(old):
     network = Network("abc", [("a", "b"), ("a", "c")])
@@ -264,6 +267,7 @@ def test_device_with_clock_far_ahead_receives_a_deletion_at_most_once():
     assert network.payloads("a").count(b"") == 1
 
 
+@pytest.mark.slow
 def test_bundles_held_only_in_memory_of_a_neighbour_survive_restart_of_both():
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(4_000)
@@ -282,6 +286,7 @@ def test_bundles_held_only_in_memory_of_a_neighbour_survive_restart_of_both():
     assert not network.devices["c"].gaps
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_own_bundles_that_neighbours_hold_are_deleted_from_disk_beyond_the_limit(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.peer.control_handler.OWN_STORED_BUNDLES", 8)
@@ -313,6 +318,7 @@ def test_bundles_that_do_not_fit_behind_a_gap_are_not_requested_repeatedly(monke
     assert new_payloads(network, "c") == [b"past", *numbered(20)[2:]]
 
 
+@pytest.mark.slow
 def test_gaps_that_were_requested_together_time_out_together():
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(4_000)
@@ -331,6 +337,7 @@ def test_gaps_that_were_requested_together_time_out_together():
         assert len(network.devices[name].gaps) == 5
 
 
+@pytest.mark.slow
 def test_gap_is_not_given_up_before_slow_neighbours_have_answered():
     names = "acdefgz"
     edges = [("a", "c"), ("a", "z"), *(("c", name) for name in "defgz")]
@@ -354,6 +361,7 @@ def test_gap_is_not_given_up_before_slow_neighbours_have_answered():
     assert new_payloads(network, "c") == [b"past", b"2", b"3"]
 
 
+@pytest.mark.slow
 def test_gap_is_given_up_although_a_neighbour_once_sent_a_bundle_behind_it():
     edges = [("a", "b"), ("a", "e"), ("b", "c"), ("c", "e")]
     network = Network("abce", edges, latency_ms=(2, 2))
@@ -395,6 +403,7 @@ def test_flapping_link_does_not_delay_giving_up_a_gap_forever():
     assert new_payloads(network, "c") == [b"past", b"1", b"2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_backlog_passes_relays_that_were_asked_before_they_had_it(seed):
     network = Network("abcd", [("a", "b"), ("b", "c"), ("c", "d")], seed)
@@ -424,6 +433,7 @@ def test_digest_does_not_postpone_the_retry_of_a_lost_request():
     assert new_payloads(network, "b") == [b"1", b"2"]
 
 
+@pytest.mark.slow
 def test_backlog_that_a_relay_fetches_in_parts_does_not_flood_a_hub():
     """A link through a hub is not paced, so its sender does not know what is still on the way."""
     network = Network("abc", [("a", "b"), ("b", "c")], latency_ms=(20, 20))

@@ -43,6 +43,7 @@ def narrow(network, source, target, capacity_bytes):
     network.devices[source].paths[target].conditions = conditions
 
 
+@pytest.mark.slow
 def test_publisher_is_refused_while_its_neighbour_is_behind_and_can_continue_later():
     network = Network("ab", [("a", "b")])
     network.run(1_000)
@@ -73,6 +74,7 @@ def test_bytes_in_flight_do_not_exceed_the_granted_credit():
     assert len(network.payloads("b")) == -(-(2 << 20) // 20_000)
 
 
+@pytest.mark.slow
 def test_relay_slows_down_the_publisher_while_its_neighbour_still_reads():
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(1_000)
@@ -137,6 +139,7 @@ def test_queue_to_a_blocked_neighbour_is_limited_in_bytes():
     assert 0 < queued_max <= OUTBOX_BYTES_MAX
 
 
+@pytest.mark.slow
 def test_bulk_messages_are_not_starved_by_urgent_ones():
     network = Network("ab", [("a", "b")])
     network.run(1_000)

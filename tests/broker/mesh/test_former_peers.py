@@ -43,6 +43,7 @@ def fleet_with_many_streams():
     return network
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_restored_link_sends_only_changed_digest_entries(digests_sent):
     network = fleet_with_many_streams()
@@ -70,6 +71,7 @@ def test_restarted_neighbour_is_sent_a_full_digest(digests_sent):
     assert any(full and entries >= STREAMS for to, full, entries in digests_sent if to == "b")
 
 
+@pytest.mark.slow
 def test_lost_digest_is_sent_again_without_a_full_one(digests_sent):
     network = fleet_with_many_streams()
     network.publish("a", "t", b"1", qos=1)
@@ -140,6 +142,7 @@ def new_peer(name, incarnation):
     return peer
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_inconsistent_digest_is_requested_again_until_one_is_consistent(digests_sent):
     network = fleet_with_many_streams()

@@ -80,6 +80,7 @@ def test_requests_for_history_are_forgotten_when_it_ends():
     assert not rebuild._requests
 
 
+@pytest.mark.slow
 def test_device_behind_a_restarted_relay_receives_what_others_hold():
     network = restart_device_ahead("abcd", [("a", "b"), ("a", "c"), ("b", "c"), ("c", "d")])
     network.run(60_000)

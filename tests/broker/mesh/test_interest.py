@@ -71,6 +71,7 @@ def test_users_message_on_a_muted_topic_reaches_everybody():
     assert network.payloads("c").count(b"stop") == 3
 
 
+@pytest.mark.slow
 def test_ring_that_breaks_serves_a_reader_from_its_muted_side_at_once():
     network = muted("abcdefgh", graphs.ring)
     wish(network)

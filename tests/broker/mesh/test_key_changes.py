@@ -40,6 +40,7 @@ def test_origin_and_relay_resend_with_the_current_key(tmp_path, link):
     assert network.payloads("b") == [b"old", b"new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("link", [("a", "r"), ("r", "b")])
 def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tmp_path, link):
     fleet = split_during_three_changes(tmp_path, link)
@@ -55,6 +56,7 @@ def test_new_message_passes_an_old_one_that_an_earlier_release_keeps_offering(tm
     assert network.payloads("b") == [b"new", b"old"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [[], [b"first"]])
 def test_last_messages_of_a_revoked_device_are_reported_missing(tmp_path, earlier):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
@@ -73,6 +75,7 @@ def test_last_messages_of_a_revoked_device_are_reported_missing(tmp_path, earlie
     assert fleet.mesh().statistics().missing["a"].messages == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("resent_as", ["skip", "parts"])
 def test_refused_answers_do_not_keep_a_revoked_devices_gap_open(tmp_path, resent_as):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
@@ -92,6 +95,7 @@ def test_refused_answers_do_not_keep_a_revoked_devices_gap_open(tmp_path, resent
     assert "a" in fleet.mesh().statistics().missing
 
 
+@pytest.mark.slow
 def test_device_that_gets_the_new_key_late_keeps_the_order_of_messages(tmp_path):
     fleet = TaggedFleet(tmp_path)
     network, now_ms = fleet.network, fleet.identities.now_ms
@@ -108,6 +112,7 @@ def test_device_that_gets_the_new_key_late_keeps_the_order_of_messages(tmp_path)
     assert network.payloads("b") == [b"go", b"stop"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "is_reported"), [(5, False), (40, True)])
 def test_another_key_is_reported_only_if_it_lasts(tmp_path, seconds, is_reported):
     fleet = TaggedFleet(tmp_path)
@@ -136,6 +141,7 @@ def revoke_a(fleet, folder, known_to):
         fleet.authenticators[name]._revoked_ms = revocations.revoked_ms
 
 
+@pytest.mark.slow
 def test_revoked_device_writes_nothing_through_a_device_that_does_not_know_yet(tmp_path):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
     network = fleet.network
@@ -149,6 +155,7 @@ def test_revoked_device_writes_nothing_through_a_device_that_does_not_know_yet(t
     assert network.devices["r"].mesh.statistics().differing == {"b": ("x", "y")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_direct", [True, False])
 def test_values_of_a_revoked_device_but_no_irrefutable_status_reach_a_direct_neighbour(
     tmp_path, is_direct
@@ -170,6 +177,7 @@ def test_values_of_a_revoked_device_but_no_irrefutable_status_reach_a_direct_nei
     assert fleet.received() == [("x", b"1")] * is_direct
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rank", [0, 7])
 def test_backdated_value_of_a_revoked_key_never_beats_a_later_one(tmp_path, rank):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
@@ -188,6 +196,7 @@ def test_backdated_value_of_a_revoked_key_never_beats_a_later_one(tmp_path, rank
     assert network.retained("r") == {"x": b"mended"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_postdated", [False, True])
 def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_postdated):
     fleet, topic = TaggedFleet(tmp_path), "flock/v1/town/certificate/c"
@@ -206,6 +215,7 @@ def test_postdated_certificate_from_a_revoked_device_gives_way(tmp_path, is_post
     assert [network.retained(name)[topic] for name in "rb"] == [winner, winner]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("own", "new", "shared"),
     [
@@ -239,6 +249,7 @@ def test_successor_replaces_only_the_postdated_values_in_its_own_name(tmp_path, 
     assert network.retained("r") == {"x": b"1", shared: b"old"} | ({own: new} if new else {})
 
 
+@pytest.mark.slow
 def test_skip_is_resent_with_the_current_key(tmp_path):
     fleet = split_during_three_changes(tmp_path, ("a", "r"))
     old, log = fleet.newest_bundle("a"), fleet.mesh("a")._state.log
@@ -248,6 +259,7 @@ def test_skip_is_resent_with_the_current_key(tmp_path):
     assert [has_earlier_key(decode_header(each)) for each in heads] == [True, False]
 
 
+@pytest.mark.slow
 def test_unicast_is_resent_with_the_current_key(tmp_path):
     fleet = TaggedFleet(tmp_path)
     network, now_ms = fleet.network, fleet.identities.now_ms

@@ -50,6 +50,7 @@ def counter(network, name, counter):
     return network.devices[name].running.statistics().counters.get(counter, 0)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("qos", [0, 1, 2])
 def test_large_message_arrives_once_and_in_order(qos):
     network = row()
@@ -60,6 +61,7 @@ def test_large_message_arrives_once_and_in_order(qos):
         assert payloads(network, name) == [LARGE, b"small", LESS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("age_ms", "first"), [(1_000, "small"), (4_000, "large")])
 def test_retained_value_overtakes_a_large_message_while_devices_join(age_ms, first):
     """They compare their maps at once then. Its bundle is not delivered again, and other messages keep their order."""
@@ -75,6 +77,7 @@ def test_retained_value_overtakes_a_large_message_while_devices_join(age_ms, fir
     assert counter(network, "c", "reconciled") == (first == "small")
 
 
+@pytest.mark.slow
 def test_large_message_arrives_over_links_that_lose_and_reorder_frames():
     network = row(loss=0.2, reorder=True)
     sent = [LARGE, OTHER, LESS]
@@ -84,6 +87,7 @@ def test_large_message_arrives_over_links_that_lose_and_reorder_frames():
     assert payloads(network, "c") == sent
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("crashing", ["a", "b", "c"])
 def test_large_message_survives_a_device_that_restarts_in_between(crashing):
     network = row()
@@ -103,6 +107,7 @@ def test_large_message_survives_a_device_that_restarts_in_between(crashing):
     assert not network.devices["c"].gaps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_first_minute", [True, False])
 def test_large_message_survives_a_new_incarnation_in_its_middle(is_first_minute):
     """A device that has lost its disk takes one as soon as a neighbour's digest shows that it must."""
@@ -144,6 +149,7 @@ def test_properties_and_origin_of_a_retained_value_arrive_with_it():
     assert network.retained("a") == network.retained("c") == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disk_lost", [False, True])
 def test_device_that_was_away_gets_the_retained_values_from_its_neighbour(disk_lost):
     network = row()
@@ -198,6 +204,7 @@ def test_message_whose_pieces_have_left_the_log_is_requested_if_it_is_retained(m
     assert (first.origin, first.after, first.upto) == ("a", (0, 0), second.after)
 
 
+@pytest.mark.slow
 def test_requests_for_a_value_that_no_device_has_end_in_a_pause():
     network = row()
     network.publish("a", "t", b"", qos=1, retained=True)
@@ -234,6 +241,7 @@ def test_unrequested_pieces_are_dropped():
     assert counter(network, "c", "pieces_unrequested") == PIECES_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strength", list(TagStrength))
 def test_large_value_reaches_a_newcomer_of_a_fleet_with_identities(tmp_path, strength):
     network = TaggedFleet(tmp_path, strength).network
@@ -249,6 +257,7 @@ def test_large_value_reaches_a_newcomer_of_a_fleet_with_identities(tmp_path, str
     assert network.retained("b") == {"t": LARGE}
 
 
+@pytest.mark.slow
 def test_signed_value_that_began_again_in_a_new_incarnation_matches_its_proof(tmp_path):
     network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
     mesh = network.devices["a"].running
@@ -265,6 +274,7 @@ def test_signed_value_that_began_again_in_a_new_incarnation_matches_its_proof(tm
     assert network.retained("b") == {"t": LESS}
 
 
+@pytest.mark.slow
 def test_large_value_that_does_not_match_its_proof_is_refused(tmp_path):
     network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
     network.publish("a", "t", LARGE, qos=1, retained=True)
@@ -280,6 +290,7 @@ def test_large_value_that_does_not_match_its_proof_is_refused(tmp_path):
     assert network.retained("b") == {}
 
 
+@pytest.mark.slow
 def test_wrong_value_is_not_requested_again_at_once_and_does_not_hold_up_others(tmp_path):
     network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
     for topic in "tu":

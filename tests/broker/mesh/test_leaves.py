@@ -82,6 +82,7 @@ def test_flooded_event_takes_the_spares():
     assert [len(network.payloads(name)) for name in "brs"] == [3, 3, 3]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("slow", [["ab"], ["ar", "br"], ["as", "bs"]])
 def test_link_between_leaves_wakes_while_the_way_over_the_uplinks_is_slow(slow):
     network = hall(TWO_LEAVES)
@@ -128,6 +129,7 @@ def test_link_between_leaves_wakes_when_one_loses_its_second_way():
     assert network.payloads("r") == [b"around"]
 
 
+@pytest.mark.slow
 def test_chain_beyond_the_hop_limit_settles_and_stays_connected():
     names = [f"n{number:02}" for number in range(40)]
     network = hall([*graphs.line(names), (names[0], "r"), (names[-1], "r")])
@@ -178,6 +180,7 @@ def test_distant_path_does_not_overtake_messages_stuck_in_a_hung_uplink(phase_ms
     assert publish_across_a_hang(network, "r", "a") == network.payloads("b")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("phase", range(3))
 @pytest.mark.parametrize(
     ("office_ms", "options"), [(30, {"qos": 1}), (100, {"priority": 3, "lifetime_ms": 3_000})]
@@ -219,6 +222,7 @@ def test_subtree_of_a_backbone_reattaches_without_waiting_for_announcements():
     assert network.payloads("c") == [b"before", b"after"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("stalls_ms", [(100, 150), (100, 400), (150, 100), (400, 0)])
 def test_stalled_radio_loses_no_message_at_qos_0(stalls_ms):
     """Each TCP connection resumes at its own time."""
@@ -235,6 +239,7 @@ def test_stalled_radio_loses_no_message_at_qos_0(stalls_ms):
     assert network.payloads("r").count(b"on") == 100
 
 
+@pytest.mark.slow
 def test_leaf_whose_parent_dies_gets_a_muted_topic_from_its_uplink_at_once():
     edges = [("a", "r"), ("a", "s"), ("c", "r"), ("d", "s"), ("b", "r"), *graphs.line("bcdes")]
     network = hall(edges)
@@ -338,6 +343,7 @@ BOOKKEEPING = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("topic", BOOKKEEPING)
 def test_bookkeeping_shares_frames_unless_it_has_a_reader(topic):
     network, read = hall(), set()

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 
+import pytest
+
 from flockmq_broker.mesh.events import CloseLink
 from flockmq_broker.mesh.limits import (
     LINK_TIMEOUT_MS,
@@ -106,6 +108,7 @@ def test_neighbour_that_sends_only_direct_messages_is_not_silent() -> None:
     assert "b" not in pair.closed
 
 
+@pytest.mark.slow
 def test_link_survives_a_radio_that_sleeps_and_is_watched_closely_once_it_is_awake() -> None:
     network, random = Network("ab", [("a", "b")]), Random(1)
     mesh = network.devices["a"].running

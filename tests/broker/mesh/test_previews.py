@@ -47,6 +47,7 @@ def short_tail(monkeypatch):
         monkeypatch.setattr(f"flockmq_broker.mesh.{module}.OWN_STORED_BUNDLES", 8)
 
 
+@pytest.mark.slow
 def test_newest_events_precede_the_backlog_even_behind_a_relay_that_was_away_too():
     network = chain()
     network.partition([("a", "b")])

@@ -166,6 +166,7 @@ def live_bytes():
     return tracemalloc.get_traced_memory()[0]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     monkeypatch,

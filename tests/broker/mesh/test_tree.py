@@ -243,6 +243,7 @@ def test_announcement_is_omitted_if_the_neighbour_announces_first():
     assert counted(network, "announced") - announced <= 15
 
 
+@pytest.mark.slow
 def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
     devices = names(25)
     torus = [(name, devices[at - step]) for at, name in enumerate(devices) for step in (1, 5)]

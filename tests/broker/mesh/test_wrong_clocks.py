@@ -84,6 +84,7 @@ def take_new(network, name="b"):
     return set(payloads)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("synchronised", [True, False])
 @pytest.mark.parametrize("tags", TAGS)
 def test_messages_arrive_at_once_whatever_the_clock_shows(fleet, tags, synchronised):

@@ -101,6 +101,7 @@ async def test_half_open_earlier_connection_does_not_cancel_the_will_of_a_later_
     assert wills_at(fleet) == [b"lost 2"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("neighbours", ["ab", "ac"])
 async def test_client_that_moves_and_soon_says_goodbye_has_no_will(tmp_path, neighbours, is_killed):

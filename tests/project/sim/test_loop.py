@@ -35,6 +35,7 @@ def repeatable(counts):
     return {name: number for name, number in counts.items() if not name.startswith("cpu")}
 
 
+@pytest.mark.slow
 def test_a_robot_drives_and_is_judged():
     result = simulate(Options(1, seconds=10, faults="none"))
     assert result.violations == []

@@ -75,6 +75,7 @@ def number(connected, topic):
     return len(connected.heard.get(topic, ()))
 
 
+@pytest.mark.slow
 async def test_messages_and_alert_reach_every_device(tmp_path):
     other = Device(config(tmp_path, name="other"))
     async with other, client(other) as there:
@@ -113,6 +114,7 @@ async def test_receiver_that_was_away_gets_a_retained_message(tmp_path):
             assert (await anext(late.messages)).payload == b"OFF"
 
 
+@pytest.mark.slow
 async def test_rule_that_triggers_itself_is_slowed_down(tmp_path):
     """The device reads the rule's own messages, which end the condition, and then fulfil it again."""
     again = CommandConfig(topic="x", on="0", off="1")
@@ -151,6 +153,7 @@ def webhook_of(lot):
     return lot.world.snapshot().alerts["gas", "lot-1", "air"].message.webhook
 
 
+@pytest.mark.slow
 async def test_webhook_is_called_until_it_answers(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 0.01)
     monkeypatch.setattr("flockmq_agent.actions.rules.webhook.ANSWER_S", 0.2)
@@ -262,6 +265,7 @@ async def test_field_that_a_reading_lacks_is_named(tmp_path):
         assert problem("any") == "there is no value sensor/+/+/PPM yet"
 
 
+@pytest.mark.slow
 async def test_setting_changes_the_limits_of_a_rule(tmp_path):
     async def change(device, value):
         access = NodeAccess(device.node, None)

@@ -95,6 +95,7 @@ def test_unusable_port_is_explained(amqtt, says):
         addresses(amqtt=amqtt, broker={"port": 1883})
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("plugin", "table"), [(ANONYMOUS, {"in": [{"filter": "t"}]}), (f"{__name__}.Password", {})]

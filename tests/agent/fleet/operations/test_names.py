@@ -26,6 +26,7 @@ def test_derived_id_is_part_of_the_format():
     assert id_for("Rover_1") == "rover-1-f2d5xsfhtegz"
 
 
+@pytest.mark.slow
 async def test_names_of_all_kinds_reach_a_new_board_as_typed():
     async with swarm("a") as fleet:
         device = fleet.device("a")

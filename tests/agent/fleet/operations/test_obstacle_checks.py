@@ -81,6 +81,7 @@ async def test_id_of_several_objects_is_named_while_it_jumps(places, pause_s, cl
         assert not device.problems
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("places", "pause_s", "clients"),
     [

@@ -25,6 +25,7 @@ async def places(fleet, name):
     return {each["id"]: each["x_m"] for each in await merged(fleet, name, "obstacles")}
 
 
+@pytest.mark.slow
 async def test_obstacle_is_reported_moved_and_removed():
     async with swarm("a", "b", floor={"frame": "yard"}) as fleet:
         await send(fleet, "a", "obstacle/r/report", {"kind": "rock", "x": 3, "y": 1})

@@ -42,6 +42,7 @@ async def test_total_below_zero_needs_devices_that_can_read_it(monkeypatch):
             await fleet.device("a").set_count("Stock", -4)
 
 
+@pytest.mark.slow
 async def test_additions_that_no_reset_had_seen_count_on_top():
     async with swarm(*"abc") as fleet:
         a, b, c = map(fleet.device, "abc")

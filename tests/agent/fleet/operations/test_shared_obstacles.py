@@ -20,6 +20,7 @@ async def places(fleet, name):
     return listed
 
 
+@pytest.mark.slow
 async def test_shared_reports_are_one_object_at_the_newest_position_until_the_last_ends():
     async with swarm(*"abc", floor={}) as fleet:
         for name, x_m, ttl_s in ("c", 1, 600), ("b", 2, 600), ("a", 3, 2):
@@ -36,6 +37,7 @@ async def test_shared_reports_are_one_object_at_the_newest_position_until_the_la
         assert await merged(fleet, "a", "obstacles") == []
 
 
+@pytest.mark.slow
 async def test_other_reports_with_that_id_stay_apart():
     async with swarm(*"abc", floor={}) as fleet:
         for x_m, name in enumerate("abc"):

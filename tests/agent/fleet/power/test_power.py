@@ -51,6 +51,7 @@ def test_only_a_plausible_reading_of_the_whole_board_counts(folder, chips, watts
     assert (sensor and sensor.watts()) == pytest.approx(watts)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_five_watts_and_ten_results_a_second_are_500_mj(folder, monkeypatch):
     chip, now = write_chip(folder, 0, INA226), asyncio.get_running_loop().time

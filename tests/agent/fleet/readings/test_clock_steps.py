@@ -70,6 +70,7 @@ def cellar_with():
     return tell
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("reboots", [False, True])
 @pytest.mark.parametrize("step_s", [38, -3_600])
 async def test_step_before_a_restart(cellar_with, step_s, reboots):
@@ -104,6 +105,7 @@ async def test_step_back_by_mistake_is_undone_when_the_clock_is_set_right(cellar
     assert await cellar_with(story) == 0
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("then", ["step", "restart", "reboot"])
 async def test_boot_with_a_clock_that_is_years_ahead(cellar_with, then):
     async def story(cellar):
@@ -127,6 +129,7 @@ async def test_reading_from_a_boot_years_ahead_is_too_old_by_at_most_the_power_c
     assert 0 <= await cellar_with(story) <= OFF_S + 2
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("reboots", [False, True])
 @pytest.mark.parametrize("lag_s", [OFF_S, 3 * 86_400])
 async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, lag_s, reboots):

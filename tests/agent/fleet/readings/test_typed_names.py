@@ -16,6 +16,7 @@ pytestmark = pytest.mark.virtual_time
 TOPIC = "flock/v1/home/sensor/a/Tür_1"
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("retain", [False, True])
 @pytest.mark.parametrize("payload", [b'{"open": true}', b"{}"])
 async def test_new_subscriber_gets_the_newest_reading_once(payload, retain):
@@ -81,6 +82,7 @@ async def test_alert_has_the_name_in_its_commands_and_in_the_status(when, name):
         assert alert["what"].startswith(f"r: {name} ")
 
 
+@pytest.mark.slow
 async def test_command_may_require_the_reading():
     command = {
         "topic": "motor", "input": "floor/map/zones.z.at_least", "curve": [[0, 1], [1, 0.5]], "fallback": 0,

@@ -45,6 +45,7 @@ def past(device, name="speed"):
     return [(each["counter"], each["version"]) for each in known[name]["history"]]
 
 
+@pytest.mark.slow
 async def test_setting_reaches_all_devices_and_outlives_a_restart(tmp_path):
     async with running(tmp_path, "a") as a, running(tmp_path, "b", ("a", a.node.port)) as b:
         assert b.setting("speed", 3) == 3
@@ -65,6 +66,7 @@ async def test_setting_reaches_all_devices_and_outlives_a_restart(tmp_path):
         await until(lambda: b.setting("speed", 3) == 3, "the default again")
 
 
+@pytest.mark.slow
 async def test_setting_of_one_device_counts_there_until_it_is_taken_back(tmp_path):
     async with running(tmp_path, "a") as a, running(tmp_path, "b", ("a", a.node.port)) as b:
 
@@ -91,6 +93,7 @@ async def test_setting_of_one_device_counts_there_until_it_is_taken_back(tmp_pat
         assert past(b, "b/speed") == [(1, "7"), (2, "null")]
 
 
+@pytest.mark.slow
 async def test_of_two_for_one_device_all_remember_both(tmp_path):
     async with running(tmp_path, "a") as a, running(tmp_path, "b", ("a", a.node.port)) as b:
         await until(lambda: "b" in a.world.snapshot().status, "both devices")
@@ -108,6 +111,7 @@ async def test_of_two_for_one_device_all_remember_both(tmp_path):
         assert a.setting("speed") is None
 
 
+@pytest.mark.slow
 async def test_of_two_from_a_split_network_all_devices_use_one_and_remember_both(tmp_path):
     async with running(tmp_path, "a") as a, running(tmp_path, "b", ("a", a.node.port)) as b:
         await change(a, "speed", "0")
@@ -131,6 +135,7 @@ async def test_of_two_from_a_split_network_all_devices_use_one_and_remember_both
         assert _conflict(loser, last) == f"its publisher did not know version {loser.version}"
 
 
+@pytest.mark.slow
 async def test_setting_for_another_site_changes_nothing_here(tmp_path):
     async with running(tmp_path, "a") as a:
         await change(a, "speed", "5")

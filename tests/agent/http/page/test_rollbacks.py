@@ -160,7 +160,7 @@ def foreign(here):
     FleetIdentities(other, now_ms=wall_ms()).join("desk", Role.OPERATOR).rename(here.desk)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "reason"),
     [
@@ -208,6 +208,7 @@ async def check_refusal(here, reason, **question):
     assert here.events[-1] == ("bad", f"somebody on this device tried to roll {name} back: {text}")
 
 
+@pytest.mark.slow
 async def test_model_without_an_earlier_version_is_reported_in_one_line(tmp_path):
     async def story(here):
         await check_refusal(here, "has no published version of occupancy at site")
@@ -221,6 +222,7 @@ async def test_model_without_an_earlier_version_is_reported_in_one_line(tmp_path
     await run(story, tmp_path)
 
 
+@pytest.mark.slow
 async def test_older_version_than_the_previous_one_is_not_published(tmp_path):
     """The folder on the device may be a copy, and later versions were published elsewhere."""
 
@@ -233,7 +235,7 @@ async def test_older_version_than_the_previous_one_is_not_published(tmp_path):
     await run(story, tmp_path)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("publishes", [False, True])
 async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monkeypatch, publishes):
     monkeypatch.setattr(

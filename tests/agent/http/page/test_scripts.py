@@ -35,6 +35,7 @@ def test_page_repeats_neither_names_nor_problems_and_has_no_negative_zero(tmp_pa
     assert run_script(tmp_path, BROWSER + program) == ["speed", "0", "a and b: refused", 1]
 
 
+@pytest.mark.slow
 def test_readings_have_the_digits_that_a_person_wants(tmp_path):
     cases = [
         ("x_m", -4.752367, "m", "-4.75 m"),
@@ -57,6 +58,7 @@ def test_readings_have_the_digits_that_a_person_wants(tmp_path):
     assert run_script(tmp_path, BROWSER + program) == [[text for *_, text in cases], "53.54123456"]
 
 
+@pytest.mark.slow
 def test_feed_whose_frames_have_waited_is_not_live(tmp_path):
     program = """
     const { follow } = await import("./feed.js");

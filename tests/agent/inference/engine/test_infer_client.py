@@ -74,6 +74,7 @@ async def test_quantised_model_takes_and_returns_float32(name):
         np.testing.assert_allclose(output, tiny_models.dense(X), atol=tiny_models.Y_SCALE)
 
 
+@pytest.mark.slow
 async def test_no_inference_is_lost_while_models_are_replaced():
     """Each model has other shapes, so a result must belong to the model that it reports."""
 
@@ -122,6 +123,7 @@ def bad_models():
     yield "unknown_operator", tiny_models.read("unknown_operator")
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("bad", [pytest.param(m, id=name) for name, m in bad_models()])
 async def test_model_that_does_not_load_is_rejected_and_the_previous_one_stays(bad):
     """With tflite-runtime some of these crash the worker, with the same result."""

@@ -138,6 +138,7 @@ async def test_compiled_model_with_another_shape_is_not_used(tpu):
         assert str(shape) in client.reason
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("wrong", ["unplugged", "failing", "hanging"])
 async def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong):
     async with FailoverClient(limits_for(wrong), edge_tpu=tpu.wish()) as client:
@@ -244,6 +245,7 @@ async def test_new_version_is_loaded_without_opening_the_edge_tpu_again(tpu):
     assert tpu.opens() == ["2-1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("priority", [TpuPriority.CAMERA, TpuPriority.MODEL])
 async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priority):
     """Of two models with the same priority, the one that comes first in device.toml wins."""
@@ -263,6 +265,7 @@ async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priorit
         await until_on_tpu(second)
 
 
+@pytest.mark.slow
 async def test_two_models_get_an_edge_tpu_each(tpu):
     tpu.plug_in("2-2")
     async with (
@@ -276,6 +279,7 @@ async def test_two_models_get_an_edge_tpu_each(tpu):
     assert tpu.opens() == ["2-2", "2-1"]
 
 
+@pytest.mark.slow
 async def test_edge_tpu_that_another_program_has_taken_is_left_alone(tpu):
     async with FailoverClient(edge_tpu=tpu.wish()) as client:
         await take(client, same_width())
@@ -288,6 +292,7 @@ async def test_edge_tpu_that_another_program_has_taken_is_left_alone(tpu):
         await until_on_tpu(client)
 
 
+@pytest.mark.slow
 async def test_failure_of_a_replaced_version_does_not_delay_the_next(tpu, monkeypatch):
     monkeypatch.setattr(runner, "RETRY_S", 2 * DEADLINE_S)
     monkeypatch.setattr(runner, "BACKOFF_MAX_S", 2 * DEADLINE_S)
@@ -342,6 +347,7 @@ def problems(client):
     return [f"{each.what}: {each.why}" for each in client.problems()]
 
 
+@pytest.mark.slow
 async def test_lost_edge_tpu_is_a_problem_also_after_a_restart(tpu, tmp_path):
     def client_in(state):
         client = FailoverClient(edge_tpu=tpu.wish())

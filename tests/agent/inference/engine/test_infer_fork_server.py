@@ -90,6 +90,7 @@ def fork_server_pid():
     return pid
 
 
+@pytest.mark.slow
 async def test_clients_share_one_fork_server_that_ends_with_the_last_client():
     async with FailoverClient():
         fork_server = fork_server_pid()

@@ -72,6 +72,7 @@ def test_unsupported_model_is_rejected(model, reason):
         load(model)
 
 
+@pytest.mark.slow
 def test_damaged_files_are_rejected_or_run():
     rng = random.Random(5)
     rejected = 0

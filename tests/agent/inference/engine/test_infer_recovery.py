@@ -76,6 +76,7 @@ async def test_exception_in_the_supervision_is_logged_and_the_client_can_stop(mo
     assert "supervision of an inference worker has failed" in caplog.text
 
 
+@pytest.mark.slow
 async def test_stuck_worker_is_replaced():
     async with (
         InferenceClient(InferenceLimits(invoke_timeout_s=0.2)) as client,
@@ -250,6 +251,7 @@ async def test_worker_with_an_invalid_reply_is_replaced():
         await fork_server.release()
 
 
+@pytest.mark.slow
 async def test_each_request_has_its_own_timeout():
     """One watchdog serves all requests, so later ones may have longer or shorter timeouts."""
 

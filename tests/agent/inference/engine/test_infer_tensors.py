@@ -28,6 +28,7 @@ RNG = np.random.default_rng(3)
 FLOWERS = RNG.uniform(0, 7, (256, 4)).astype(np.float32)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("maps", [True, False])
 @pytest.mark.parametrize("text", [True, False])
 def test_classifier_gives_labels_and_probabilities_of_a_batch(text, maps):
@@ -213,6 +214,7 @@ def test_missing_memory_is_reported(monkeypatch):
     run(scenario, onnx_models.classifier())
 
 
+@pytest.mark.slow
 def test_worker_that_lies_about_its_outputs_is_replaced(monkeypatch):
     async def scenario(client, _):
         with monkeypatch.context() as patch:

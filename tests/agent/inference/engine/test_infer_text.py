@@ -124,6 +124,7 @@ def test_model_may_accept_any_text():
     run(story, onnx_models.door(zeros=1))
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("x", "reason"),
     [

@@ -113,6 +113,7 @@ for index in range(content.count):
 """
 
 
+@pytest.mark.slow
 def test_written_chunks_survive_a_kill(tmp_path):
     with subprocess.Popen(
         [sys.executable, "-c", WRITER, str(tmp_path)],

@@ -47,7 +47,7 @@ def weights_bytes(file):
     return sum(len(each.data) for each in file._model.buffers if each.data is not None)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("data", [FORECASTER, DETECTOR], ids=["forecaster", "detector"])
 def test_stages_give_exactly_the_result_of_the_whole_model_at_every_cut(data):
     file, whole = TfliteFile(data, "x"), load(data, "x")

@@ -190,6 +190,7 @@ def forged(gaps, differences, listed, *, extra=b"", sorted_by=(0, 0, 0), levels=
     return head + packed_levels + packed + zlib.compress(differences) + extra
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("delta", "reason"),
     [

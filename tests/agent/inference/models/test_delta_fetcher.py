@@ -67,7 +67,7 @@ async def test_full_file_is_fetched_without_the_base(tmp_path):
         assert uploaded(fleet["a"], DELTA) == 0
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "reason"),
     [

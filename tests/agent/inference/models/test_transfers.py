@@ -121,6 +121,7 @@ async def test_files_that_nobody_has_do_not_hold_up_others(tmp_path):
         await asyncio.gather(*waiting, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_number_of_files_fetched_at_once_is_limited(tmp_path, monkeypatch):
     monkeypatch.setattr(transfers_module, "PULLS_MAX", 1)
     other = Random(2).randbytes(600_000)
@@ -154,6 +155,7 @@ async def test_former_upload_device_still_serves_as_a_source(tmp_path):
         await asyncio.gather(fetching, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_concurrent_fetches_of_one_file_transfer_it_once(tmp_path):
     async with members(tmp_path, ["ab"]) as fleet:
         fleet["a"].store.add(DATA)

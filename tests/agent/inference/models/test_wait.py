@@ -49,6 +49,7 @@ async def test_statuses_of_a_former_site_are_not_listed(tmp_path):
     assert former in fleet.of_all_sites
 
 
+@pytest.mark.slow
 async def test_too_few_devices_in_time_is_an_error(tmp_path):
     with pytest.raises(
         ModelUnusable, match=r"version 1 of occupancy is published, and \d of 2 devices run it"
@@ -56,6 +57,7 @@ async def test_too_few_devices_in_time_is_an_error(tmp_path):
         await story(tmp_path, 2, 0.7)
 
 
+@pytest.mark.slow
 async def test_wait_ends_early_for_a_version_that_failed(tmp_path, monkeypatch):
     monkeypatch.setattr(model_wait, "GIVE_UP_S", 0.2)
     with pytest.raises(ModelUnusable, match=r"0 of 1 devices run it; a: 1 failed ."):

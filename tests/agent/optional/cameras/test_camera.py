@@ -392,6 +392,7 @@ def shown(report):
     return out.getvalue()
 
 
+@pytest.mark.slow
 async def test_device_publishes_what_its_camera_sees(tmp_path, monkeypatch, labels):
     yard = Yard((0, 3, GREEN))
     path = tmp_path / "device.toml"

@@ -62,6 +62,7 @@ def body(values, name="input", **changes):
     return {"inputs": [tensor], "id": "7"}
 
 
+@pytest.mark.slow
 def test_model_answers_json_and_binary_alike_on_each_device(ask):
     async def story(client, draft, own):
         (values,) = inputs(draft, 1)

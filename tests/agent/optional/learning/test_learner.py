@@ -52,6 +52,7 @@ async def teach_apart(each, kind, **options):
     return await teach(each, kind, **options)
 
 
+@pytest.mark.slow
 async def test_label_is_recognised_from_the_next_reading_on_and_can_be_forgotten(tmp_path):
     draft = packed(tmp_path / "models")
 

@@ -39,6 +39,7 @@ async def teach(each, kind, count=3):
     return await each.teach(kind, seconds=30)
 
 
+@pytest.mark.slow
 async def test_lesson_that_is_stored_while_the_version_changes_is_seen_by_the_new_one(tmp_path):
     first = packed(tmp_path / "models")
     second = packed(tmp_path / "models", "2", seed=2, features=9)
@@ -184,6 +185,7 @@ async def test_seconds_must_be_a_number(tmp_path):
                 await each.teach("drill", seconds=seconds)
 
 
+@pytest.mark.slow
 def test_no_damage_of_a_lesson_is_more_than_its_loss(tmp_path):
     folder = ExampleFolder(tmp_path)
     lesson = folder.add("drill", "Ann", 1, [{"window": np.ones(4, np.float32)}])

@@ -98,6 +98,7 @@ def test_own_lessons_count_more_than_those_of_a_few_others():
     assert means(joined([*many, (OWN, {"a": at(1)})]))["a"] == [0]
 
 
+@pytest.mark.slow
 def test_a_thousand_labels_are_told_apart():
     random = np.random.default_rng(1)
     known = {f"label {n}": random.normal(size=16).astype(np.float32) for n in range(1_000)}

@@ -43,7 +43,7 @@ async def first(client, wanted):
     raise AssertionError("the connection has ended")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BROKERS)
 async def test_client_gets_the_current_state_and_changes_of_another_site(tmp_path, kind):
     async with (

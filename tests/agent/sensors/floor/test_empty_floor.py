@@ -116,6 +116,7 @@ async def test_heartbeats_do_not_hide_a_failed_camera(floor, starts):
         assert ("needs_scans = false" in waits_for(press)) != starts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("frame", "others", "is_named"),
     [

@@ -146,6 +146,7 @@ async def test_values_from_before_a_restart_give_no_reading(tmp_path):
         await until(lambda: "house-old" in readings(device), "a new value")
 
 
+@pytest.mark.slow
 @needs_mosquitto
 async def test_old_values_at_the_broker_of_a_bridge_give_no_reading(tmp_path):
     async with contextlib.AsyncExitStack() as stack:

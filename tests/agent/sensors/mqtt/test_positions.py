@@ -273,6 +273,7 @@ async def test_message_that_is_no_pose_ends_the_pose_at_once(content):
         assert robot.report()["sensor"]["last_problem"].startswith(robot.world.own_pose.problem)
 
 
+@pytest.mark.slow
 async def test_held_person_stays_in_place_and_ages_at_another_device_also_when_blind():
     async with running(BY_ID | {"hold_s": 15}) as fleet:
         other = await fleet.add_device({"device": "other"})

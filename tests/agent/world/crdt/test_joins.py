@@ -47,6 +47,7 @@ TYPES = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("values", TYPES.values(), ids=TYPES)
 @given(st.data())
 def test_join_laws(values, data):

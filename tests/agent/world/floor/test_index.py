@@ -51,6 +51,7 @@ def random_hall(rng):
     return messages
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 def test_local_answers_equal_those_from_the_whole_map(number):
     rng, world = random.Random(number), world_of()

@@ -273,6 +273,7 @@ async def forgotten_people(seed, is_camera):
     return forgotten
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_camera", [False, True])
 @pytest.mark.parametrize("seed", [0, 1, 33])
 def test_no_tracker_makes_a_reader_forget_somebody_who_was_just_detected(seed, is_camera):

@@ -163,6 +163,7 @@ def random_messages(chance, clock_errors_ms):
     return messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_same_messages_give_the_same_objects_in_any_order_and_with_any_clocks(seed):
     chance = random.Random(seed)

@@ -28,6 +28,7 @@ SAVED = {
 }
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED)
 def test_identity_files_are_read_however_they_were_saved(tmp_path, saved):
     fleet = FleetIdentities(tmp_path)

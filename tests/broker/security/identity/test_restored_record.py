@@ -114,6 +114,7 @@ def test_device_is_revoked_with_an_older_copy(tmp_path):
     assert [member["name"] for member in json.loads(members)["members"]] == ["lot-1", "lot-4"]
 
 
+@pytest.mark.slow
 def test_renewed_certificate_is_revoked_although_nothing_else_shows_that_the_copy_is_older(
     tmp_path,
 ):
@@ -130,6 +131,7 @@ def test_renewed_certificate_is_revoked_although_nothing_else_shows_that_the_cop
     assert trust.statistics().revoked == 2
 
 
+@pytest.mark.slow
 def test_copy_that_has_signed_as_much_as_the_original_is_older(tmp_path):
     """Its numbers are those that the devices know."""
     fleet = FleetIdentities(tmp_path)

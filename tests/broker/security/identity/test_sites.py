@@ -74,6 +74,7 @@ def fields_of(folder):
     }
 
 
+@pytest.mark.slow
 def test_device_of_another_site_is_not_admitted(fleet):
     north, south = (
         fleet.create_identity_folder("till-1", "north"),
@@ -85,6 +86,7 @@ def test_device_of_another_site_is_not_admitted(fleet):
         trust(north).admit(fields_of(south), "x")
 
 
+@pytest.mark.slow
 def test_people_and_devices_without_a_site_are_admitted_everywhere(fleet):
     old = fleet.create_identity_folder("till-9")
     north, desk = (
@@ -146,6 +148,7 @@ def test_existing_device_is_renewed_once_to_name_its_site(fleet):
         assert authority.renew("till-1", T_MS + 2 * DAY_MS).site == "north"
 
 
+@pytest.mark.slow
 def test_sites_share_keys_until_all_devices_name_theirs(fleet):
     """Then a device of one site cannot make tags for another."""
     north, old = (

@@ -48,7 +48,7 @@ def clock_at(now_ms, *, synchronised=True):
     return lambda: Moment(now_ms, synchronised)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @LOOPS
 async def test_devices_of_a_fleet_link(fleet, tmp_path):
     a_tls, b_tls = fleet.tls("a"), fleet.tls("b")
@@ -105,6 +105,7 @@ async def test_dialler_refuses_another_device_than_expected(fleet, tmp_path):
     assert "device a at 127.0.0.1, expected device c" in error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
 @pytest.mark.event_loop("uvloop")
 async def test_operators_and_viewers_cannot_link(fleet, tmp_path, role):
@@ -134,6 +135,7 @@ async def test_device_can_link_in_its_grace_period(fleet, tmp_path):
     assert b_tls.trust.statistics().days_left == -1
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_certificate_that_is_not_valid_yet_is_refused_if_the_clock_is_synchronised(
     fleet, tmp_path
@@ -143,6 +145,7 @@ async def test_certificate_that_is_not_valid_yet_is_refused_if_the_clock_is_sync
     assert mine == {"not valid yet"}
 
 
+@pytest.mark.slow
 @pytest.mark.event_loop("uvloop")
 async def test_device_with_a_clock_of_1970_can_link(fleet, tmp_path):
     """Its clock is not synchronised, and earlier than the dates of all certificates."""
@@ -194,7 +197,7 @@ async def test_revoked_device_is_refused(fleet, tmp_path):
     assert mine == {"revoked"}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @pytest.mark.parametrize("dialler", [0, 1])
 @pytest.mark.event_loop("uvloop")
 async def test_links_of_a_revoked_device_are_closed(fleet, tmp_path, dialler):
@@ -236,6 +239,7 @@ async def test_dialler_says_that_ports_may_be_confused(fleet, tmp_path, secured,
         assert "a client without a name sent a TLS handshake" in caplog.text
 
 
+@pytest.mark.slow_cases
 @LOOPS
 @pytest.mark.parametrize("secured", [True, False], ids=["to the plain port", "to the TLS port"])
 async def test_question_at_the_wrong_port_says_that_ports_may_be_confused(fleet, tmp_path, secured):
@@ -287,6 +291,7 @@ async def connack(port, secured, client_id="phone"):
         return code
 
 
+@pytest.mark.slow
 @LOOPS
 async def test_refused_clients_are_counted_by_reason(fleet, tmp_path):
     a_tls = fleet.tls("a")
@@ -325,7 +330,7 @@ def by_tls_1_2(fleet, name, ciphers="DEFAULT"):
     return made
 
 
-@pytest.mark.slow_cases
+@pytest.mark.slow
 @LOOPS
 async def test_clients_may_use_tls_1_2_if_allowed_but_links_may_not(fleet, tmp_path):
     a_tls = fleet.tls("a")

@@ -147,6 +147,7 @@ async def test_session_that_has_to_go_is_named_with_what_it_loses():
 # Past messages.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("qos", [0, 1])
 async def test_past_goes_over_into_the_present_without_a_skip_or_a_repeat(qos):
     async with running() as node, client(node) as late, client(node) as pub:
@@ -247,6 +248,7 @@ async def test_suback_says_why_a_past_is_refused_or_shortened(since, said, monke
         assert (first[2] > 0, second[2:]) == (bool(said), b"\0\0")
 
 
+@pytest.mark.slow
 async def test_past_that_a_client_does_not_get_is_named():
     async with running(limits=Limits(inflight_messages_max=1)) as node:
         node.broker.keep_past(["#"], 60)

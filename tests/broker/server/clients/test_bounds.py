@@ -227,6 +227,7 @@ def test_trie_counts_its_levels() -> None:
     assert (trie.levels, trie.count) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_large_subscribe_does_not_delay_other_clients() -> None:
     async with running() as node, client(node) as bomber, client(node) as other:
         for number in range(300):

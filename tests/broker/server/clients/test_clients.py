@@ -52,6 +52,7 @@ async def test_mosquitto_clients_at_every_qos() -> None:
                     assert await line(lines) == f"a/b m{published}"
 
 
+@pytest.mark.slow
 async def test_mosquitto_clients_with_retained_message_will_and_persistent_session() -> None:
     async with running() as node:
         pub = await run("mosquitto_pub", node, "-t", "r", "-m", "kept", "-r", "-q", "1")
@@ -73,6 +74,7 @@ async def test_mosquitto_clients_with_retained_message_will_and_persistent_sessi
         assert await again.wait() == 0
 
 
+@pytest.mark.slow
 async def test_many_messages_of_a_mosquitto_client_arrive_in_order() -> None:
     async with running() as node, subscriber(node, "-t", "n", "-q", "2") as lines:
         pub = await asyncio.create_subprocess_exec(

@@ -333,6 +333,7 @@ def bridging_mosquitto(directory: Path, place: Place):
             runner.run(broker.kill())
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_mosquittos_bridge_in_mqtt5_passes_properties_and_causes_no_echo(places, tmp_path):
     here, there = places

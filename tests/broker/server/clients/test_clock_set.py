@@ -83,6 +83,7 @@ async def test_message_in_flight_keeps_its_expiry_interval(set_clock):
             assert 3_500 <= left_s <= 3_600
 
 
+@pytest.mark.slow
 async def test_many_messages_are_stored_anew_over_several_turns(set_clock):
     async with running() as node:
         await subscribed(node)

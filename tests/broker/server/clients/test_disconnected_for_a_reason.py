@@ -49,6 +49,7 @@ async def read_while_sending(port: int, sent: bytes, context: ssl.SSLContext | N
         writer.transport.abort()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("by_tls", [False, True])
 async def test_client_that_is_sending_reads_the_reason(

@@ -98,6 +98,7 @@ async def test_oldest_silent_connection_is_dropped_when_too_many_wait(fleet):
         assert (counters.handshakes_dropped, counters.connections_refused) == (3, 0)
 
 
+@pytest.mark.slow
 async def test_oldest_handshake_is_dropped_when_too_many_run(fleet):
     """Those are connections that sent their first bytes and then nothing. A neighbour's is dropped last."""
     limits = Limits(handshakes_max=2, handshakes_per_s=1000.0)
@@ -114,6 +115,7 @@ async def test_oldest_handshake_is_dropped_when_too_many_run(fleet):
             assert not neighbour[0][0].at_eof()
 
 
+@pytest.mark.slow
 async def test_neighbours_get_their_handshake_before_unknown_addresses(fleet):
     """An address is a neighbour's once a device was accepted from it, until a handshake from there is refused."""
     limits = Limits(handshakes_per_s=0.01, waiting_handshakes_max=8)
@@ -138,6 +140,7 @@ async def test_neighbours_get_their_handshake_before_unknown_addresses(fleet):
     assert not tls.trust.knows_neighbour_at("127.0.0.2")
 
 
+@pytest.mark.slow
 async def test_neighbour_can_connect_when_clients_have_taken_all_places(fleet):
     limits = Limits(connections_max=2, neighbours_max=1)
     async with running(limits=limits, tls=fleet.tls("self")) as node, AsyncExitStack() as stack:
@@ -150,6 +153,7 @@ async def test_neighbour_can_connect_when_clients_have_taken_all_places(fleet):
         assert await served(fleet, node, "b", "127.0.0.2", "mesh-b")
 
 
+@pytest.mark.slow
 async def test_connections_of_one_member_are_limited(fleet):
     """Links do not count, since each neighbour has one."""
     limits = Limits(connections_per_member_max=2)
@@ -306,6 +310,7 @@ async def test_half_open_websocket_times_out():
         await closed(reader)
 
 
+@pytest.mark.slow
 async def test_broker_shuts_down_despite_half_open_websockets():
     limits = Limits(handshake_s=3600.0)
     async with (

@@ -51,6 +51,7 @@ async def test_absent_client_gets_the_properties_of_messages_after_a_restart():
                 ]
 
 
+@pytest.mark.slow
 async def test_will_is_published_when_the_session_ends_after_a_restart():
     will = {"will": ("w", b"lost", 1, False), "will_values": [(p.WILL_DELAY, NEVER)]}
     for expiry_s in (0, 1):

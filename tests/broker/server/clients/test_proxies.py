@@ -145,6 +145,7 @@ def port_of(node, listener):
     ]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("listener", ["plain", "websocket", "tls"])
 @pytest.mark.parametrize(
     ("pieces", "address"),
@@ -165,6 +166,7 @@ async def test_every_listener_takes_the_address_from_a_proxy(tmp_path, listener,
         assert peer_of(node) == (address, False)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("listener", ["plain", "websocket", "tls"])
 async def test_every_listener_can_require_the_header_of_a_proxy(tmp_path, listener, caplog):
     fleet = FleetIdentities(tmp_path)
@@ -207,6 +209,7 @@ async def test_refused_header_is_explained(proxies, header, reason, caplog):
     assert caplog.messages == [f"127.0.0.1 sent {reason}"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("listener", ["plain", "websocket", "tls"])
 async def test_health_check_that_resets_its_connection_is_no_problem(tmp_path, listener, caplog):
     fleet = FleetIdentities(tmp_path)
@@ -248,6 +251,7 @@ async def test_incomplete_headers_are_limited_in_number_and_time():
         assert node.broker.counters.timed_out == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sent", "malformed", "timed_out"),
     [(v1("board"), 1, 0), (b"PROXY TCP4", 0, 1)],

@@ -93,6 +93,7 @@ async def test_value_is_restored_once_the_node_has_room(probes) -> None:
         assert node.published == [(TOPIC, b"online", 1, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("left_ms", "payload"), [(20_000, b"online"), (-1, b"")])
 async def test_restored_value_keeps_the_rest_of_its_expiry(left_ms, payload) -> None:
     async with running() as node, client(node, "pump", will=WILL):

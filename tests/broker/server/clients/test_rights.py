@@ -89,6 +89,7 @@ async def after_reviews(node, count=3):
         await until(lambda last=access.is_subscribed: access.is_subscribed is not last, "a review")
 
 
+@pytest.mark.slow_cases
 @queue_and_log
 @pytest.mark.parametrize("qos", [1, 2])
 @pytest.mark.parametrize("in_flight", [[], ["job/sent"]])
@@ -298,6 +299,7 @@ async def member(node, fleet, name):
         yield raw
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_stored_session_ends_when_its_certificate_is_revoked(tmp_path, restarts):
     fleet = FleetIdentities(tmp_path)

@@ -61,6 +61,7 @@ def run_rounds(run):
     return run_rounds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_workers_that_come_and_go_process_each_message_once(run_rounds, seed):
     def change(fleet):
@@ -72,6 +73,7 @@ def test_workers_that_come_and_go_process_each_message_once(run_rounds, seed):
     run_rounds(change, seed, rounds=40)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_worker_that_unsubscribes_can_finish_what_it_has(run_rounds, seed):
     def change(fleet):
@@ -83,6 +85,7 @@ def test_worker_that_unsubscribes_can_finish_what_it_has(run_rounds, seed):
     run_rounds(change, seed, jobs=10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_messages_of_killed_workers_are_processed_by_others(run_rounds, seed):
     def change(fleet):
@@ -92,6 +95,7 @@ def test_messages_of_killed_workers_are_processed_by_others(run_rounds, seed):
     run_rounds(change, seed, repeats=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 def test_client_that_takes_over_its_own_connection_loses_nothing(run, clean):
     async def story(fleet):
@@ -120,6 +124,7 @@ def test_worker_that_came_later_gets_what_has_waited_for_one_that_dies(run):
     run(story, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_member_that_joins_elsewhere_helps_with_the_backlog_and_keeps_it_if_the_first_device_dies(
     run, seed
@@ -141,6 +146,7 @@ def test_member_that_joins_elsewhere_helps_with_the_backlog_and_keeps_it_if_the_
     run(story, seed, work_s=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("years", [-50, 50])
 def test_messages_from_a_wrong_clock_are_handed_over_too(run, years):
     async def story(fleet):
@@ -160,6 +166,7 @@ def test_messages_from_a_wrong_clock_are_handed_over_too(run, years):
     run(story, 0)
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("skews_s", [(0, 0), (3_600, 0), (0, -90), (90, -3_600)])
 @pytest.mark.parametrize("stays", [True, False], ids=["absent", "ended"])
 def test_waiting_jobs_reach_a_later_worker_whatever_the_clocks_show(run, skews_s, stays):
@@ -221,6 +228,7 @@ def test_only_messages_too_large_for_a_notice_are_not_handed_over(run):
     run(story, 0, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_absent_persistent_members_share_out_what_has_waited(run, seed):
     async def story(fleet):
@@ -238,6 +246,7 @@ def test_absent_persistent_members_share_out_what_has_waited(run, seed):
     run(story, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_devices_that_crash_and_restart_lose_nothing(run, seed):
     async def story(fleet):
@@ -274,6 +283,7 @@ def test_three_parts_that_meet_in_turn_repeat_nothing_that_is_finished(run, seed
     run(story, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_network_that_keeps_changing_loses_nothing(run, seed):
     async def story(fleet):

@@ -106,6 +106,7 @@ async def test_many_subscribers_get_each_message_once_and_in_order_over_several_
             await reader.quiet()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["clean", "persistent"])
 async def test_slow_qos1_subscriber_gets_everything_at_its_own_pace(kind: str) -> None:
     limits = Limits(inflight_messages_max=3, queue_messages_max=5)
@@ -318,6 +319,7 @@ async def test_statistics_are_a_copy() -> None:
             after.connections = 0
 
 
+@pytest.mark.slow
 async def test_publisher_waits_for_a_subscriber_that_lags() -> None:
     limits = Limits(inflight_messages_max=2, queue_messages_max=20, lag_messages=10, lag_max_s=10)
     async with running(limits=limits) as node, client(node) as pub, client(node) as sub:

@@ -69,6 +69,7 @@ async def connection(tmp_path, transport):
             writer.transport.abort()
 
 
+@pytest.mark.slow
 async def test_newest_messages_wait_in_the_session_until_the_client_reads_again(
     tmp_path, transport
 ):

@@ -65,6 +65,7 @@ def test_trie_matches_like_the_standard(
     assert not trie._root.children
 
 
+@pytest.mark.slow
 @given(filters)
 def test_generated_filters_are_valid(topic_filter: str) -> None:
     assert is_valid_filter(topic_filter)

@@ -275,6 +275,7 @@ async def tls_may(node, fleet, name: str, role: Role, **options: object) -> set[
     return {topic for topic, *_ in node.published[before:]}
 
 
+@pytest.mark.slow
 async def test_client_with_certificate_and_password_may_do_what_both_may(path, tmp_path) -> None:
     fleet = FleetIdentities(tmp_path)
     anna = {"username": "anna", "password": SECRET}
@@ -372,6 +373,7 @@ async def test_aiomqtt_logs_in(path) -> None:
             assert (str(message.topic), message.payload) == (FREE, b"on")
 
 
+@pytest.mark.slow
 async def test_paho_reconnects_with_its_password(path) -> None:
     loop = asyncio.get_running_loop()
     codes: asyncio.Queue[int] = asyncio.Queue()

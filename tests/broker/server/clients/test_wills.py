@@ -29,6 +29,7 @@ def wills(node):
     return [entry for entry in node.published if entry[0] != CLIENTS_TOPIC]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("keep_alive_s", [0, 1])
 @pytest.mark.parametrize("clean", [False, True])
 async def test_will_is_published_after_a_restart_if_the_client_stays_away(

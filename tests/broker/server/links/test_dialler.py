@@ -302,6 +302,7 @@ async def test_only_certificate_errors_slow_dialling_down(monkeypatch, error, ra
         assert reason in one.last_failure
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_long_absent_neighbour_is_dialled_rarely_until_it_is_seen(monkeypatch):
     loop = asyncio.get_running_loop()

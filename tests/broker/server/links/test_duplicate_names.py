@@ -60,6 +60,7 @@ async def test_first_device_stays_while_it_answers(tmp_path):
         await until(lambda: "hub" in established(second), "the second one to be let in")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_refused_clone_works_under_a_name_of_its_own(tmp_path):
     async with fleet(tmp_path, "hub") as ([hub], boot):

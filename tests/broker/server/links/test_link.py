@@ -89,6 +89,7 @@ async def test_attempt_after_a_silent_address_begins_with_another_one(monkeypatc
     assert tried == ["::2", "::3", "127.0.0.2"]
 
 
+@pytest.mark.slow
 async def test_attempts_share_one_slow_name_lookup(monkeypatch, caplog):
     started, answered = [], threading.Event()
 
@@ -339,6 +340,7 @@ async def test_connecting_to_a_silent_hub_or_foreign_broker_times_out():
             )
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [

@@ -82,6 +82,7 @@ async def test_sizes_and_times_are_the_same_whatever_is_sent():
     assert transport.frames() == frames
 
 
+@pytest.mark.slow
 def test_padding_fills_any_gap():
     async def sent(transport, size):
         link = steady(transport)

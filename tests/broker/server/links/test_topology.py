@@ -180,6 +180,7 @@ class TopologySimulation:
 KINDS = ["ring", "full", "nearest"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, seed):
@@ -235,6 +236,7 @@ def test_halves_of_a_partitioned_fleet_stay_connected_and_join_later(kind, seed)
     assert fleet.connected()
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_parts_join_when_no_device_knows_all_others(kind, seed):

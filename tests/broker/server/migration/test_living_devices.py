@@ -276,6 +276,7 @@ async def test_session_that_has_expired_is_gone_everywhere(site):
     assert site.lost("b") == []
 
 
+@pytest.mark.slow_cases
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("admitted", "moves"),
@@ -325,6 +326,7 @@ async def test_session_that_subscribes_below_local_stays(site):
     assert await client.connect("a")
 
 
+@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_member_of_a_shared_subscription_moves(site):
     await site.boot("ab")
@@ -432,6 +434,7 @@ async def test_status_shows_the_copies_and_what_waits_in_them(site):
     assert "sessions that can move: 1, none with a copy\n" in status("a")
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize("forgets", "ab")
 @pytest.mark.virtual_time
@@ -467,6 +470,7 @@ async def test_device_that_catches_up_after_its_start_waits_for_the_directory(si
     assert await client.connect(device)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_is_stopping_takes_no_session(site):
@@ -501,6 +505,7 @@ async def test_restarted_device_waits_for_the_lists_of_devices_two_hops_away(sit
         await client.connect(device)
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_has_caught_up_once_refuses_nobody_over_a_later_lag(site):

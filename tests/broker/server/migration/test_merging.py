@@ -316,6 +316,7 @@ async def test_two_clients_are_told_apart_although_replicas_follow_their_epochs(
     assert site.sessions("a").duplicates == ("c on b",)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newer", [b"new", b""])
 async def test_client_that_got_an_older_value_across_a_split_ends_with_the_newer_one(site, newer):
     await site.boot("ab")

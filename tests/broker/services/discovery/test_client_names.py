@@ -59,6 +59,7 @@ def resolve(board, host):
     return {socket.inet_ntoa(r.address) for r in records if not r.is_expired(current_time_millis())}
 
 
+@pytest.mark.slow
 @needs_multicast
 async def test_one_name_leads_to_any_living_device(tmp_path, name):
     host = f"{name}.local."

@@ -237,6 +237,7 @@ async def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch)
     assert lost == ["leaves"]
 
 
+@pytest.mark.slow
 @needs_multicast
 async def test_answer_that_waits_does_not_follow_the_goodbye(monkeypatch):
     """It would bring the device back for over an hour. mDNS delays answers by 20 ms or more."""

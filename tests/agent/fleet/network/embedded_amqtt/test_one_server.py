@@ -333,6 +333,7 @@ async def test_topics_that_the_devices_user_may_subscribe_to_enter_the_fleet(tmp
     assert "keep 'private/gas' from crossing" in caplog.text
 
 
+@pytest.mark.slow
 async def test_connection_leaves_nothing_for_the_garbage_collector(tmp_path):
     kinds = Connection, Session, PluginSession
     async with device_with(tmp_path) as device:

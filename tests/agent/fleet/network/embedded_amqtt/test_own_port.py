@@ -48,6 +48,7 @@ async def test_neighbour_with_tls_is_told_the_tls_port(tmp_path):
             await until(lambda: advice in str(b.report()["problems"]), "the advice")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [{}, LIMITED])
 async def test_program_links_at_either_port(tmp_path, table):
     async with device_with_port(tmp_path, **table) as device, client_at(device, "t") as watcher:

@@ -121,6 +121,7 @@ async def test_board_that_returns_meanwhile_keeps_its_session(guarded_by, outage
         assert sorted(each[1] for each in board.got) == [b"1", b"2", b"3"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("clean", [True, False])
 async def test_connected_client_gets_its_messages_afterwards(guarded_by, outage, clean):
     async with (
@@ -171,6 +172,7 @@ async def test_message_at_qos_0_does_not_wait(guarded_by, outage):
         assert [each[0] for each in client.got] == ["new"]
 
 
+@pytest.mark.slow_cases
 @pytest.mark.parametrize("has_password", [True, False])
 async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(
     tmp_path, outage, has_password

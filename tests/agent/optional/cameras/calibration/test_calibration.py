@@ -41,6 +41,7 @@ def long(*values):
     return pytest.param(*values, marks=pytest.mark.long)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("optics", "path", "kind", "aspect", "delay_s"),
     [

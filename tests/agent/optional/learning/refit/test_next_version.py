@@ -40,6 +40,7 @@ def test_both_files_change_and_the_compiled_one_is_left_out(tmp_path):
     assert new.draft.sample.expected[0] > old.draft.sample.expected[0]
 
 
+@pytest.mark.slow
 def test_stages_are_cut_again(tmp_path):
     (tmp_path / "small.tflite").write_bytes(tflite("int8"))
     (tmp_path / "labels.txt").write_text("\n".join(NAMES))

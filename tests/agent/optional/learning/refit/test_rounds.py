@@ -60,6 +60,7 @@ def times(factor):
     )
 
 
+@pytest.mark.slow
 def test_seven_devices_improve_the_model_and_work_in_parallel(tmp_path, small):
     fleet = VirtualFleet(tmp_path, small, 7, 30)
     for device in fleet.devices.values():
