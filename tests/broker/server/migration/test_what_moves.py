@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq_broker.server.admission.refused_rights import RefusedRights
 from tests.broker.server.migration.site import HERE, Refusal, numbers
 from tests.broker.server.migration.stories import upgraded
 
@@ -149,6 +150,7 @@ async def test_worker_without_the_right_to_read_destroys_no_jobs(site):
     barred = await site.subscribed("a", topic_filter="$share/g/t", name="barred")
     worker = await site.subscribed("b", topic_filter="$share/g/t")
     rules = SimpleNamespace(is_asking=False, receive_decision=lambda *_: False, close=lambda: None)
+    rules.refused = RefusedRights()
     site["a"].clients.sessions["barred"].access = rules
     await asyncio.sleep(2)
     await site.publish("a", numbers(0, 10))
