@@ -41,7 +41,9 @@ def as_override(change: SettingChange) -> SettingChange:
     if not change.device:
         raise SettingError(f"{change.name} belongs to one device; name it with --device")
     if not isinstance(values, dict):
-        raise SettingError(f"{change.name} takes a JSON object, or null; see topics.md")
+        raise SettingError(
+            f"{change.name} takes a JSON object, or null; see docs/reference/robot-topics.md"
+        )
     return change._replace(revise=partial(_merged, change.name, values))
 
 

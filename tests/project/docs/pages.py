@@ -64,8 +64,16 @@ def export(machine, line):
     machine.options["env"][name] = value
 
 
+def topic_page(row):
+    """Return the page of the manual that describes a row of the topic contract."""
+    if row.name in {"tracks", "landmark", "floor", "commands"}:
+        return "docs/reference/robot-topics.md"
+    features = {"hourly": "docs/features/hourly-counts.md", "picture": "docs/features/counting.md"}
+    return features.get(row.name, "topics.md")
+
+
 def topic_heading(row):
-    """Return the heading in topics.md for a row of the topic contract."""
+    """Return the heading for a row of the topic contract."""
     return f"`{row.pattern.removeprefix('flock/v1/{site}/')}`"
 
 

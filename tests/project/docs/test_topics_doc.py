@@ -1,4 +1,4 @@
-"""topics.md has the table of the code. It or the protocol says when each topic is sent, with a valid payload.
+"""topics.md has the table of the code. The manual or the protocol says when each topic is sent, with a valid payload.
 
 tests/project/docs/guide/test_first_robot.py compares the payloads with those of running devices.
 """
@@ -18,7 +18,8 @@ from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.node.claims import CommandsClaim
 from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
-from tests.project.docs.pages import blocks, section, topic_heading
+from tests.project.docs.pages import blocks, section, topic_heading, topic_page
+from tests.support.paths import ROOT
 
 ROWS = [row for row in TABLE if row.pattern.startswith("flock/")]
 WITHOUT_EXAMPLE = {"picture", "chunk", "outdone", "unconfirmed-setting"}
@@ -65,6 +66,16 @@ def test_page_equals_the_table():
     assert cells[2:] == [_row(row) for row in TABLE]
 
 
+def test_opening_table_agrees_with_the_contract():
+    opening = (ROOT / "topics.md").read_text().partition("\n## ")[0]
+    rows = re.findall(r"\| `(\S+)` \| (\d) \| (\w+) \|", opening)
+    assert len(rows) == 10
+    contract = [_row(row)[:3] for row in TABLE]
+    for topic, *delivery in rows:
+        if not topic.startswith("table/"):  # records are plain retained messages
+            assert [f"`flock/v1/{{site}}/{topic}`", *delivery] in contract
+
+
 def test_lifetimes_are_whole_seconds():
     assert all(
         isinstance(row.lifetime_ms, Lifetime) or row.lifetime_ms % 1000 == 0 for row in TABLE
@@ -73,7 +84,7 @@ def test_lifetimes_are_whole_seconds():
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
-    page = "docs/developers/protocol.md" if row.name in FOR_DEVICES else "topics.md"
+    page = "docs/developers/protocol.md" if row.name in FOR_DEVICES else topic_page(row)
     assert section(page, topic_heading(row)).lstrip().startswith("Sent ")
     if row.name in WITHOUT_EXAMPLE:
         return

@@ -27,7 +27,7 @@ class HourlyConfig(ConfigTable, frozen=True):
     name: Id
     """The count's name. It is published on `flock/v1/{site}/hourly/{device}/{name}`."""
     count: Annotated[str, Meta(max_length=256)]
-    """The value of this device's sensors to count: a path as in [[rule]], such as `sensor/+/door/lines.entry.in`."""
+    """The value of this device's sensors to count: a [path](paths.md) such as `sensor/+/door/lines.entry.in`."""
     each: bool = False
     """Whether each reading is an increment. By default readings are running totals, and their increase is counted."""
     epsilon: Annotated[float, Meta(gt=0, le=10)] = 1.0

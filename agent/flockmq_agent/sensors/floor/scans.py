@@ -3,8 +3,8 @@
     [{"kind": "person", "x": 12.5, "y": 7.5}, {"id": "Pallet_7", "kind": "pallet", "x": 3, "y": 4}]
 
 A scan may also be an object with the list in `objects`, and with `frame`, `pose` and `covers`. What cannot be
-read is passed on with its reason, by the rule in `scan_faults.py`. An empty payload ends the observer. topics.md has
-all fields.
+read is passed on with its reason, by the rule in `scan_faults.py`. An empty payload ends the observer.
+docs/reference/robot-topics.md has all fields.
 """
 
 from __future__ import annotations

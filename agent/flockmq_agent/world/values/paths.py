@@ -1,20 +1,8 @@
 """Value paths: how rules, model inputs, the history and the status page address values in a `Snapshot`.
 
-A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested fields:
-
-    sensor/pump/motor/rms                 a field of one reading
-    sensor/+/+/zones.till.person          `+` matches any device or name
-    status/+/state                        the state of each device
-    inference/+/vibration/forecast.0      a number after a dot is an array index, from 0
-    inference/+/birds/classes.owl         the score of a class; 0 while it is not among the best
-    hourly/shop/visitors/count            a device's count for its last hour, with noise
-    count/entry                           the total of the fleet, without device and field; 0 if nothing was counted
-    floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
-    set/tasks/size                        shared state, settings and retained values (`fleet_values.py`)
-    mean(sensor/+/battery/percent, 100)   a function of several values (`aggregates.py`), with an optional default
-
-A function takes the values of the living devices that are fresh, or those of a table's records. `{device}` stands for
-the reading device.
+A path is the topic below `flock/v1/{site}/`, then a field, as in `sensor/pump/motor/rms`.
+docs/reference/paths.md describes the language. `floor_values.py` derives the values of a floor, `fleet_values.py` has
+shared state, settings and retained values, and `aggregates.py` has the functions.
 
 Missing and null values do not match. An invalid path raises `ValuePathError`, whose message is one sentence with the
 remedy. This module does no I/O and keeps no state.

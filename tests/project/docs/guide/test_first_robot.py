@@ -18,6 +18,7 @@ from tests.project.docs.pages import (
     save_files,
     section,
     topic_heading,
+    topic_page,
     wait_for,
 )
 from tests.support.networks import two_machines
@@ -27,7 +28,7 @@ PAGE = "docs/features/first-robot.md"
 RUN_ROBOT, RUN_DRIVE = commands(PAGE, "1. Start the robot")
 RUN_CAMERA, RUN_DETECTOR = commands(PAGE, "2. Start the camera")
 SEEN_LIVE = ("heartbeat", "status", "link", "obstacle", "tracks", "model-status", "inference")
-"""The topics whose examples in topics.md are compared with those of these devices."""
+"""The topics whose examples in the manual are compared with those of these devices."""
 SLOWS_FOR_ANYBODY = f"""
     <ir_version: 8, opset_import: ["": 17]>
     speed (float[1, 20] near) => (float[1, 1] speed)
@@ -111,5 +112,5 @@ def compare_with_the_topics_page(machine):
     for row in (row for row in TABLE if row.name in SEEN_LIVE):
         topic = re.sub(r"{\w+}", "+", row.pattern.replace("{sensor}", "detector"))
         sent = json.loads(machine.shell(f"mosquitto_sub -t '{topic}' -C 1"))
-        (example,) = blocks("topics.md", topic_heading(row))
+        (example,) = blocks(topic_page(row), topic_heading(row))
         assert json.loads(example.text).keys() == sent.keys(), row.name

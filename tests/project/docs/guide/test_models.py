@@ -142,7 +142,7 @@ def test_examples_of_paths_are_valid_inputs(tmp_path):
         return call_factory(model.features, "r1", model.options, Features, INSTEAD)
 
     examples = re.findall(r"`([\w(]+/[^`]+)`", section(PAGE, "Inputs"))
-    assert len(examples) == 13
+    assert len(examples) == 4
     assert make_features(examples)
     with pytest.raises(ConfigError, match="sets/tasks"):
         make_features([*examples, "sets/tasks/size"])

@@ -47,7 +47,7 @@ def set_setting(
     """Change a setting for all devices, or for one. With --identity the change is signed by that operator.
 
     With --device, flockmq-zones and flockmq-camera-NAME override zones and calibrations of device.toml. Only the keys
-    that you name change. See topics.md.
+    that you name change. See docs/reference/robot-topics.md.
     """
     from flockmq_agent.cli.commands.setting.settings import set_for_all
     from flockmq_agent.cli.output.text import print_result

@@ -18,8 +18,9 @@ EDGE_TPU_PATTERN: Final = r"^(auto|off|usb(:\d+)?|pci(:\d+)?|:\d+)\Z"
 class ModelConfig(ConfigTable, frozen=True):
     """`[model]`: the model that this device runs.
 
-    Most models need `inputs` in place of `features` and `options`. It gives each input of the model a path as in
-    `[[rule]]`, one of the tables of inputs, or a list of them: `inputs.X = ["sensor/pump/motor/rms", { value = 1 }]`.
+    Most models need `inputs` in place of `features` and `options`. It gives each input of the model a
+    [path](paths.md), one of the tables of inputs, or a list of them:
+    `inputs.X = ["sensor/pump/motor/rms", { value = 1 }]`.
 
     The model gives no result while a value is missing or too old. A counter or set that nobody has written gives 0. A
     model that takes only counters, sets, settings, retained values and who is alive runs at each change, and once a

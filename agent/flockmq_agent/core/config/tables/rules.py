@@ -47,38 +47,13 @@ class RuleConfig(ConfigTable, frozen=True):
     """`[[rule]]`: a condition on values of any device, with its actions. Copy it to a second device for redundancy.
 
     A rule acts as soon as a value arrives, or under a flood of values every 200 ms. Each relay may hold a reading for
-    100 ms, so put an urgent rule on the sensor's device or its neighbour. These are examples of paths:
-
-    - `sensor/pump/motor/rms` is the field `rms` of the reading `motor` of the device `pump`.
-    - `sensor/+/+/zones.till.person` is a nested field, and `inference/+/vibration/forecast.0` an item of a list.
-    - `status/+/state`, `resources/+/temperature_c` and `hourly/shop/visitors/count` are fields of other topics.
-    - `count/entry` is the total of a counter over all devices, and 0 if nothing was counted.
-    - `set/tasks/size` is the number of elements in a set, and `set/tasks/has.dig` says whether `dig` is one.
-    - `alive/devices/size` and `alive/agents/size` count those that are up, this device included.
-      `alive/devices/has.r2` and `alive/agents/has.r2/driver` ask for one of them.
-    - `catch-up/state` is `catching_up`, `caught_up` or `alone`, and `catch-up/alone` asks for one of these. Each device
-      acts on its own state.
-    - `setting/speed` is the value of a setting, and `setting/limits/max` a field of one.
-    - `retained/swarm/speed` is the retained value on the topic `swarm/speed`, and `retained/swarm/goal#x` the field `x`
-      of that on `swarm/goal`.
-    - `table/targets/t7/priority` is a field of the record `t7` in the table `targets`.
-    - `min(sensor/+/battery/percent)` is the least of the fresh readings of the living devices. `max`, `mean`, `sum` and
-      `count` work alike, also over the records of a table: `count(table/cells/+)`, `max(table/cells/+/depth_m)`.
-      Without any value, `count` and a table's `sum` are 0, and the others have no value unless they name a default:
-      `min(sensor/+/battery/percent, 100)`.
-    - `sensor/{device}/battery/percent` is this device's own reading. A rule with `{device}` acts on each device.
-    - `floor/hall/zones.press.count` counts the objects in a zone, and has no value while the zone is not watched.
-      `at_least` counts the known objects even then, and `watched` is a boolean. For one kind, write
-      `zones.press.person`, `zones.press.person.at_least` or `zones.press.person.watched`.
-    - `floor/hall/nearest.person.distance_m` is the distance from this device, or 100 if nobody is nearer. `bearing_rad`
-      is the direction to the left, and `present` says whether anybody is known.
+    100 ms, so put an urgent rule on the sensor's device or its neighbour.
     """
 
     name: Id
     """The rule's name. Its alerts are published on `flock/v1/{site}/alert/{name}/#`."""
     when: Annotated[str, Meta(max_length=256)]
-    """Path of the values: the topic below `flock/v1/{site}/`, then a field. `+` stands for any device or name.
-    For the key of a record, it does so only within a function, so a rule has no alert per record."""
+    """The [path](paths.md) of the values, such as `sensor/+/air/ppm`. Each matching value has its own alert."""
     above: Number | None = None
     """True for numbers above this. Each rule has one of `above`, `below`, `equals` and `silent_s`."""
     below: Number | None = None
