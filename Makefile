@@ -20,6 +20,8 @@ HERE := not docker and not tflite_runtime
 BENCHMARKS := swarm rovers heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
   path reading names
+# The README quotes these, so they run three times.
+HEADLINES := swarm rovers memory
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.
 REPLAYS := frames tracker floor calibration
 
@@ -30,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 help:
 	@echo "make demo      five rovers on this machine, with a live page; at a terminal, Ctrl-C stops them"
-	@echo "make bench     runs every benchmark and updates docs/benchmarks.md; four need root, and four need recordings in DATA"
+	@echo "make bench     runs every benchmark and updates the manual's figures; five need root, and four need recordings in DATA"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; about four minutes on two cores"
 	@echo "make test-quick only those tests"
@@ -88,6 +90,10 @@ bench: develop
 	for name in $(BENCHMARKS); do \
 	  echo "$$name"; $(BIN)/python -m bench $$name --json > bench-results/$$name.json || echo "$$name: see its problems"; \
 	done
+	for run in 2 3; do for name in $(HEADLINES); do \
+	  echo "$$name, run $$run"; $(BIN)/python -m bench $$name --json > bench-results/$$name-$$run.json \
+	    || echo "$$name: see its problems"; \
+	done; done
 	for name in $(REPLAYS); do \
 	  [ -n "$(DATA)" ] && [ -d "$(DATA)/$$name" ] || { echo "$$name: left out, since DATA has no folder $$name"; continue; }; \
 	  echo "$$name"; $(BIN)/python -m bench $$name --data "$(DATA)/$$name" --json > bench-results/$$name.json \

@@ -1,6 +1,6 @@
 """`mosquitto`: compares devices with Mosquitto as brokers for MQTT clients. `SUITES` has four sets of rows.
 
-- `mosquitto` has the README's rows: publishers at QoS 1 and full speed, each with a subscriber of its own.
+- `mosquitto` has publishers at QoS 1 and full speed, each with a subscriber of its own.
 - `clients` uses paho and Mosquitto's own clients, at one broker and across three in a row, where Mosquitto bridges.
 - `broker` and `mqtt5` use minimal clients, so that the broker sets the pace. `broker` includes amqtt and machine code.
 

@@ -49,7 +49,7 @@ WARM_S: Final = 8.0
 ROWS: Final = (
     *("flockmq-5", "virtual-5", "mosquitto-5", "zenoh-5", "limit-5"),
     *("flockmq-10", "flockmq-10-hubs", "virtual-10", "virtual-10-hubs"),
-    *("mosquitto-10", "zenoh-10", "limit-10", "virtual-12", "virtual-18-hubs"),
+    *("mosquitto-10", "zenoh-10", "limit-10", "virtual-11", "virtual-12", "virtual-17-hubs"),
     *("virtual-20", "virtual-20-hubs", "mosquitto-20", "zenoh-20", "limit-20"),
 )
 QUICK_ROWS: Final = ("virtual-3", "limit-3")

@@ -34,7 +34,7 @@ async def compare(name: str, arguments: list[str], other: Path, rounds: int) -> 
         for side in list(checkouts)[:: -1 if number % 2 else 1]:
             progress(f"round {number + 1} of {rounds}: {checkouts[side]}")
             runs[side].append(await _run([name, *arguments], checkouts[side]))
-    result = BenchResult(name)
+    result = BenchResult(name, runs=runs["this"])
     for system in runs["this"][0]["systems"]:
         ours, theirs = (
             _medians([run["systems"].get(system, {}) for run in runs[side]]) for side in runs

@@ -35,6 +35,8 @@ class BenchResult:
     problems: list[str] = field(default_factory=list)
     """Sentences about what went wrong, such as lost or reordered messages."""
     machine: dict[str, Figure] = field(default_factory=facts)
+    runs: list[dict[str, Any]] = field(default_factory=list)
+    """In a comparison of two checkouts, this checkout's single runs as JSON."""
 
     def add(self, system: str, **figures: Figure) -> None:
         """Add figures of a system."""
@@ -48,7 +50,7 @@ class BenchResult:
             "systems": self.systems,
             "ratios": self.ratios,
             "problems": self.problems,
-        }
+        } | ({"runs": self.runs} if self.runs else {})
 
 
 def text(value: Figure) -> str:

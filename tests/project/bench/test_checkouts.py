@@ -49,7 +49,9 @@ def test_second_checkout_measures_itself_and_another_with_its_own_benchmarks(tmp
     second, other = checkout(tmp_path / "second", 2), checkout(tmp_path / "other", 8)
     shutil.rmtree(other / "bench")
     assert json.loads(bench(second).stdout)["systems"] == {"marks": {"own": 2, "role": 6}}
-    assert json.loads(bench(second, "--against", "../other").stdout)["systems"] == {
+    compared = json.loads(bench(second, "--against", "../other").stdout)
+    assert [run["systems"] for run in compared["runs"]] == [{"marks": {"own": 2, "role": 6}}]
+    assert compared["systems"] == {
         "marks": {"own": 2, "role": 6},
         "marks, other": {"own": 8, "role": 24},
         "marks, ratio": {"own": 0.25, "role": 0.25},

@@ -1,101 +1,123 @@
-"""The benchmark page: its tables are updated from results, and `make bench` runs all that the pages quote."""
+"""The manual's figures are updated from results, and `make bench` runs all that the pages quote."""
 
 import json
 import re
-from itertools import pairwise
+import tomllib
 
 import pytest
 
 from bench import page
 from bench.__main__ import NAMES, REPLAYS
+from bench.benchmarks import rovers
+from bench.common.page_table import ORIGIN, summary
 from bench.common.targets import verdict
 from tests.support.paths import ROOT
 
-LIST = """\
-Before.
-
-| figure | measured | source |
-|---|---:|---|
-| time | 1 | heal `converged_ms` |
-| of a system | 1 | heal `ten devices` `lost` |
-| of another benchmark | 1 | rules `converged_ms` |
-
-From `heal` (0.1.0, loop 5 ms) and `rules` (0.1.0, loop 5 ms).
+SOURCES = tomllib.loads(page.SOURCES.read_text())
+OLD_SOURCES = """\
+["page.md".Speed]
+time = ["heal/converged_ms", ""]
+lost = ["heal/ten devices/lost", "heal/other/lost"]
 """
-GRID = """\
-| `heal` | a | the other, `b` |
+OLD = """\
+## Speed
+
+| figure | ours | theirs |
 |---|---:|---:|
-| median, `p50_ms` | 1 | 2 |
+| time | 1 | - |
+| lost | 2 | 3 |
 
-From `heal` (0.1.0, loop 5 ms).
+From `heal` (0.1.0, one run, loop 5 ms). A remark.
 """
-TURNED_GRID = """\
-| `heal` | median, `p50_ms` |
-|---|---:|
-| a | 1 |
-| the other, `b` | 2 |
 
-From `heal` (0.1.0, loop 5 ms).
-"""
-TEN = {"ten devices": {"lost": 0}}
+
+def run(converged_ms, *, other=7, version="0.7.0", **changes):
+    return {
+        "name": "heal",
+        "machine": {"flockmq": version, "million_rounds_ms": 9.2},
+        "ratios": {"converged_ms": converged_ms},
+        "systems": {"ten devices": {"lost": 0}, "other": {"lost": other}},
+        "problems": [],
+    } | changes
 
 
 @pytest.fixture
 def update(tmp_path, monkeypatch):
-    def update(old, ratios=(), systems=(), problems=()):
-        machine = {"flockmq": "0.7.0", "load_before": 0.21, "million_rounds_ms": 9.2}
-        figures = {"ratios": dict(ratios), "systems": dict(systems), "problems": problems}
-        (tmp_path / "heal.json").write_text(
-            json.dumps({"name": "heal", "machine": machine} | figures)
-        )
-        (tmp_path / "failed.json").touch()
-        monkeypatch.setattr(page, "PAGE", tmp_path / "page.md")
-        monkeypatch.setattr("sys.argv", ["page", *map(str, tmp_path.glob("*.json"))])
-        page.PAGE.write_text(old)
-        assert page.main() == 0
-        return page.PAGE.read_text()
+    monkeypatch.setattr(page, "ROOT", tmp_path)
+    monkeypatch.setattr(page, "SOURCES", tmp_path / "figures.toml")
+    page.SOURCES.write_text(OLD_SOURCES)
+    (tmp_path / "page.md").write_text(OLD)
+
+    def update(*results, status=0):
+        arguments = ["page"]
+        for number, data in enumerate(["", *map(json.dumps, results)]):
+            (path := tmp_path / f"{number}.json").write_text(data)
+            arguments.append(str(path))
+        monkeypatch.setattr("sys.argv", arguments)
+        assert page.main() == status
+        return (tmp_path / "page.md").read_text()
 
     return update
 
 
-def test_result_replaces_its_own_rows_and_says_where_they_come_from(update):
-    assert update(LIST, {"converged_ms": 2_000.0}, TEN).splitlines()[4:] == [
-        "| time | 2,000 | heal `converged_ms` |",
-        "| of a system | 0 | heal `ten devices` `lost` |",
-        "| of another benchmark | 1 | rules `converged_ms` |",
+def test_result_replaces_its_figures_and_says_where_they_come_from(update):
+    assert update(run(573.2)).splitlines()[4:] == [
+        "| time | 570 | - |",
+        "| lost | 0 | 7 |",
         "",
-        "From `heal` (0.7.0, loop 9 ms) and `rules` (0.1.0, loop 5 ms).",
+        "From `heal` (0.7.0, one run, loop 9 ms). A remark.",
     ]
 
 
-@pytest.mark.parametrize("grid", [GRID, TURNED_GRID])
-def test_grid_has_its_systems_in_columns_or_in_rows(update, grid):
-    new = grid.replace("| 1 |", "| - |").replace("| 2 |", "| 7.5 |")
-    new = new.replace("0.1.0, loop 5", "0.7.0, loop 9")
-    assert update(grid, systems={"b": {"p50_ms": 7.5}, "a": {"other": 3}}) == new
+@pytest.mark.parametrize("is_comparison", [False, True])
+def test_several_runs_give_their_median_and_range(update, is_comparison):
+    runs = [run(9.0), run(1.0), run(2.0)]
+    new = update(run(2.0, runs=runs)) if is_comparison else update(*runs)
+    assert "| time | 2 (1 to 9) | - |" in new
+    assert "From `heal` (0.7.0, median and range of 3 runs, loop 9 ms)." in new
+
+
+def test_each_figure_keeps_its_own_origin_until_it_is_measured_again(update, capsys):
+    mixed = update(run(5.0, other="needs root"), run(None, other="needs root"))
+    assert mixed.splitlines()[4:] == [
+        "| time | 5 ᵃ | - |",
+        "| lost | 0 ᵇ | 3 ᶜ |",
+        "",
+        "From ᵃ `heal` (0.7.0, one run, loop 9 ms),",
+        "ᵇ `heal` (0.7.0, median and range of 2 runs, loop 9 ms),",
+        "ᶜ `heal` (0.1.0, one run, loop 5 ms). A remark.",
+    ]
+    assert capsys.readouterr().out == "heal: not measured, so the earlier figures stay: other\n"
+    assert update(run(8.0, name="rules")) == mixed
+    assert "| lost | 0 | 7 |\n\nFrom `heal` (0.7.0, one run, loop 9 ms). A" in update(run(5.0))
 
 
 @pytest.mark.parametrize(
-    ("old", "ratios", "systems"),
+    ("value", "shown"),
     [
-        (LIST, {"converged_ms": None}, TEN),
-        (LIST, {"converged_ms": 5}, {}),
-        (GRID, {}, {"b": {"p50_ms": 7.5}}),
-        (GRID, {}, {"b": {"p50_ms": 7.5}, "a": {"packets_s": "needs root"}}),
+        (5.62, "5.6"),
+        (0.00372, "0.0037"),
+        (1_252_538.0, "1,300,000"),
+        (194, "194"),
+        (1_386, "1,400"),
     ],
 )
-def test_table_stays_as_it_is_if_a_figure_was_not_measured(update, capsys, old, ratios, systems):
-    assert update(old, ratios, systems) == old
-    assert "heal: a table is not updated" in capsys.readouterr().out
+def test_figure_has_two_digits_unless_it_is_a_small_count(value, shown):
+    assert summary([value]) == shown
 
 
 def test_run_with_a_problem_changes_nothing(update, capsys):
-    assert update(LIST, {"converged_ms": 5}, TEN, ["3 updates lost"]) == LIST
+    assert update(run(5.0, problems=["3 updates lost"])) == OLD
     assert capsys.readouterr().out == "heal: 3 updates lost\n"
 
 
+def test_runs_of_different_versions_are_refused(update, capsys):
+    assert update(run(5.0), run(6.0, version="0.8.0"), status=2) == OLD
+    assert "from 0.7.0 and 0.8.0" in capsys.readouterr().err
+
+
 def test_missed_target_is_named_also_without_a_row(update, capsys):
-    update(LIST, {"converged_ms": 5, "bytes_over_missing": 2}, TEN)
+    update(run(5, ratios={"converged_ms": 5, "bytes_over_missing": 2}))
     (line,) = capsys.readouterr().out.splitlines()
     assert line.endswith("(bytes sent over bytes missing) is 2; at most 1.3: missed")
 
@@ -105,20 +127,36 @@ def test_ratio_without_a_value_is_neither_met_nor_missed():
     assert verdict("heal", "unknown", 1.0) == ""
 
 
-def test_each_table_says_where_its_figures_come_from():
-    paragraphs = page.PAGE.read_text().split("\n\n")
-    for paragraph, following in pairwise(paragraphs):
-        if paragraph.startswith("|"):
-            assert following.startswith("From "), paragraph
-        for cell in page.cells_of(paragraph):
-            assert re.search(page.origin_pattern(cell.benchmark), following), cell
+def sources_of(name):
+    rows = [row for section in SOURCES[name].values() for row in section.values()]
+    return [source for row in rows for source in row if source]
+
+
+@pytest.mark.parametrize("name", SOURCES)
+def test_each_listed_figure_is_on_its_page_with_its_version_and_runs(name):
+    found = []
+    for _, table in page.tables_of((ROOT / name).read_text().split("\n\n"), SOURCES[name]):
+        for cell, source in table.sources.items():
+            benchmark = source.partition("/")[0]
+            assert re.match(rf"`{benchmark}` \(\d+\.\d+.*, .*\bruns?\b", table.origins[cell])
+            found.append(source)
+    assert sorted(found) == sorted(sources_of(name))
+
+
+def test_rovers_measures_every_quoted_swarm_by_default():
+    assert set(re.findall(r'"rovers/([^/"]+)/', page.SOURCES.read_text())) <= set(rovers.ROWS)
 
 
 def quoted_benchmarks():
     """Return the benchmarks that a page names, as a command or as the origin of a table."""
-    pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]
-    commands = re.findall(r"python -m bench\s+(\w+)", "".join(each.read_text() for each in pages))
-    return {*commands, *re.findall(page.origin_pattern(r"(\w+)"), page.PAGE.read_text())}
+    text = "\n".join(each.read_text() for each in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")])
+    notes = "".join(each for each in text.split("\n\n") if each.startswith("From "))
+    return {*re.findall(r"python -m bench\s+(\w+)", text), *re.findall(ORIGIN, notes)}
+
+
+def listed_in_makefile(variable):
+    makefile = (ROOT / "Makefile").read_text().replace("\\\n", "")
+    return set(re.search(rf"(?m)^{variable} := (.*)", makefile)[1].split())
 
 
 def test_every_benchmark_is_quoted_by_a_page():
@@ -126,10 +164,10 @@ def test_every_benchmark_is_quoted_by_a_page():
 
 
 def test_make_bench_runs_all_that_the_pages_quote():
-    makefile = (ROOT / "Makefile").read_text().replace("\\\n", "")
-    plain, replays = (
-        set(re.search(rf"(?m)^{variable} := (.*)", makefile)[1].split())
-        for variable in ("BENCHMARKS", "REPLAYS")
-    )
-    assert plain | replays == quoted_benchmarks()
-    assert replays == set(REPLAYS)
+    assert listed_in_makefile("BENCHMARKS") | listed_in_makefile("REPLAYS") == quoted_benchmarks()
+    assert listed_in_makefile("REPLAYS") == set(REPLAYS)
+
+
+def test_make_bench_repeats_the_benchmarks_of_the_readme():
+    quoted = {source.partition("/")[0] for source in sources_of("README.md")}
+    assert listed_in_makefile("HEADLINES") == quoted
