@@ -14,7 +14,7 @@ from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from tools.upgrade_notes import faults_of
+from tools.upgrade_notes import faults_of, title_for
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -27,7 +27,7 @@ _UPGRADING: Final = "docs/upgrading.md"
 _RELEASES: Final = "sim/devices/releases.py"
 _NUMBER: Final = r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)"
 _UNRELEASED: Final = "## Unreleased\n"
-_NO_CHANGES: Final = "\n### Upgrading\n\nDevices keep their configuration and state.\n\n"
+_NO_CHANGES: Final = "\nDevices keep their configuration and state.\n\n"
 
 
 class ReleaseError(Exception):
@@ -43,12 +43,14 @@ def release(root: Path, build: Sequence[str], today: date) -> str:
         raise ReleaseError(f'VERSION in {_VERSION} must name the next release, as in "1.2.0.dev"')
     version, following = found[1], f"{found[2]}.{int(found[3]) + 1}.0"
     last = re.search(rf"(?m)^## ({_NUMBER})$", (root / _CHANGELOG).read_text())
-    if last is not None and _order(version) <= _order(last[1]):
+    if last is None:
+        raise ReleaseError(f"{_CHANGELOG} names no earlier release")
+    if _order(version) <= _order(last[1]):
         raise ReleaseError(f"VERSION in {_VERSION} must be above {last[1]}, the last release")
     if _git(root, "tag", "--list", f"v{version}"):
         raise ReleaseError(f"the tag v{version} exists already; raise VERSION in {_VERSION}")
-    if faults := list(faults_of((root / _CHANGELOG).read_text())):
-        what = f'flockmq must warn of every change under "Upgrading" in {_CHANGELOG}:'
+    if faults := list(faults_of((root / _UPGRADING).read_text(), last[1])):
+        what = f"flockmq must warn of every change since {last[1]} in {_UPGRADING}:"
         raise ReleaseError("\n  ".join([what, *faults]))
 
     try:
@@ -73,8 +75,9 @@ def _begin(root: Path, version: str, *, after: str) -> None:
     commit = _git(root, "rev-parse", "--short=8", "HEAD")
     _replace(root / _VERSION, f'Final = "{after}"', f'Final = "{version}.dev"')
     _replace(root / _RELEASES, '",\n}\n', f'",\n    "{after}": "{commit}",\n}}\n')
-    _replace(root / _CHANGELOG, f"## {after}\n", f"{_UNRELEASED}{_NO_CHANGES}## {after}\n")
+    _replace(root / _CHANGELOG, f"## {after}\n", f"{_UNRELEASED}\n## {after}\n")
     page = root / _UPGRADING
+    _replace(page, "### From ", f"{title_for(after)}{_NO_CHANGES}### From ")
     heading = "`flockmq --version` says |\n|---|---|---|\n"
     _replace(page, heading, f"{heading}| {after} | `{commit}` | {after} |\n")
     text = re.sub(r"\| go back to [\d.]+ \|", f"| go back to {after} |", page.read_text())

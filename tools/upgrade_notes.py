@@ -1,4 +1,4 @@
-"""Checks that flockmq warns of every change that the changelog lists under "Upgrading" of the next release.
+"""Checks that flockmq warns of every change that docs/upgrading.md lists for users of the last release.
 
 After one opening paragraph, that section has only rows of a table. The column `flockmq says` quotes the warning, with
 `…` for each name or number in it, and the quoted words must be in a text of the shipped code.
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["HEADING", "faults_of", "is_said"]
+__all__ = ["HEADING", "faults_of", "is_said", "title_for"]
 
 HEADING: Final = "| if you have | then | flockmq says | what to do |"
 WORDS_MIN: Final = 4
@@ -26,14 +26,17 @@ _ADMISSION: Final = re.compile(
 )
 
 
-def faults_of(changelog: str) -> Iterator[str]:
-    """Yield a sentence for each change of the unreleased version that lacks a warning."""
-    unreleased = re.search(r"(?ms)^## Unreleased\n(.*?)(?=^## |\Z)", changelog)
-    sections = re.findall(
-        r"(?ms)^### Upgrading\n(.*?)(?=^### |\Z)", unreleased[1] if unreleased else ""
-    )
+def title_for(release: str) -> str:
+    """Return the heading of the changes that follow a release."""
+    return f"### From {release} or earlier\n"
+
+
+def faults_of(page: str, last_release: str) -> Iterator[str]:
+    """Yield a sentence for each change since the last release that lacks a warning."""
+    title = title_for(last_release)
+    sections = re.findall(rf"(?ms)^{re.escape(title)}(.*?)(?=^###? |\Z)", page)
     if not sections:
-        yield '"Unreleased" has no section "Upgrading"'
+        yield f'the heading "{title.strip()}" is missing'
     for section in sections:
         if admission := _ADMISSION.search(section):
             yield f'it says "{admission[0]}"; let flockmq warn, or take the change back'

@@ -8,14 +8,16 @@ from datetime import date
 import pytest
 
 from flockmq.version import VERSION
+from sim.devices.releases import COMMITS
 from tests.support.paths import ROOT
 from tools.release import ReleaseError, release
-from tools.upgrade_notes import HEADING, faults_of
+from tools.upgrade_notes import HEADING, faults_of, title_for
 
 pytestmark = pytest.mark.skipif(
     not VERSION.endswith(".dev") or not shutil.which("git"), reason="needs git, and no release"
 )
 RELEASE = VERSION.removesuffix(".dev")
+LAST = list(COMMITS)[-1]
 TODAY = date(2027, 3, 1)
 
 
@@ -56,6 +58,7 @@ def test_release_is_built_dated_and_tagged_and_the_next_version_begins(repositor
     page = (repository / "docs/upgrading.md").read_text()
     assert f"| {RELEASE} | `{commit}` | {RELEASE} |" in page
     assert f"`git checkout {commit} && pip install .`" in page
+    assert page.index(title_for(RELEASE)) < page.index(title_for(LAST))
     assert not git(repository, "status", "--porcelain")
     assert release(repository, ["true"], TODAY) not in {RELEASE, VERSION}
 
@@ -97,14 +100,17 @@ def test_uncommitted_changes_are_refused_and_kept(repository):
 TABLE = f"State stays.\n\n{HEADING}\n|---|---|---|---|\n"
 
 
-def changelog_with(upgrading):
-    return (
-        f"## Unreleased\n\n### Upgrading\n\n{upgrading}\n\n### More\n\n- A feature.\n\n## 0.1.0\n"
-    )
+def page_with(upgrading):
+    return f"{title_for(LAST)}\n{upgrading}\n\n{title_for('0.2.0')}\n- An older change.\n"
 
 
-def test_changelog_has_no_change_without_a_warning():
-    assert not list(faults_of((ROOT / "CHANGELOG.md").read_text()))
+def test_upgrade_page_has_no_change_without_a_warning():
+    assert not list(faults_of((ROOT / "docs/upgrading.md").read_text(), LAST))
+
+
+def test_last_release_needs_a_section():
+    (fault,) = faults_of(page_with("State stays."), "99.0.0")
+    assert "is missing" in fault
 
 
 @pytest.mark.parametrize(
@@ -125,12 +131,12 @@ def test_changelog_has_no_change_without_a_warning():
     ],
 )
 def test_each_change_must_quote_a_warning_of_the_code(upgrading, fault):
-    faults = list(faults_of(changelog_with(upgrading)))
+    faults = list(faults_of(page_with(upgrading), LAST))
     assert fault in faults[0] if fault else not faults
 
 
 def test_change_without_a_warning_stops_the_release(repository):
-    (repository / "CHANGELOG.md").write_text(changelog_with("- A counter is now 0."))
+    (repository / "docs/upgrading.md").write_text(page_with("- A counter is now 0."))
     git(repository, "commit", "--all", "--message", "Change a meaning")
     with pytest.raises(ReleaseError, match="must warn of every change"):
         release(repository, ["true"], TODAY)
