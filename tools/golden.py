@@ -256,7 +256,7 @@ def plain(value: Any) -> Any:
 
 
 def fields(record: bytes) -> dict[str, Any]:
-    """Return the fields of a record, with the names of docs/developers/protocol.md."""
+    """Return the fields of a record, with the names of docs/developers/protocol.md and its extensions."""
     kind, body = record[0], record[frame.RECORD_BYTES :]
     if kind == frame.PREVIEW:
         resent, newest = frame.decode_preview(body)

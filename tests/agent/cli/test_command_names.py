@@ -45,7 +45,7 @@ def test_help_lists_every_documented_command(whole):
     documented = {
         words
         for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]
-        if page.name != "protocol.md"  # its labels for key derivation look like commands
+        if page.name != "integrity.md"  # its labels for key derivation look like commands
         for words in re.findall(
             r"(?:`|^ *|\$ )flockmq ([a-z]+)(?: ([a-z][a-z-]*))?", page.read_text(), re.MULTILINE
         )

@@ -1,6 +1,6 @@
-"""The wire format does not change, and docs/developers/protocol.md describes it completely.
+"""The wire format does not change, and docs/developers/protocol.md and its extensions describe it completely.
 
-The decoder below was written from that page alone. It uses nothing from `flockmq_broker.mesh`.
+The decoder below was written from that specification alone. It uses nothing from `flockmq_broker.mesh`.
 """
 
 import hmac
@@ -59,7 +59,7 @@ FIELDS = {
     34: ("graves",),
     35: ("entries",),
 }
-"""By kind of record: its fields in order, with the names in docs/developers/protocol.md."""
+"""By kind of record: its fields in order, with the names in the specification."""
 
 
 class Reader:
@@ -302,7 +302,8 @@ def test_signatures_match_the_documented_format():
 
 
 def test_every_field_is_documented():
-    page = (ROOT / "docs/developers/protocol.md").read_text()
+    pages = [ROOT / "docs/developers/protocol.md", *ROOT.glob("docs/developers/protocol/*.md")]
+    text = "".join(page.read_text() for page in pages if page.name != "earlier-releases.md")
     for fields in FIELDS.values():
         for field in fields:
-            assert f"`{field}`" in page
+            assert f"`{field}`" in text

@@ -84,7 +84,9 @@ def test_lifetimes_are_whole_seconds():
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
-    page = "docs/developers/protocol.md" if row.name in FOR_DEVICES else topic_page(row)
+    page = (
+        "docs/developers/protocol/device-topics.md" if row.name in FOR_DEVICES else topic_page(row)
+    )
     assert section(page, topic_heading(row)).lstrip().startswith("Sent ")
     if row.name in WITHOUT_EXAMPLE:
         return

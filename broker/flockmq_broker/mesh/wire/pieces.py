@@ -1,7 +1,7 @@
 """Fragmentation of large messages: cuts them into pieces, and joins the pieces again.
 
 A piece is an already expired message in a bundle that has not expired (`spread/origin.py`). So earlier releases forward
-pieces without delivering them. docs/developers/protocol.md has the format under "Large messages".
+pieces without delivering them. docs/developers/protocol/large-messages.md has the format.
 """
 
 from __future__ import annotations

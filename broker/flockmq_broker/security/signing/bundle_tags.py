@@ -1,6 +1,6 @@
 """Creates and checks the integrity tags of bundles, which prove that a bundle comes from the origin that it names.
 
-A bundle gets one of two kinds of tag (docs/developers/protocol.md has the bytes):
+A bundle gets one of two kinds of tag (docs/developers/protocol/integrity.md has the bytes):
 
 - `mac`: HMAC-SHA256 under a key that all devices of the fleet share. It detects corruption, and bundles created outside
   the fleet. Any device of the fleet could forge it.

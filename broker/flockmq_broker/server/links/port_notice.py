@@ -1,6 +1,6 @@
 """The port notice: a message that tells a neighbour or a command that has reached amqtt's port which port to use.
 
-docs/developers/protocol.md has the format. A notice is not authenticated, so a device only shows it as advice.
+docs/developers/protocol/links.md has the format. A notice is not authenticated, so a device only shows it as advice.
 """
 
 from __future__ import annotations

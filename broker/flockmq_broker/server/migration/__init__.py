@@ -1,6 +1,6 @@
 """Session migration: a persistent MQTT session follows its client to another device of the site.
 
-docs/developers/protocol.md#session-migration has the formats and the known limits. The terms of this package, with
+docs/developers/protocol/session-migration.md has the formats and the known limits. The terms of this package, with
 the names that they have in stored and transmitted fields:
 
 - The owner (`holder`) is the device that has a session.

@@ -5,7 +5,7 @@ logged. Shared subscriptions have queues of their own, since they finish message
 even while it keeps up: each gateway writes every message once, so that a kill loses none.
 
 New entries and positions are part of the turn's record in the journal, so they cost no further write or sync.
-docs/developers/protocol.md#the-delivery-log has the format.
+docs/developers/delivery-log.md has the format.
 
 An entry takes about 60 bytes at its publisher, where it refers to the stored bundle. Elsewhere it takes its topic, its
 payload and 52 bytes. For a message of 100 bytes, two gateways together write about 800 bytes, of which their entries

@@ -1,4 +1,4 @@
-"""The requests and replies of the service `flockmq-refit`, which docs/developers/protocol.md describes."""
+"""The requests and replies of the service `flockmq-refit` (docs/developers/protocol/services.md#refits)."""
 
 from typing import Annotated, Final, Self, TypeAlias
 
