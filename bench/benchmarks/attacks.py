@@ -27,10 +27,10 @@ from bench.attackers.defended_device import WRONGLY_ACCEPTED
 from bench.attackers.identities import make_identities
 from bench.common.figures import median, percentile
 from bench.common.processes import Processes
+from bench.common.procfs import cpu_s, rss_mb
 from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from flockmq_agent.apps.demo.fleet.identities import identity_of
-from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, rss_mb
 
 if TYPE_CHECKING:
     from pathlib import Path

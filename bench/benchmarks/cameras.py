@@ -18,10 +18,10 @@ import numpy as np
 
 from bench.common.memory import memory_of
 from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.procfs import family
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.detector_file import detector_file
-from flockmq_agent.optional.junctions.demo.measure.procfs import family
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -23,9 +23,9 @@ import onnx.parser
 
 from bench.cameras.rtsp import RtspCamera
 from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.procfs import cpu_s, family
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
-from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -22,6 +22,7 @@ import aiomqtt
 
 from bench.common.memory import Memory, memory_of
 from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
+from bench.common.procfs import family
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
@@ -29,7 +30,6 @@ from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fle
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
-from flockmq_agent.optional.junctions.demo.measure.procfs import family
 
 if TYPE_CHECKING:
     from pathlib import Path

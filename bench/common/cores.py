@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flockmq_agent.optional.junctions.demo.measure.procfs import family
+from bench.common.procfs import family
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

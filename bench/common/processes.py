@@ -25,7 +25,7 @@ from typing import Any, Final, Self
 
 from bench.common.checkouts import import_path
 from bench.common.compiled import COMPILED
-from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
+from bench.common.procfs import cpu_s, family
 
 __all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program", "run_flockmq"]
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
+from bench.common.procfs import cpu_s, family
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

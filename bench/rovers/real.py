@@ -10,6 +10,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.processes import BenchFailed, Processes, program, run_flockmq
+from bench.common.procfs import cpu_s, family
 from bench.rovers.agents import AMQTT_PORT, TLS_PORT, tls_files
 from bench.rovers.delays import LOSS_PERCENT, Log, Sighting, figures_of, go_through
 from bench.rovers.lab import Capture, Lab, address_of
@@ -17,7 +18,6 @@ from bench.rovers.traffic import totals
 from bench.rovers.workload import name_of
 from bench.swarm.roles import FOLDER, MODEL_FILE, SITE
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
-from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.common.processes import BenchFailed
+from bench.common.procfs import cpu_s, family
 from bench.warehouse.airtime import robots_that_fit
 from bench.warehouse.bytecodes import BytecodeCounter
 from bench.warehouse.clock import HallLoop
@@ -24,7 +25,6 @@ from bench.warehouse.fleet import Fleet
 from bench.warehouse.hall import CAMERA, FRAME, PROBE, ROBOT, Hall
 from bench.warehouse.motor import Motor
 from bench.warehouse.rows import Row
-from flockmq_agent.optional.junctions.demo.measure.procfs import cpu_s, family
 from flockmq_broker.mqtt.properties import encode_variable
 
 WARM_S: Final = 8
