@@ -133,7 +133,7 @@ class ReadingView:
         return self.newest.get(self._typed.get(key, key))
 
     def shown_key(self, key: Key) -> Key:
-        """Return the key of a reading in `newest`."""
+        """Return the key under which snapshots list a reading: with the name that its user typed, not its topic id."""
         return self._typed.get(key, key)
 
     def put(

@@ -38,7 +38,7 @@ class IncomingAliases:
         if not alias:
             raise MalformedPacket("neither a topic nor a topic alias", PROTOCOL_ERROR)
         if alias > self._aliases_max:
-            raise MalformedPacket(f"topic alias {alias}", TOPIC_ALIAS_INVALID)
+            raise MalformedPacket(f"topic alias {alias} above the maximum", TOPIC_ALIAS_INVALID)
         if topic:
             self._topics[alias] = topic if len(topic) <= TOPIC_BYTES_MAX else _TOO_LONG
             return topic

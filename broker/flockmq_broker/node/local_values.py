@@ -41,7 +41,7 @@ class _Stored(msgspec.Struct, array_like=True):
 
 
 class LocalValues(Extension):
-    """Keeps the stored values equal to those in a node's local retained map."""
+    """Stores the values that are retained below `local/` on disk, and restores them after a restart."""
 
     TASK: ClassVar[str] = "retained local values"
 

@@ -329,7 +329,7 @@ class ReportedObstacles(StateWriter):
             if older := self._world.devices_without(Feature.SHARED_STATE):
                 raise OperationRefused(
                     f"this device has {len(others)} obstacles, and removed ones count until their lifetime ends",
-                    f"upgrade {older[0]}, use the same id for the same obstacle, or a shorter ttl_s",
+                    f"upgrade {older[0]}, use the same id for the same obstacle, or set a shorter ttl_s",
                 )
             cost -= others.pop(removed).cost
             version = self._reported.pop(removed).event.version

@@ -101,7 +101,7 @@ class UserFeatures(InputAdapter):
         return self._named.inputs()
 
     def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
-        """Have the features fill the inputs."""
+        """Call the user's feature code to fill the model's inputs, and return the age of the data that it used."""
         oldest = ""
         if self.by_name:
             if self.follows_world:

@@ -321,7 +321,7 @@ class Following:
         return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
     def successors(self, name: str, lost: Member, others: Others) -> Iterator[Followed]:
-        """Yield an observer's tracks that continue a lost object, excluding those of passers-by and companions."""
+        """Yield an observer's tracks that show a lost object again, rather than another object that is near it."""
         old, lost_ns, tracks = lost.track, detected_ns(lost), self._tracks.get(name, {})
         ids = {old.object, *others.ids} if name == lost.observer or name in others.seen_by else ()
         place = detected_place(old)

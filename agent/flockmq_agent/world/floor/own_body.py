@@ -29,10 +29,10 @@ class OwnBody:
         return max(self._radius_m - math.dist(own.pose[:2], place), 0.0)
 
     def is_seen_in(self, member: Member, own: OwnPose) -> bool:
-        """Return whether a track is this body. A sighting of a person never is.
+        """Return whether a track shows this robot itself. A detected person never counts as the robot.
 
-        An id is only a claim, so the place decides. Even with the body's id, a sighting must be nearer than the centre
-        of a second such body could be.
+        An observer may assign a wrong id, so the position decides: a detection must be within the robot's radius, or
+        within twice that radius if it has the robot's id.
         """
         track = member.track
         if member.sensor == POSE_REPORT:

@@ -15,7 +15,7 @@ from flockmq_agent.world.view import View
 
 
 class Merge(ABC):
-    """Merges the replicas of all devices in one world. A `key` has the ids in a topic after its class."""
+    """Merges all devices' replicas of one kind of shared state. A `key` is the topic's levels after its class."""
 
     def __init__(self, view: View[str, Any]) -> None:
         self._view = view

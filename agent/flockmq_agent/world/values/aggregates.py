@@ -1,7 +1,7 @@
 """The functions `min`, `max`, `mean`, `sum` and `count` of value paths.
 
-Booleans count as 1 and 0, and a text such as `"21.5"` as its number. Only `count` counts other values, so a sensor that
-says `unavailable` leaves a mean. Sums are exact until they are read, so they do not depend on the order of the values
+Booleans count as 1 and 0, and text such as `"21.5"` as its number. All functions but `count` ignore other values, such
+as a sensor's `unavailable`. Sums are rounded only when they are read, so they do not depend on the order of the values
 and are equal on all devices. This module does no I/O.
 """
 

@@ -78,7 +78,7 @@ def schedule_review(peer: Peer, origins: list[str], now_ns: int) -> None:
 
 
 def run_housekeeping(state: MeshState, now_ns: int) -> None:
-    """Drop expired events, store the own ones that the disk may drop, and run the reviews that are due."""
+    """Drop expired events, store own events that leave the stored log, and check which previews neighbours need."""
     table, own = state.newest_events, (state.device, EVENTS_LANE)
     table.expire(now_ns)
     origins = set(table.origins())

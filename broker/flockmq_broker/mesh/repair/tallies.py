@@ -272,7 +272,7 @@ class Tallies:
         return MessageCount(bundles, is_exact=not bundles)
 
     def _drop_closed(self, stream: Stream) -> MessageCount:
-        """Remove the shortfalls of a stream that have no hole left, and return their messages."""
+        """Drop a stream's records of missing messages whose holes are filled; return how many messages they counted."""
         still_open, count = [], MessageCount()
         shortfalls = self._shortfalls.get(stream, [])
         for each in shortfalls:

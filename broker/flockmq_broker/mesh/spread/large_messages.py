@@ -114,7 +114,7 @@ def _join(state: MeshState, stream: Stream, span: Span) -> Message | None:
 
 
 def _close_hole(state: MeshState, stream: Stream, span: Span, now_ns: int) -> None:
-    """Remove the pieces of a joined message from the holes."""
+    """Record that the pieces of a reassembled message are no longer missing from their stream."""
     if stream in state.holes.by_stream:
         bundles, last = state.log.between(stream, *span), span[1]
         was_missing = state.holes.overlaps(stream, bundles[-1].header.previous, last)

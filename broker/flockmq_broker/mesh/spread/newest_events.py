@@ -1,9 +1,9 @@
 """The newest event of each obstacle, with the bundle that has carried it.
 
-The urgent lane has only obstacle events, and each obstacle has a topic of its own. The log and the disk drop its
-oldest bundles, whatever is in them. This table instead keeps a bundle until it expires, or until each of its topics has
-a later event. Neighbours get its bundles as previews (`repair/previews.py`), and a device stores its own ones before
-they leave the stored tail of its stream.
+The urgent lane has only obstacle events, and each obstacle has a topic of its own. The log and the disk drop that
+lane's oldest bundles, even if their obstacles still exist. This table keeps a bundle until it expires, or until each of
+its topics has a later event. Neighbours get these bundles early, as previews (`repair/previews.py`). A device stores
+those that it has published separately, before the log on its disk drops them.
 
 "Newest" means the last one in the stream. Worlds decide by the events' versions, which the mesh does not read.
 """

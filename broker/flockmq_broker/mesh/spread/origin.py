@@ -297,7 +297,7 @@ class BundleBuilder:
     def _internal_bundle(
         self, topic: str, payload: bytes, lifetime_ms: int, clock: int
     ) -> _OpenBundle:
-        """Return an unexpired bundle with a message that is backdated by a second and has therefore expired."""
+        """Return a bundle that devices relay but never deliver: its message is backdated so that it has expired."""
         # Never backdate to before the boot: if the clock was behind, only stamps since the boot are corrected
         # (`retained/restamp.py`).
         earliest = max(min(self._clock.since, clock), 1)

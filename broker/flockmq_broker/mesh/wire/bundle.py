@@ -220,7 +220,7 @@ def message_of(
     payload: bytes,
     properties: bytes,
 ) -> Message:
-    """Return a message, with a field for its properties only if it has any."""
+    """Create a `MessageWithProperties`, or the smaller `Message` if there are no MQTT properties."""
     if not properties:
         return Message(clock, flags, lifetime_ms, rank, topic, payload)
     return MessageWithProperties(clock, flags, lifetime_ms, rank, topic, payload, properties)

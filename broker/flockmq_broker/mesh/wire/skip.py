@@ -71,7 +71,7 @@ def check_skip(skip: Skip) -> Header:
     """
     header = decode_header(skip.head)
     if header.to or not header.lane & KEPT or not 0 < skip.bundles < header.sequence:
-        raise InvalidBundleError("a skip outside a reliable stream, or over its first bundle")
+        raise InvalidBundleError("a skip record has an invalid stream or number of bundles")
     if not UNCOUNTED <= skip.messages <= min(skip.bundles * BUNDLE_MESSAGES_MAX, _MESSAGES_MAX):
         raise InvalidBundleError("a skip with an impossible number of messages")
     return header

@@ -207,13 +207,13 @@ def forged(gaps, differences, listed, *, extra=b"", sorted_by=(0, 0, 0), levels=
         (lambda: b"FMD1" + DELTA[4:], "invalid header"),
         (
             lambda: forged(bytes(5), b"xxxxx", 5, sorted_by=(19_000, 1_001, 10)),
-            "layer is out of range",
+            "position or size",
         ),
         (
             lambda: forged(bytes(5), b"xxxxx", 5, sorted_by=(0, 1_000, 1_001)),
-            "layer is out of range",
+            "position or size",
         ),
-        (lambda: forged(bytes(5), b"xxxxx", 5, sorted_by=(0, 1_000, 0)), "layer is out of range"),
+        (lambda: forged(bytes(5), b"xxxxx", 5, sorted_by=(0, 1_000, 0)), "position or size"),
         (
             lambda: forged(bytes(5), b"xxxxx", 5, sorted_by=(0, 1_000, 10), levels=bytes(109)),
             "too few levels",

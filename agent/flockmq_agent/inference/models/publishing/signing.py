@@ -104,13 +104,12 @@ def sign_version(
 ) -> SignedVersion:
     """Create the manifest of a version, and sign it if there is an identity.
 
-    The manifest inherits the cases of the current one, so that they outlast any number of versions that leave them out,
-    and reach devices that join later. For rollbacks, the identity folder also remembers whether devices run the present
-    version.
+    The manifest inherits the current manifest's test cases, so they also apply to versions without their own, and reach
+    devices that join later. For rollbacks, the identity folder records whether devices run the current version.
 
     Args:
         draft: The version.
-        fleet: What a device has retained on `topics_of` the model.
+        fleet: A device's retained messages on the model's topics (`topics_of`).
         signer: The operator.
         days: For how long devices may adopt the version.
         counter: The value of --counter; None: one above the current counter.

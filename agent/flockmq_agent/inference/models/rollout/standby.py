@@ -62,7 +62,7 @@ class StandbyVersion:
         return version if loads_alike(manifest, wanted) else None
 
     def end(self, unless: LoadedVersion | None = None) -> None:
-        """Give up the kept version, and end its worker unless it is the given version."""
+        """Drop the standby version and stop its worker. If that version is `unless`, its worker keeps running."""
         kept, self._kept = self._kept, None
         if self._timer is not None:
             self._timer.cancel()
