@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 
 class _Place(NamedTuple):
-    """The part of a version's outputs that a reader refers to."""
+    """The part of a model's outputs that a rule, command or input refers to."""
 
     output: str = ""
     classes: Sequence[str] = ()
-    """The classes that it reads by their position, if the version names them."""
+    """The names of the classes at the selected positions, if the model names its classes."""
     open_axes: int = 0
-    """The number of dimensions that its path leaves; 0 for a single value."""
+    """The number of output dimensions that the path does not index; 0 for a single value."""
 
 
 class _Reader(NamedTuple):
@@ -43,7 +43,7 @@ class _Reader(NamedTuple):
 
     @property
     def class_name(self) -> str:
-        """The class that it reads by name; empty if none."""
+        """The class that this rule or input refers to by name; empty if there is none."""
         head, _, rest = self.field.partition(".")
         if self.is_command or head not in {"best", "classes"}:
             return ""
@@ -55,7 +55,7 @@ class _Reader(NamedTuple):
 
 
 class Readers:
-    """The readers of the model `name` in a device's configuration."""
+    """The rules, commands and inputs in a device's configuration that read the results of the model `name`."""
 
     def __init__(self, config: Config, name: str) -> None:
         self._name = name
@@ -72,21 +72,24 @@ class Readers:
                 )
 
     def add(self, who: str, path: ValuePath, equals: object = None) -> None:
-        """Add a reader, if its path is into this model's results. Any device counts, since all run the same version."""
+        """Register a rule, command or input if its path reads this model's results.
+
+        The path may name any device, since all devices run the same version.
+        """
         if path.kind == "inference" and path.name in {"+", self._name}:
             self._readers.append(_Reader(who, path.field, equals))
             if path.field.startswith("classes."):
                 self.classes.add(path.field.removeprefix("classes."))
 
     def by_class(self, outputs: Sequence[TensorInfo]) -> Iterator[tuple[str, str]]:
-        """Yield each reader of one class of these outputs, whether by name or by position, with that class."""
+        """Yield (reader, class) for each rule, command or input that reads a single class, by name or by position."""
         for reader in self._readers:
             place = _find(reader, outputs)
             if place is not None and (reader.class_name or len(place.classes) == 1):
                 yield reader.who, reader.class_name or place.classes[0]
 
     def describe_silenced(self, before: Sequence[TensorInfo], after: Sequence[TensorInfo]) -> str:
-        """Describe the first reader that a change of the model's outputs would silence; empty if there is none."""
+        """Describe the first rule, command or input that a change of the outputs would break; empty if none."""
         lost = (
             set(_all_classes(before)).difference(_all_classes(after)) if _all_classes(after) else ()
         )
@@ -160,7 +163,7 @@ def _suggest(wanted: str, classes: Sequence[str]) -> str:
 
 
 def _offer(reader: _Reader, outputs: Sequence[TensorInfo]) -> str:
-    """Say what a reader could read instead."""
+    """Return a hint that names a class or the outputs that the model has, in place of a missing field."""
     classes = [name for each in outputs for name in each.classes]
     if classes and reader.field.partition(".")[0] in {"best", "classes"}:
         wanted = str(reader.equals if reader.field == "best" else reader.field.partition(".")[2])
@@ -174,7 +177,7 @@ def _all_classes(outputs: Sequence[TensorInfo]) -> list[str]:
 
 
 def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Place | None:
-    """Return what a reader gets from a model with these outputs; None if nothing."""
+    """Return the part of these outputs that a rule, command or input reads; None if they lack it."""
     if reader.is_command:
         name, _, position = reader.field.rpartition(".")
         named = [each for each in outputs if name in {"", each.name}]
@@ -203,7 +206,7 @@ def _find(reader: _Reader, outputs: Sequence[TensorInfo]) -> _Place | None:
 
 
 def _at_position(position: str, outputs: Sequence[TensorInfo]) -> _Place | None:
-    """Return the number at a position of the flattened outputs; None if there is none."""
+    """Return the output and the class at an index of the flattened outputs; None if the index is invalid."""
     if not position.isdecimal():
         return None
     at = int(position)
@@ -219,7 +222,7 @@ def _at_position(position: str, outputs: Sequence[TensorInfo]) -> _Place | None:
 
 
 def _in_output(steps: str, tensor: TensorInfo) -> _Place | None:
-    """Return the values at dotted indices into a published output; None if there are none."""
+    """Return the part of an output that dotted indices such as `0.2` select; None if they are invalid."""
     classes, shape = tensor.classes, tensor.shape or (1,)
     for axis, length in enumerate(shape):
         if not steps:

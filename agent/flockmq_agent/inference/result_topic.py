@@ -38,7 +38,7 @@ DURATION_MAX_MS: Final = 3_600_000.0
 
 
 class ResultTopic:
-    """The results of the model `name` on this device."""
+    """Publishes this device's results of the model `name`."""
 
     def __init__(self, here: LocalDevice, name: str, readers: Readers) -> None:
         self._here = here
@@ -48,7 +48,7 @@ class ResultTopic:
         self.has_features = False
         """Whether the outputs are features for `[learn]`. Leaving those out of a result is not a problem."""
         self._too_large: list[str] = []
-        """The outputs that were last left out."""
+        """The names of the outputs that were most recently omitted from a result because of their size."""
         self._incomplete = 0
         """The number of the present version's results that have lacked an output."""
         self._version = ""
@@ -67,7 +67,7 @@ class ResultTopic:
         others: tuple[ObjectResult, ...] | None = None,
         **more: Any,
     ) -> Inference:
-        """Publish outputs, as `result_fields` takes them, with `more` fields. Return the message without them."""
+        """Publish a model's outputs as a result, with the extra fields `more`. Return the message without `outputs`."""
         reserved = len(msgspec.json.encode(others)) if others else 0
         fields = result_fields(
             flat, outputs, tensors, self.readers.classes, further_classes, reserved

@@ -12,13 +12,13 @@ class InputAge(NamedTuple):
     state_age_ns: int
     """The age of the state of other devices."""
     oldest: str = ""
-    """The name of the oldest value in that state."""
+    """The name of the oldest value in the input, for error messages."""
     lacks: str = ""
     """Why the input is incomplete; empty if it is complete."""
     runs_anyway: bool = False
     """Whether the model runs even on an incomplete or old input. Its output then goes to `on_incomplete`."""
     deferred: Callable[[], tuple[int, str]] | None = None
-    """Returns an age that is too costly to find before the result is used, and the name of what is that old."""
+    """Computes the age and name of further data, such as scans. It is costly, so it normally runs after the result."""
     deferred_max_ns: int = 0
     """A cheap upper bound of the deferred age."""
 

@@ -16,20 +16,20 @@ class Traits(NamedTuple):
     """The properties of a kind of model file."""
 
     suffix: str = ""
-    """The end of its name in a package."""
+    """The suffix of the file's name in a package."""
     magic: bytes = b""
-    """The bytes that each such file has at the offset `magic_at`."""
+    """The magic bytes that every file of this kind has at the offset `magic_at`."""
     magic_at: int = 0
     marker: bytes = b""
-    """Bytes anywhere in the file, which tell it from a later kind with the same magic."""
+    """Bytes anywhere in the file that distinguish this kind from another with the same magic bytes."""
     package: str = ""
-    """The Python package without which a device skips such files; empty if no device lacks the runtime."""
+    """The Python package that a device needs to run this kind of file; empty if every device has the runtime."""
     accelerator: str = ""
     """The hardware for which the file is compiled, as in "the file for the Edge TPU"; empty for a source kind."""
     source: str = ""
-    """The kind that it is compiled from, and which runs if the accelerator does not."""
+    """The kind from which this kind is compiled, and which runs instead if the accelerator is unavailable."""
     compiler: str = "its compiler"
-    """The program that does so."""
+    """The name of the compiler that produces this kind of file, for messages."""
     has_own_worker: bool = False
     """Whether only one process may open the accelerator, so that `edge_tpu/runner.py` runs all its versions."""
     copies_model: bool = False
@@ -42,7 +42,7 @@ class Kind(StrEnum):
     traits: Traits
 
     def __new__(cls, name: str, traits: Traits = Traits()) -> Self:  # noqa: B008 - it is immutable
-        """Create a row. Its value is its name alone."""
+        """Create an enum member whose value is `name`, and attach its traits."""
         kind = str.__new__(cls, name)
         kind._value_, kind.traits = name, traits
         return kind

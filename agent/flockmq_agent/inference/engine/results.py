@@ -57,7 +57,7 @@ class ModelInfo(NamedTuple):
     plain: bool = True
     state: StateKind = StateKind.NONE
     joined: tuple[str, ...] = ()
-    """See `Usage.joined`."""
+    """The inputs of a split model that are filled by the device that runs its last stage."""
 
     @property
     def streams(self) -> bool:
@@ -65,7 +65,7 @@ class ModelInfo(NamedTuple):
         return self.state is StateKind.KEPT
 
     def without_joined(self) -> ModelInfo:
-        """Return the model without the inputs that the device with its last stage fills."""
+        """Return this description without the inputs that the device running a split model's last stage fills."""
         if not self.joined:
             return self
         inputs = tuple(each for each in self.inputs if each.name not in self.joined)
@@ -78,10 +78,10 @@ class ModelInfo(NamedTuple):
 
 
 class Stream:
-    """A sequence of inferences that continue each other. The state itself stays in the worker.
+    """A sequence of inferences across which a model keeps its recurrent state. The state stays in the worker.
 
-    Each step gives the stream and its client the same new mark. If their marks differ, the worker lacks the stream's
-    state, and the stream begins anew.
+    Each inference gives the stream and its client the same new token, `mark`. If their tokens differ, the worker does
+    not hold this stream's state, and the model starts from its initial state.
     """
 
     def __init__(self) -> None:

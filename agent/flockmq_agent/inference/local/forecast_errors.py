@@ -34,7 +34,7 @@ class _Version:
         self.files: Sequence[Variant] = ()
         self.judge = Judge(horizon_s)
         self.stream = Stream()
-        """The shadow runs, if the version is a streaming model."""
+        """The sequence of shadow inferences, across which a streaming model keeps its state."""
         self.error = 0.0
         self.values = 0
 

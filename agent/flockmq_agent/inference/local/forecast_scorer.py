@@ -20,7 +20,7 @@ logger = get_logger(__name__)
 
 
 class ForecastScorer:
-    """Scores all forecasts for the device's telemetry, and those of each version for its rollout."""
+    """Measures forecast errors: overall for the device's telemetry, and per version for rollouts."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class ForecastScorer:
         """Why a forecast could not be scored; empty if all could."""
 
     def score(self, trigger: Trigger) -> None:
-        """Score the forecasts that were made for the time of a trigger against its outcome."""
+        """Compare the forecasts that were made for a trigger's time with the values that were measured then."""
         if trigger.outcome is None:
             return
         judged = self._judge.came(trigger.tick_s, trigger.outcome)

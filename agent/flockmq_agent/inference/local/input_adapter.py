@@ -47,7 +47,7 @@ estimate."""
 
 
 class Trigger(NamedTuple):
-    """A reason to run the model."""
+    """A request to run the model, caused by a reading, a change of the world or a timer."""
 
     observation: Observation
     """An observation of this device's sensor; it has no reading if the world or a timer triggered the model."""
@@ -58,7 +58,7 @@ class Trigger(NamedTuple):
     saved: tuple[Any, FilledInput] | InputRefused | None = None
     """For a queued reading: the model's inputs when it arrived, or why there were none."""
     revision: int = 0
-    """Equal for triggers between which the inputs have not changed; 0 if that is unknown."""
+    """A counter that rises when the model's inputs change, so that results can be cached; 0 if it is not tracked."""
 
     @property
     def tick_s(self) -> float:
@@ -68,16 +68,16 @@ class Trigger(NamedTuple):
 
 
 class FilledInput(NamedTuple):
-    """The times of the data in a model's input, on the monotonic clock."""
+    """The age and origin of the data in a model's input. Times are on the monotonic clock."""
 
     age: InputAge
     """The trigger's time, which `deadline_ms` limits, and the age of the state, which `state_age_max_ms` limits."""
     filled_ns: int
     """When the input was taken from the world."""
     basis: FloorBasis | None = None
-    """The evidence behind the floor inputs, by which commands judge the result."""
+    """The scans and the pose behind the floor inputs, which commands check before they act on the result."""
     picture: PictureAtSize | None = None
-    """The picture behind the input, for a teacher or an expert."""
+    """Provides the input's source picture at the size that another model (a teacher or an expert) needs."""
     object: DetectedObject | None = None
     """The object whose picture is the input."""
     reading_id: Any = None
@@ -95,7 +95,7 @@ class AdapterContext(NamedTuple):
     refuse: Callable[[str], None]
     """Records that a run is left out, with the reason."""
     note_readings: Callable[[int], None]
-    """Records that readings have arrived, given the number of those that newer ones have replaced already."""
+    """Records that readings have arrived. Its argument is how many of them newer readings have already superseded."""
     note_invalid: Callable[[str], None]
     """Records that a message on this topic was not a valid reading."""
 
@@ -114,9 +114,9 @@ class InputAdapter(ABC):
     follows_world = True
     """Whether changes of the world trigger the model, rather than this device's sensor."""
     has_step = False
-    """Whether windows with a step trigger the model, each of which must give a result."""
+    """Whether sliding windows with a `step` trigger the model, so that every completed window must give a result."""
     has_windows = False
-    """Whether the inputs hold earlier readings, too."""
+    """Whether any input is a sliding window of readings."""
     picture: PictureSource | None = None
     """The input that takes pictures, if there is one."""
     drives_commands = False
@@ -134,7 +134,7 @@ class InputAdapter(ABC):
         self._error = ""
         self._logged: set[str] = set()
         self._cause: tuple[str, Any] = "", None
-        """Topic and `id` of the newest reading that has one, until the model has got that reading."""
+        """Topic and `id` field of the newest reading with an id. They are cleared when the model gets that reading."""
 
     @abstractmethod
     def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
@@ -149,7 +149,7 @@ class InputAdapter(ABC):
         """Overwrite all inputs of the model `running`. Raises InputRefused, or whatever the features raise."""
 
     def fill_for_run(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
-        """Call `fill`, and add the id of the reading. A later run on the same reading has another cause, and no id."""
+        """Call `fill`, and attach the id of the triggering reading. Later runs on the same reading get no id."""
         filled, reading_id = self.fill(trigger, into, running), self._cause[1]
         if trigger.observation.reading is not None:
             reading_id = id_of(trigger.observation.reading)
@@ -184,7 +184,7 @@ class InputAdapter(ABC):
         """Trigger the model if it uses this observation of the device's sensor."""
 
     def reads(self, topic: str) -> bool:
-        """See `Part.reads`."""
+        """Return whether the model's inputs depend on the messages of a topic."""
         return self.is_triggered_by(topic)
 
     def is_triggered_by(self, topic: str) -> bool:
@@ -227,7 +227,7 @@ class InputAdapter(ABC):
             runs = self.has_step and self._advance()
 
     def note_lost(self, topic: str, *, leaves_pause: bool = False) -> None:  # noqa: B027 - optional
-        """Record that a message with one of the model's values was lost, and whether a pause takes its place."""
+        """Record that an input message was lost. `leaves_pause` says that the loss shows as a pause in arrivals."""
 
     @property
     def discarded(self) -> int:
@@ -238,7 +238,7 @@ class InputAdapter(ABC):
         """Record that a message with one of the model's values has arrived."""
 
     def _advance(self) -> bool:
-        """Move on to further inputs that the last message has completed. Return whether there were any."""
+        """Advance the sliding windows by one step if enough data is buffered. Return whether any advanced."""
         return False
 
     def latency_from_ns(self, filled: FilledInput) -> int:
@@ -255,11 +255,11 @@ class InputAdapter(ABC):
             return self._record_error(error)
 
     def stalled(self) -> str:
-        """Describe an input that has values, but has stopped before it had enough; empty if there is none."""
+        """Describe a sliding window whose readings stopped before it was full; empty if there is none."""
         return ""
 
     def problems(self) -> Iterable[ProblemFinding]:
-        """Return what is suspicious about inputs that do not stop the model."""
+        """Return warnings about the inputs, for conditions that do not make an inference fail."""
         return ()
 
     @property
@@ -268,7 +268,7 @@ class InputAdapter(ABC):
         return self._error
 
     def _made_ns(self, message: Delivered) -> int:
-        """Return when the age of a result begins if this message triggers it; 0 for the current time."""
+        """Return the time from which to measure the age of a result that this message triggers; 0 for now."""
         return 0 if message.retained else message.made_ns
 
     def _trigger(self, made_ns: int = 0) -> None:

@@ -28,7 +28,7 @@ class ObjectResults:
     def __init__(self) -> None:
         self._version = ""
         self._results: dict[str, ObjectResult] = {}
-        """By the object's id, oldest first."""
+        """The newest result of each object, keyed by the object's id, oldest first."""
 
     def add(self, message: Inference, outputs: bytes) -> None:
         """Keep a result about an object, given its outputs as JSON."""
@@ -48,7 +48,7 @@ class ObjectResults:
     def beside(
         self, object_id: str, in_sight: AbstractSet[str], version: str
     ) -> tuple[ObjectResult, ...]:
-        """Forget the objects that have left, and return the results of the others.
+        """Forget the objects that are out of sight, and return the results of all remaining ones but `object_id`.
 
         If there are too many, the highest score of each class goes first, so that a rare class is not crowded out.
         """

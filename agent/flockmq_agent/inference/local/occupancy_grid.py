@@ -29,7 +29,7 @@ class OccupancyGrid(NamedTuple):
     shape: tuple[int, int]
     cell_m: float
     kinds: frozenset[str]
-    """Empty for objects of all kinds."""
+    """The kinds of object that mark a cell as occupied; empty for all kinds."""
 
     @property
     def sector(self) -> Sector:
@@ -37,7 +37,10 @@ class OccupancyGrid(NamedTuple):
         return Sector(math.hypot(*self.shape) * self.cell_m / 2)
 
     def values(self, moment: FloorMoment) -> FloatArray:
-        """Return the grid. The device must have a pose; of two possible poses, both must show a cell as free."""
+        """Return the grid around the device's pose. If two poses are possible, a cell is free only if it is in both.
+
+        The device must have a pose.
+        """
         grid, *others = (self._at(pose, moment) for pose in moment.poses)
         for other in others:
             np.copyto(grid, other, where=(other == 1) | (grid == 0))

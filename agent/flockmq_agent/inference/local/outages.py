@@ -17,7 +17,7 @@ LONGER: Final = 3
 
 
 class Outages:
-    """Watches the arrivals of one topic."""
+    """Detects outages from the arrival times of one topic's readings."""
 
     def __init__(self) -> None:
         self.pause_max_ns = STATE_AGE_MAX_MS * 1_000_000

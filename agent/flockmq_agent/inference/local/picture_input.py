@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class PictureSource:
-    """The source of the input `name`, from its table in `inputs`. Raises ConfigError."""
+    """Supplies the newest picture to the model input `name`. Raises ConfigError if its settings are invalid."""
 
     def __init__(self, name: str, table: dict[str, Any]) -> None:
         self.setting = f"inputs.{name}"
@@ -48,7 +48,7 @@ class PictureSource:
         """The newest picture, RGB of shape (height, width, 3)."""
         self.captured_ns = 0
         self.original: Original | None = None
-        """What `picture` was made from; None unless the device asks other models."""
+        """The source image of `picture`, before resizing; None unless the device also asks other models."""
         self.takes_objects = isinstance(self.config, ObjectsInput)
         self.object: DetectedObject | None = None
         """The object that the picture shows, if the input takes `objects`."""

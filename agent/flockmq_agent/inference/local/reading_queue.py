@@ -61,7 +61,7 @@ class ReadingQueue:
         return len(self._entries)
 
     def note_reading(self, now_ns: int) -> None:
-        """Record the arrival of a reading, which need not make an entry."""
+        """Record a reading's arrival time to detect long pauses, whether or not the reading is queued."""
         before_ns, self._heard_ns = self._heard_ns, now_ns
         if before_ns is not None and now_ns - before_ns > self._limits.state_age_max_ms * 1_000_000:
             self._has_paused = True
@@ -70,7 +70,7 @@ class ReadingQueue:
             self._pauses_in_row = 0
 
     def note_gap(self) -> None:
-        """Record that a reading was lost before it came here, so that the state is reset after the waiting entries."""
+        """Record that a reading was lost before the queue, so the model's state is reset after the waiting entries."""
         self._has_paused = True
 
     def add(self, trigger: Trigger, size_bytes: int, length_max: int) -> None:
@@ -110,7 +110,7 @@ class ReadingQueue:
     def problems(
         self, now_ns: int, loop: LoopStatistics, *, streams: bool
     ) -> Iterator[ProblemFinding]:
-        """Yield a problem if readings are lost or late, or if the state of a model that `streams` never lasts."""
+        """Yield a problem if readings are lost or late, or if pauses keep resetting a streaming model's state."""
         model, limits = f"model {self._name}", self._limits
         if delayed := loop.dropped.get(DropCause.DELAYED, 0):
             yield ProblemFinding(

@@ -48,7 +48,7 @@ class ResultCache:
         self.hits = 0
 
     async def infer_filled(self, fill: Callable[[Any], Any]) -> tuple[Any, InferenceResult]:
-        """See `InferenceClient.infer_named`. `fill` is called again if the model has to run."""
+        """Return the cached result if the inputs are unchanged. Otherwise run the model, which calls `fill` again."""
         cached, self._cached = self._cached, None
         active, info = self._follower.active, self._in_use()
         if cached is not None and info is not None and cached.manifest is active:

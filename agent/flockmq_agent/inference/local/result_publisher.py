@@ -44,7 +44,7 @@ class ResultPublisher:
         about: DetectedObject | None = None,
         reading_id: object = None,
     ) -> None:
-        """Label and publish a result, unless its version is unknown or the device that computed it has done so."""
+        """Label a result, and publish it unless its version is unknown or another device has already published it."""
         label = learner.recognise(decision) if learner is not None else ""
         provenance = decision.provenance
         if version is None or (provenance is not None and provenance.published):

@@ -1,7 +1,7 @@
 """Notices when a quantised model may be given integers in place of real numbers, or the reverse.
 
-Nearly all bytes or raw samples saturate, so that the model sees a white picture. They are not refused, since an anomaly
-may lie far outside the range too.
+Unscaled bytes or raw samples nearly all exceed the quantised range, so that the model sees, for example, a white
+picture. These inputs are not refused, since a real anomaly may also lie far outside the range.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ LASTING_S: Final = 5.0
 
 
 class SaturationCheck:
-    """Examines one input of the model `name` for each status report."""
+    """Checks whether a model's inputs exceed their quantised range. It samples one inference per status report."""
 
     def __init__(self, name: str) -> None:
         self._name = name

@@ -1,7 +1,7 @@
 """Warns when the readings that trigger a model have stopped. Such a model does not run, so nothing else would fail.
 
-A model may also answer occasional events, such as requests or a door's contact. So only a steady series can stop: one
-that has had no such pause among its recent readings. This module does no I/O.
+A model may also answer occasional events, such as requests or a door's contact. The warning therefore applies only to
+regular readings, which have had no long pause recently. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class StoppedReadings:
-    """Watches the arrivals of the readings at some paths. `age_max_ms` is the model's `state_age_max_ms`."""
+    """Detects that regular readings at some paths have stopped. `age_max_ms` is the model's `state_age_max_ms`."""
 
     def __init__(self, paths: Iterable[ValuePath], age_max_ms: int) -> None:
         self._paths = ", ".join(map(str, paths))
@@ -31,12 +31,12 @@ class StoppedReadings:
         self._arrivals_s: deque[float] = deque(maxlen=INTERVALS)
 
     def note(self, now_s: float) -> None:
-        """Record a reading. Those within half a second count as one, so that a burst is not a series."""
+        """Record a reading. Readings within half a second count as one, so that a burst does not look regular."""
         if not self._arrivals_s or now_s - self._arrivals_s[-1] > 0.5:
             self._arrivals_s.append(now_s)
 
     def problems(self, now_s: float) -> Iterator[ProblemFinding]:
-        """Yield the warning, if it applies."""
+        """Yield a note if readings that used to arrive regularly have stopped."""
         if not self._paths or len(self._arrivals_s) < INTERVALS:
             return
         intervals_s = [after - before for before, after in pairwise(self._arrivals_s)]

@@ -27,7 +27,7 @@ NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instea
 
 
 class UserFeatures(InputAdapter):
-    """Features with `fill` or `inputs`, which follow this device's sensor or values of the world."""
+    """The input adapter for a user's feature code, which this device's sensor or values of the world trigger."""
 
     def __init__(self, context: AdapterContext, features: Any) -> None:
         # Features written for earlier releases may use the newer method names for something else, but they all have
@@ -44,7 +44,7 @@ class UserFeatures(InputAdapter):
         """Whether the features have accepted an observation, and whether they have ignored one."""
 
     def reads(self, topic: str) -> bool:
-        """Return True for all that a snapshot holds, since the features may read any of it."""
+        """Return True for every topic below `flock/`, since a user's features may read anything in the world."""
         return topic.startswith("flock/")
 
     def observe(self, observation: Observation) -> None:

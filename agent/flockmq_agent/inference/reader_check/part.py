@@ -40,7 +40,7 @@ _Advisers: TypeAlias = set[tuple[str, tuple[str, ...]]]
 
 
 class ReaderCheckPart(Part):
-    """The readers of a device that has a path into results, or that runs a model."""
+    """Checks that the published models have the outputs and classes that this device's configuration uses."""
 
     def __init__(self, context: PartContext) -> None:
         self._world, self._emit = context.world, context.parts.emit
@@ -51,7 +51,7 @@ class ReaderCheckPart(Part):
         paths = [*paths_in(context.config), *((who, path, None) for who, path in inputs)]
         self._readers = [each for each in paths if each[1].kind == "inference"]
         self._checked: object = None
-        """The manifests and advisers for which `_findings` holds. Thousands of classes take milliseconds to check."""
+        """The manifests, teachers and experts for which `_findings` is cached. Many classes take milliseconds."""
         self._findings: list[ProblemFinding] = []
 
     def listens(self) -> Listeners:
@@ -108,7 +108,7 @@ class ReaderCheckPart(Part):
     def _check_advisers(
         self, manifests: dict[str, Manifest], advisers: _Advisers
     ) -> Iterator[ProblemFinding]:
-        """Yield a problem for each reader of a class that a model has, but not its teacher or any of its experts."""
+        """Yield a problem for each use of a class that a model has, but that its teacher or all its experts lack."""
         for name, others in sorted(advisers):
             mappings = _mappings(name, others, manifests)
             if not others or len(mappings) < len(others):
@@ -129,7 +129,7 @@ class ReaderCheckPart(Part):
     def _check(
         self, manifests: dict[str, Manifest], advisers: _Advisers
     ) -> Iterator[ProblemFinding]:
-        """Yield a problem for each reader whose field is missing in all the models that its path matches."""
+        """Yield a problem for each rule, command or input whose field is missing in all models that it reads."""
         for who, path, equals in self._readers:
             lacks = {}
             for name in manifests.keys() if path.name == "+" else manifests.keys() & {path.name}:

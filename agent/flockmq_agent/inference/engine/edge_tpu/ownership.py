@@ -51,7 +51,7 @@ class Owner(Protocol):
 
 
 class AcceleratorsTakenError(RuntimeUnavailable):
-    """All accelerators that suit run other models of this device, which have priority."""
+    """Every matching accelerator is used by another model of this device that has higher priority."""
 
 
 class Owners:

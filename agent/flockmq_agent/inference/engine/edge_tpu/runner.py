@@ -4,9 +4,10 @@ The accelerator is open only while the version has a file for it, and `ownership
 after it has loaded and passed its check. After a failure the accelerator is closed, and opened again with exponential
 back-off. A wrong file, or a library that crashes, is not tried again until the version changes.
 
-On a machine that has had an accelerator, it is a problem if the CPU runs a version with a file for one. A file in the
-state folder remembers that beyond a restart. It is no problem if other models of the device have priority, unless
-`edge_tpu` has displaced a detector: that key looks as if it only said where the Coral is plugged in.
+On a machine that has had an accelerator, a problem is reported if the CPU runs a version that has an Edge TPU file. A
+file in the state folder remembers the accelerator across restarts. Nothing is reported if other models of the device
+have priority, unless the key `edge_tpu` has displaced a camera's detector: users may think that this key only says
+where the Coral is plugged in.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ PREPARING: Final = "it is being prepared"
 SEEN_FILE: Final = "had-edge-tpu"
 """An empty file in the state folder of a device that has found an accelerator."""
 LOST_S: Final = 5.0
-"""Time on the CPU after which that is a problem. Another model needs some seconds to release an accelerator."""
+"""How long a model may run on the CPU before a problem is reported. Releasing an accelerator takes some seconds."""
 
 _NUMBERS: Final = itertools.count()
 """Numbers the runners in the order of their creation, which is the order of device.toml."""
@@ -74,8 +75,10 @@ class EdgeTpuWish(NamedTuple):
     """The model's name in messages, such as `[model]`."""
     priority: TpuPriority
     device: str = ""
-    """The accelerators that suit, such as `usb` or `pci:1`; empty for any. They are tried even if the kernel lists
-    none, as in a container without sysfs."""
+    """Selects the acceptable accelerators, such as `usb` or `pci:1`; empty for any.
+
+    A selected accelerator is tried even if the kernel lists none, as in a container without sysfs.
+    """
     library: str = LIBRARY
 
 
@@ -129,7 +132,7 @@ class EdgeTpuRunner:
 
     @property
     def is_available(self) -> bool:
-        """Whether this machine has an accelerator that suits, even if it is taken, or has had one."""
+        """Whether an accelerator is named in the configuration, is plugged in (even if taken), or was seen earlier."""
         return bool(self._wish.device or self._has_had_one or find_accelerators())
 
     def remember_in(self, state: Path) -> None:
@@ -162,7 +165,7 @@ class EdgeTpuRunner:
 
     @property
     def in_use(self) -> str:
-        """See `Owner.in_use`."""
+        """The name of the accelerator on which the model runs; empty if the CPU runs it."""
         return "" if self.client is None else str(self.accelerator or self._wish.device)
 
     @property
@@ -172,7 +175,7 @@ class EdgeTpuRunner:
         return client if self._is_checked and client is not None and client.ready else None
 
     def start(self) -> None:
-        """Start the supervision."""
+        """Start the task that keeps the model's active version loaded on an accelerator."""
         self._owners = Owners.of_running_loop()
         self._owners.members.add(self)
         self._supervision = asyncio.create_task(self._supervise(), name=f"Edge TPU of {self.name}")
@@ -188,7 +191,7 @@ class EdgeTpuRunner:
         Owners.of_running_loop().members.discard(self)
 
     def use(self, version: LoadedVersion | None) -> None:
-        """Follow the model's active version."""
+        """Set the model's active version, which is then loaded on the Edge TPU if it has a compiled file."""
         if version == self._active:
             return
         self._active = self._wanted = version
@@ -220,7 +223,7 @@ class EdgeTpuRunner:
         self._changed.set()
 
     async def give_up(self, reason: str) -> None:
-        """See `Owner.give_up`."""
+        """Release the accelerator for a model of higher priority, and schedule an attempt to get one again."""
         self._yields = True
         self._set_reason(reason)
         self._retry_in(RETRY_S)
