@@ -103,7 +103,7 @@ async def test_bytes_in_a_reading_for_a_quantised_model_are_a_problem(workbench)
         ),
         ("voice_detector", "--state state=stateN", "", "has no input stateN"),
         ("voice_detector", "--state stateN", "", "write OUTPUT=INPUT"),
-        ("voice_detector", "--constant sr=0.5", "", "takes int64 in sr"),
+        ("voice_detector", "--constant sr=0.5", "", "sr of type int64, which cannot hold 0.5"),
         ("two_layers", "--state keep", "", "has no state inside"),
         ("filtering", "", "", "add --length"),
         ("lstm", "--length 9", "", "leaves no length open"),

@@ -89,12 +89,14 @@ class Doors:
         """Open them."""
         self.node = await start("a", self.directory, **self.options)
         self.servers = []
+        learning = SimpleNamespace(learner=SimpleNamespace(report=dict))
+        context = SimpleNamespace(parts=SimpleNamespace(require=lambda _: learning))
         try:
             for host in ("127.0.0.1", "0.0.0.0")[: 1 + self.secured]:
                 journal = SimpleNamespace(add=lambda *_: None)
                 parts = (
                     PageRequests(self.node, None, None, journal, {}).add_to,
-                    LabelRoutes(SimpleNamespace(report=dict)).add_to,
+                    LabelRoutes(context).routes,
                     InferenceRoutes(NoModels()).add_to,
                 )
                 server = HttpServer(HttpConfig(host=host, port=0), self.node, parts)
