@@ -273,6 +273,11 @@ FEATURES: Final = (
 )
 
 
+def require_feature(folder: str, asked_by: str) -> None:
+    """Raise a `ConfigError` that begins with `asked_by` if the feature in this folder is not installed."""
+    next(each for each in FEATURES if each.folder == folder).require(asked_by)
+
+
 def load_hook(name: str, asked_by: str = "") -> Any:
     """Import the object that one feature offers under this name.
 

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.core.config.factories import call_factory
+from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.interfaces.sensor import KnowsName, Sensor
+from flockmq_agent.optional_table import require_feature
 from flockmq_agent.sensors.capabilities import KnowsFrame
 
 if TYPE_CHECKING:
@@ -46,4 +48,6 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
                 "both sensor= and an unnamed [sensor] are given; name the [sensor], or remove one"
             )
         sensors[""] = sensor
+    if images_of(sensors):
+        require_feature("cameras", "a sensor with pictures")
     return sensors

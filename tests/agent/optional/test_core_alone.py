@@ -33,6 +33,16 @@ COMMANDS = {
     "stops": "hall",
     "teach": "learning",
 }
+OWN_CAMERA = """
+from types import SimpleNamespace
+
+def make(device, options):
+    pictures = SimpleNamespace(access="device", newest=lambda: None, take=lambda: ((), frozenset()))
+    return SimpleNamespace(ttl_ms=1000, observations=observations, pictures=pictures)
+
+async def observations():
+    yield
+"""
 IMPORTS_EVERYTHING = """
 import importlib, pkgutil, flockmq_agent
 from flockmq import *
@@ -54,6 +64,12 @@ def core_alone(tmp_path_factory):
 def test_file_that_asks_for_a_feature_is_refused(tmp_path, feature):
     result = flockmq("run", "--config", device_toml(tmp_path, TABLES[feature]))
     assert_one_line(result, f"optional/{feature}, which is missing from this installation")
+
+
+def test_own_sensor_with_pictures_is_refused(tmp_path):
+    (tmp_path / "own.py").write_text(OWN_CAMERA)
+    result = flockmq("run", "--config", device_toml(tmp_path, '[sensor]\nfactory = "own:make"'))
+    assert_one_line(result, "pictures needs the optional feature flockmq_agent/optional/cameras")
 
 
 @pytest.mark.parametrize("command", COMMANDS)
