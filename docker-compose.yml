@@ -58,7 +58,7 @@ services:
     volumes:
       - ./deploy/compose/j-1-1.toml:/etc/flockmq/device.toml:ro
       - j-1-1:/var/lib/flockmq
-      - ./agent/flockmq_agent/optional/junctions/city.png:/etc/flockmq/city.png:ro   # the roads on the page's map
+      - ./agent/flockmq_agent/apps/traffic/city.png:/etc/flockmq/city.png:ro   # the roads on the page's map
       - amqtt-socket:/run/amqtt
   j-0-1:
     <<: *device

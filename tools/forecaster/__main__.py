@@ -32,7 +32,7 @@ from tools.forecaster.network import Forecaster, alone_rows
 from tools.forecaster.report import held_out_table, trace_table
 from tools.forecaster.training import Recipe, draw, train
 
-DATA = Path(__file__).parents[2] / "agent/flockmq_agent/optional/junctions"
+DATA = Path(__file__).parents[2] / "agent/flockmq_agent/apps/traffic"
 SEED = 1
 CALIBRATION_WINDOWS = 2000
 

@@ -5,7 +5,7 @@ import gzip
 import json
 from pathlib import Path
 
-SHIPPED = Path(__file__).parents[2] / "agent/flockmq_agent/optional/junctions/recordings"
+SHIPPED = Path(__file__).parents[2] / "agent/flockmq_agent/apps/traffic/recordings"
 SHIPPED_SEED = 2026
 
 

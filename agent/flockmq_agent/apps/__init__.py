@@ -1,1 +1,1 @@
-"""Applications built on a device: the road traffic scenario, and the demos of a city, a swarm and a warehouse."""
+"""The swarm's demo, what all demos share, and the data files of the city and the hall at their released paths."""

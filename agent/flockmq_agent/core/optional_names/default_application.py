@@ -9,5 +9,6 @@ from typing import Final
 SENSOR_FACTORY: Final = "flockmq_agent.apps.traffic.sensor:make"
 FEATURES_FACTORY: Final = "flockmq_agent.apps.traffic.forecast:make"
 MODEL_NAME: Final = "forecaster"
-MODELS_FOLDER: Final = Path(__file__).parents[2] / "optional/junctions/models"
+DATA_FOLDER: Final = Path(__file__).parents[2] / "apps/traffic"
+MODELS_FOLDER: Final = DATA_FOLDER / "models"
 """The model packages that ship with flockmq."""

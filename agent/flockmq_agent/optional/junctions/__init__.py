@@ -5,6 +5,7 @@
 
 Earlier releases tie the scenario to these modules outside this folder:
 
+- `apps/traffic/`: the data files, which are `recordings/`, `models/` and `city.png`.
 - `contract/payloads/junction.py`: the reading's fields, which every device validates.
 - `world/earlier_views.py`: `Snapshot.readings`, the junctions' readings as typed messages.
 - `optional/cameras/junction_reading.py`: a camera's reading in the same format.

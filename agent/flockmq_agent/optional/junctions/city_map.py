@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any, Final
 
+from flockmq_agent.core.optional_names.default_application import DATA_FOLDER
 from flockmq_agent.optional.junctions.sensor import FRAME
 
-PLAN: Final = Path(__file__).parent / "city.png"
+PLAN: Final = DATA_FOLDER / "city.png"
 """The roads of the recordings, as `tools/city_plan.py` draws them."""
 PLAN_AREA_M: Final = (-260, -135, 990, 900)
 RANGE_M: Final = 115

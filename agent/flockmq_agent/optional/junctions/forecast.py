@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import time
-from importlib.resources import files
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,6 +13,7 @@ from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.core.interfaces.features import Features, Judge, Judged
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
+from flockmq_agent.core.optional_names.default_application import DATA_FOLDER
 from flockmq_agent.optional.junctions.features import (
     APPROACHES,
     HORIZON_S,
@@ -125,7 +125,7 @@ def make(device: str, options: Mapping[str, Any]) -> TrafficFeatures:
             "[model.options]: %s is unknown and ignored; known are: %s", unknown, ", ".join(OPTIONS)
         )
     junction = str(options.get("junction", device))
-    path = Path(str(options.get("network") or files(__package__) / "recordings" / "network.json"))
+    path = Path(str(options.get("network") or DATA_FOLDER / "recordings" / "network.json"))
     try:
         text = read_text(path, "the road network", bytes_max=NETWORK_BYTES_MAX)
         junctions = json.loads(text)["junctions"]

@@ -15,7 +15,6 @@ import gzip
 import re
 import time
 import zlib
-from importlib.resources import files
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 
@@ -27,6 +26,7 @@ from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.contract.text.typed_values import exists, is_in_seconds, whole_numbers
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.interfaces.sensor import Observation, Sighting
+from flockmq_agent.core.optional_names.default_application import DATA_FOLDER
 from flockmq_broker.api.errors import TextFileError
 from flockmq_broker.api.runtime import decode_text, get_logger
 
@@ -86,7 +86,7 @@ _decode: Final = msgspec.json.Decoder(Line).decode
 
 def shipped_traces() -> Path:
     """Return the folder of the traces that ship with flockmq."""
-    return Path(str(files(__package__) / "recordings"))
+    return DATA_FOLDER / "recordings"
 
 
 def make(device: str, options: Mapping[str, Any]) -> TraceSensor:

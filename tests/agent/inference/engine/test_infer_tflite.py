@@ -58,7 +58,7 @@ def test_quantised_input_saturates():
 
 def test_stages_of_the_shipped_forecaster_give_its_result():
     """Also with tflite-runtime, which cannot cut a model itself."""
-    folder = Path(flockmq_agent.__file__).parent / "optional/junctions/models" / "forecaster-2"
+    folder = Path(flockmq_agent.__file__).parent / "apps/traffic/models" / "forecaster-2"
     names = ("forecaster", "forecaster.see", "forecaster.encode", "forecaster.forecast")
     whole, *stages = (RUNTIME.load((folder / f"{n}.tflite").read_bytes(), 1) for n in names)
     features = np.random.default_rng(1).random(whole.input.shape, np.float32)

@@ -23,7 +23,7 @@ from flockmq_agent.optional.junctions.features import (
     fill_row,
 )
 
-TRACE = Path(flockmq_agent.__file__).parent / "optional" / "junctions" / "recordings"
+TRACE = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"
 UPSTREAM: list[str | None] = ["north", None, "south", "west"]
 
 

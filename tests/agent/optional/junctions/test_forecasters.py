@@ -23,7 +23,7 @@ from flockmq_agent.optional.junctions.features import (
     JunctionSecond,
 )
 
-RECORDINGS = Path(flockmq_agent.__file__).parent / "optional" / "junctions" / "recordings"
+RECORDINGS = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"
 SHIPPED = {f"{each.draft.name}-{each.draft.version}": each for each in PackageFolder().packages}
 FIRST, SECOND, SMALL = (
     SHIPPED[name] for name in ("forecaster-1", "forecaster-2", "forecaster-small-1")

@@ -10,7 +10,7 @@
     simulation  the people, the robots' motion, and the close calls
     sight       what a sensor sees between the shelves
     layout      the hall's dimensions
-    devices/    each device's device.toml, hall.toml, and the model's versions (`tools/hall_files.py`)
 
+`apps/hall/devices/` has each device's device.toml, hall.toml, and the model's versions (`tools/hall_files.py`).
 Only people, sensors and drives are simulated. The devices load no code of this package.
 """

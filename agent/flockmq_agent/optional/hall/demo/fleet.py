@@ -11,7 +11,7 @@ from flockmq_agent.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq_agent.apps.demo.ports import PORT, TLS_PORT_OFFSET, amqtt_port
 from flockmq_agent.optional.hall.demo.layout import DEVICES, ROBOTS, SITE
 
-FILES: Final = Path(__file__).parent / "devices"
+FILES: Final = Path(__file__).parents[3] / "apps/hall/devices"
 MODEL: Final = "speed"
 
 
