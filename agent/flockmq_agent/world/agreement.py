@@ -21,10 +21,11 @@ if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
 
 Agreement: TypeAlias = Literal["agrees", "comparing", "differs", "untold"]
-"""`comparing`: the digests differ, which messages in flight may explain. `untold`: the device's release has none."""
+"""Whether another device's world digest matches this device's. `comparing` means that there is no match yet, which
+messages in flight may explain. `untold` means that the other device's release publishes no digest."""
 
 DIGEST_BYTES: Final = 4
-"""Two different worlds have the same digest once in four billion comparisons."""
+"""The length of a world digest. Two different worlds have the same digest once in four billion comparisons."""
 IN_FLIGHT_NS: Final = 10_000_000_000
 """For how long a past digest of this device still counts as a match: the lifetime of `Resources` on the mesh."""
 MISSES_MAX: Final = 3
@@ -32,7 +33,10 @@ MISSES_MAX: Final = 3
 
 
 def shared_digest(world: Snapshot) -> str:
-    """Return the digest of a world. All releases must compute it alike, so other contents need another field."""
+    """Return a hash of a world's slowly changing state, by which devices check that they agree.
+
+    All releases must compute the same hash, so a hash of any other state needs a new field in `Resources`.
+    """
     contents = (
         sorted((device, each.state) for device, each in world.status.items()),
         sorted((name, each.version) for name, each in world.models.items()),
@@ -45,7 +49,7 @@ def shared_digest(world: Snapshot) -> str:
 
 
 def shared_values(world: Snapshot) -> dict[str, object]:
-    """Return what `shared_digest` covers, by topic."""
+    """Return, by topic, the slowly changing values that devices hash to check that they agree (`shared_digest`)."""
     values: dict[tuple[str, ...], object] = {}
     values |= {("status", device): each.state for device, each in world.status.items()}
     values |= {("model", name): each.version for name, each in world.models.items()}
@@ -61,7 +65,7 @@ class _Compared(NamedTuple):
     heard_ns: int
     """When the newest digest of a device arrived."""
     misses: int
-    """How many of its digests in a row have found no match."""
+    """How many consecutive digests of the other device have matched none of this device's recent digests."""
 
 
 class AgreementCheck:
@@ -73,7 +77,7 @@ class AgreementCheck:
         self._compared: dict[str, _Compared] = {}
 
     def update(self, world: Snapshot, now_ns: int) -> dict[str, Agreement]:
-        """Return the agreement of each other device that is up. Digests between two calls go unnoticed."""
+        """Return whether each other live device agrees with this one, whose digest is sampled only by this call."""
         self._own = {
             key: at_ns for key, at_ns in self._own.items() if now_ns - at_ns <= IN_FLIGHT_NS
         }

@@ -49,7 +49,7 @@ _FIELDS: Final[dict[ChangeKind, str]] = {
 }
 """The field of `Snapshot` with the values of each kind."""
 _FLOOR_KINDS: Final[tuple[ChangeKind, ...]] = ("object", "zone")
-"""Kinds that a stream has only if they are named, since they may change with every scan."""
+"""The kinds of change that a stream yields only on explicit request, since they may occur with every scan."""
 EXPIRY_S: Final = 1.0
 """Polling interval for obstacle expiry, which no message announces."""
 
@@ -144,7 +144,7 @@ class WorldChanges:
         self._is_closed = False
 
     def stream(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
-        """Return a new stream; see `Device.changes`."""
+        """Open a stream of the given kinds of change; by default, of all kinds except objects and zones."""
         if unknown := [each for each in kinds if each not in (*_FIELDS, *_FLOOR_KINDS)]:
             raise ValueError(
                 f"{unknown[0]!r} is not a kind of change; choose from {', '.join((*_FIELDS, *_FLOOR_KINDS))}"
@@ -200,7 +200,7 @@ def _floor_changes(kind: ChangeKind, before: Snapshot | None, now: Snapshot) -> 
 
 
 def _objects(world: Snapshot) -> dict[Any, tuple[object, object]]:
-    """Return each object by id, with what counts as a change: a newer scan of the same place does not."""
+    """Return each object by id, with its rounded position and observers. Only these are compared for changes."""
     return {
         key: (each, (round(each.x_m, 2), round(each.y_m, 2), each.observers))
         for key, each in world.objects.items()

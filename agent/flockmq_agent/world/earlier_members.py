@@ -6,7 +6,7 @@ from flockmq_agent.world.kinds.sets import Sets
 
 
 class EarlierMembers:
-    """A base class of `World`."""
+    """A mixin that gives `World` the methods and properties that only programs of earlier releases use."""
 
     handlers: Handlers
     _sets: Sets
@@ -21,10 +21,10 @@ class EarlierMembers:
 
     @property
     def displaced_sets(self) -> dict[str, OrSet]:
-        """See `Sets.displaced`."""
+        """By set id: the state that a device's newer replica has overwritten, and that must be restored."""
         return self._sets.displaced
 
     @property
     def own_labels(self) -> dict[str, tuple[int, str]]:
-        """See `Handlers.withheld_labels`."""
+        """By model: the timestamp and label of this device's newest result, if other devices may not see the label."""
         return self.handlers.withheld_labels

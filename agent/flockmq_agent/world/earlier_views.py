@@ -63,7 +63,7 @@ def earlier_fields(all_readings: Mapping[Key, Heard[Fields]]) -> dict[str, Any]:
 
 
 def report_entry(fields: Fields, age_ms: int) -> tuple[str, dict[str, Any]]:
-    """Return the section of a device in the world's report that lists a reading, and the reading's entry there."""
+    """Return where the world report lists a reading (`readings` or `measurements`), and the entry for it."""
     if is_junction(fields):
         return "readings", {**fields, "age_ms": age_ms}
     return "measurements", {"values": dict(fields), "age_ms": age_ms}

@@ -1,4 +1,4 @@
-"""Says which frames the fleet's `[floor]` tables have, and in which of them a living agent could report obstacles.
+"""Finds the coordinate frames that the fleet has configured, and those in which an agent could report obstacles.
 
 A device names its frame in its resources message. Releases up to 0.9.0 do not, so theirs is known only from the zones
 and the pose that they publish. This module does no I/O and reads no clock.
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 def configured_frames(world: Snapshot) -> set[str]:
-    """Return the frames that a device's `[floor]` or a hall is known to have."""
+    """Return the names of the coordinate frames that any device's `[floor]` or any published layout uses."""
     return {*_frames_by_device(world).values(), *(each.frame for each in world.layouts.values())}
 
 
 def frames_with_agents(world: Snapshot, now_ns: int) -> frozenset[str]:
-    """Return the frames of the devices that have a living agent. Its reports are in that frame unless they name one."""
+    """Return the coordinate frames of the devices with a live agent, whose reports use that frame by default."""
     devices = {device for (device, _), state in world.agents(now_ns).items() if state == "up"}
     frames = _frames_by_device(world) if devices else {}
     return frozenset(frames.get(each, DEFAULT_FRAME) for each in devices)

@@ -23,11 +23,11 @@ class ValueHandler(NamedTuple):
     store: Callable[[Any, Any], object]
     """Stores a value under its key, or removes the key if the value is None."""
     receive: Callable[[Any, Any, Applied, int], None] | None = None
-    """Replaces `store` for a value that has just arrived. It also gets the message, and the time of arrival."""
+    """An optional callback that stores a newly arrived value instead of `store`, given its message and arrival time."""
 
 
 class Handlers:
-    """The handlers of one world."""
+    """The table of functions that store each topic class's newest values for one world's snapshots."""
 
     def __init__(
         self,

@@ -91,7 +91,7 @@ class PeerLiveness(NamedTuple):
     heard_ns: int
     """When the newest heartbeat arrived, monotonic."""
     patience_ns: int
-    """The time-out, before our own lateness is taken into account."""
+    """The heartbeat time-out, before it is extended for the lag of this device's event loop."""
 
     def is_alive(self, now_ns: int, factor: int) -> bool:
         """Return whether the silence is shorter than the time-out times `factor`."""
@@ -206,7 +206,7 @@ class Liveness:
         )
 
     def phi(self, device: str, now_ns: int) -> float:
-        """Return the suspicion of `device`, with the acceptable pause; infinite if it is unknown."""
+        """Return the suspicion level (phi) of a device's silence, allowing for `PAUSE_MS`; infinite if unknown."""
         known = self.peers.get(device)
         if known is None:
             return math.inf

@@ -58,7 +58,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     status: Mapping[str, Status]
     """By device: its status, published by the device itself or, if it is lost, by a neighbour."""
     obstacles: Mapping[tuple[str, str], Seen]
-    """By (device, id): what each observer has in sight. `objects` has each real object once."""
+    """By (device, id): the obstacles that each device reports. Unlike `objects`, it may list one object twice."""
     models: Mapping[str, Model]
     """By name: the versions that an operator has published."""
     counts: Mapping[str, int]
@@ -66,7 +66,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     hourly: Mapping[tuple[str, str], Hourly] = {}
     """By (device, name): the device's count for its last hour, with noise added."""
     tasks: Mapping[str, frozenset[str]]
-    """For programs of earlier releases: the same as `sets`."""
+    """The elements of each shared set, by name. This is the name of `sets` in earlier releases."""
     model_status: Mapping[tuple[str, str], ModelStatus]
     """By (device, name): the model version that the device runs, and the reason if that is not the newest."""
     all_readings: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
@@ -139,7 +139,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return sorted(map(newest_report, found.values()), key=attrgetter("device", "obstacle"))
 
     def unplaced(self) -> list[Seen]:
-        """Return the obstacles that are on no floor, and so among no `objects`: they have no shared coordinates."""
+        """Return the obstacles without coordinates in a shared frame. They are on no map, and not in `objects`."""
         return [each for each in self.obstacles.values() if not is_on_floor(each.event)]
 
     def object_count(self) -> int:
@@ -147,7 +147,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return len(self.objects) + len(self.unplaced())
 
     def age_ns(self, now_ns: int) -> int | None:
-        """Return the time since `newest_ns`. Own messages keep it small even without a link: see `age_of_others_ns`."""
+        """Return the time since the last applied message, even this device's own; `age_of_others_ns` omits those."""
         return None if self.newest_ns is None else now_ns - self.newest_ns
 
     def age_of_others_ns(self, now_ns: int, device: str = "") -> int | None:

@@ -41,13 +41,13 @@ class TableSummary(NamedTuple):
 
 
 class TableQuery(NamedTuple):
-    """What a path reads in a table."""
+    """The table, record and field that a `table/` value path reads."""
 
     table: str
     key: str
-    """`+` for all records."""
+    """The key of the record to read, or `+` for all records."""
     field: str
-    """Empty for the whole record."""
+    """The dotted name of the field to read; empty for the whole record."""
 
 
 class Tables:
@@ -58,15 +58,15 @@ class Tables:
         self._keys: dict[str, list[str]] = {}
         """By table: its keys in order."""
         self._queries: dict[str, dict[TableQuery, RunningStatistics | None]] = {}
-        """By table: its queries, with the statistics of those over all records."""
+        """By table: the watched queries. A query over all records maps to its running statistics, others to None."""
         self._changed: set[str] = set()
-        """The tables whose changes the views lack."""
+        """The tables that have changed since their summaries and query results were last computed."""
         self._summaries: View[str, TableSummary] = View()
         self._results: View[TableQuery, Any] = View()
 
     @property
     def is_watched(self) -> bool:
-        """Whether a path reads a table."""
+        """Whether any value path of this device's models or rules reads a table."""
         return bool(self._queries)
 
     def records(self, table: str) -> Mapping[str, StoredRecord]:
@@ -74,7 +74,7 @@ class Tables:
         return self._records.get(table, {})
 
     def watch(self, query: TableQuery) -> None:
-        """Keep the result of a query in the snapshots: `Statistics` for all records, or else the value of one."""
+        """Include a query's result in snapshots: aggregates over all records, or the value in a single record."""
         queries = self._queries.setdefault(query.table, {})
         if query in queries:
             return

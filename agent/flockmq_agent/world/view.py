@@ -19,7 +19,7 @@ from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 Key = tuple[str, str]
-"""(device, name)."""
+"""The key of a device's named value, such as a reading: (device, name)."""
 
 
 class Heard(NamedTuple, Generic[ValueT]):
@@ -38,7 +38,7 @@ class Heard(NamedTuple, Generic[ValueT]):
 
 
 class _Travelled(Heard[ValueT]):
-    """A `Heard` with a time of publishing. That time is not a fourth field, since programs unpack three."""
+    """A received message that also knows its transit time. That is not a tuple field, since programs unpack three."""
 
     travelled_ns = 0
 
@@ -72,7 +72,7 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def name(self) -> str:
-        """The id as its agent has typed it."""
+        """The obstacle's id as its agent wrote it, before it was converted for use in topics."""
         return name_behind(self.obstacle, self.event.typed_name)
 
 
@@ -126,7 +126,7 @@ class ReadingView:
         self._deleted_ns: dict[Key, int] = {}
         """When each reading was last deleted."""
         self._typed: dict[Key, Key] = {}
-        """The keys in `newest` of the readings whose ids are derived."""
+        """Maps (device, topic id) to (device, user-given name), for the readings whose names are not valid ids."""
 
     def get(self, key: Key) -> Heard[Mapping[str, Any]] | None:
         """Return a reading; None if there is none."""
@@ -165,7 +165,7 @@ class ReadingView:
         return evicted
 
     def _show_typed(self, key: Key, reading: Heard[Mapping[str, Any]] | None) -> None:
-        """Store a reading in `newest`. If its id derives from a name in its payload, move that name into the key."""
+        """Store a reading under the user-given name in its payload, dropping that field, or else under its id."""
         before, shown = self._typed.pop(key, key), key
         name = "" if reading is None else name_behind(key[1], reading.message.get(READING_NAME_KEY))
         if reading is not None and name != key[1]:
@@ -211,12 +211,12 @@ class ReadingView:
         return name in self._names.get(device, ()) and self.get((device, name)) is None
 
     def verify(self, device: str, at_ns: int) -> None:
-        """Record that no quiet reading of a device was missing at this time."""
+        """Record that the local copy of a device's rarely published readings was complete at `at_ns`."""
         if device in self._names:
             self._verified_ns[device] = at_ns
 
     def verified_ns(self, device: str) -> int | None:
-        """Return the time of the last `verify`, if there was one."""
+        """Return when the copy of a device's rarely published readings was last found complete; None if never."""
         return self._verified_ns.get(device)
 
     def crowd(self, device: str) -> str:

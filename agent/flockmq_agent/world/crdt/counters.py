@@ -11,7 +11,7 @@ import msgspec
 
 
 class GCounter(msgspec.Struct, frozen=True):
-    """Counts up. Immutable: `increment` and `join` return a new counter."""
+    """A grow-only counter. It is immutable: `increment` and `join` return a new counter."""
 
     replicas: Mapping[str, int] = {}
     """Count of each replica, 0 or more."""
@@ -32,7 +32,7 @@ class GCounter(msgspec.Struct, frozen=True):
         return GCounter({**self.replicas, replica: self.replicas.get(replica, 0) + by})
 
     def join(self, other: "GCounter") -> "GCounter":
-        """Return the greater number of each replica."""
+        """Merge two counters by taking the greater count of each replica."""
         joined = dict(self.replicas)
         for replica, number in other.replicas.items():
             if number >= joined.get(replica, 0):
@@ -57,7 +57,7 @@ class PnCounter(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, replicas: Mapping[str, tuple[int, int]]) -> "PnCounter":
-        """Create a counter from replica to (sum of increments, sum of decrements), both 0 or more."""
+        """Create a counter from each replica's sum of increments and sum of decrements, both 0 or more."""
         return cls(
             GCounter({replica: pair[0] for replica, pair in replicas.items()}),
             GCounter({replica: pair[1] for replica, pair in replicas.items()}),

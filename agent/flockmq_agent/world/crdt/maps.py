@@ -28,7 +28,7 @@ class WeightedEntry(msgspec.Struct, Generic[ValueT], frozen=True, gc=False):
     register: Register[ValueT]
     """The newest register so far."""
     weight: Weight
-    """The greatest weight so far, including the weights of older registers."""
+    """The key's eviction priority: the greatest weight of any register that was put under the key."""
 
 
 class NewestMap(Generic[ValueT]):

@@ -21,16 +21,16 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 Dot = tuple[str, int]
-"""(replica, number from 1)."""
+"""The unique tag of one addition to a set: the replica's name and its sequence number, which starts at 1."""
 
 
 class OrSet(msgspec.Struct, frozen=True):
-    """The set. Immutable: `add`, `remove` and `join` return a new one."""
+    """An observed-remove set. It is immutable: `add`, `remove` and `join` return a new set."""
 
     elements: Mapping[str, frozenset[Dot]] = {}
-    """By element: the dots that keep it, at least one."""
+    """For each element, the tags ("dots") of its additions that have not been removed; at least one."""
     context: Mapping[str, int] = {}
-    """By replica: how many of its dots were seen."""
+    """The version vector: how many additions of each replica this set has seen."""
 
     @property
     def value(self) -> frozenset[str]:
@@ -38,7 +38,7 @@ class OrSet(msgspec.Struct, frozen=True):
         return frozenset(self.elements)
 
     def add(self, replica: str, element: str) -> "OrSet":
-        """Add an element. The new dot replaces all that kept it before."""
+        """Add an element under a new unique tag ("dot"), which replaces the element's earlier tags."""
         number = self.context.get(replica, 0) + 1
         return OrSet(
             {**self.elements, element: frozenset([(replica, number)])},
@@ -46,7 +46,7 @@ class OrSet(msgspec.Struct, frozen=True):
         )
 
     def remove(self, element: str) -> "OrSet":
-        """Remove an element, as far as this set has seen it; it may be absent."""
+        """Remove an element, if present. Additions that this set has not yet seen will bring the element back."""
         kept = {name: dots for name, dots in self.elements.items() if name != element}
         return OrSet(kept, self.context)
 
@@ -67,7 +67,10 @@ class OrSet(msgspec.Struct, frozen=True):
         return OrSet(elements, context)
 
     def restricted(self, upto: Iterable[Dot]) -> "OrSet":
-        """Return the set with each replica's dots up to its highest in `upto`. Joining it affects no other dots."""
+        """Return the set limited to each replica's additions up to the last one that `upto` lists.
+
+        Joining the result into another set affects no other additions.
+        """
         last = dict(sorted(upto))
         context = {
             name: min(seen, last[name]) for name, seen in self.context.items() if name in last
@@ -84,7 +87,7 @@ class OrSet(msgspec.Struct, frozen=True):
         return self.join(other) == self
 
     def unseen(self, dots: frozenset[Dot]) -> frozenset[Dot]:
-        """Return those of `dots` that are outside this set's context."""
+        """Return the addition tags among `dots` that this set has not seen, according to its version vector."""
         return frozenset(dot for dot in dots if dot[1] > self.context.get(dot[0], 0))
 
     def canonical(self) -> bytes:

@@ -25,7 +25,7 @@ _LAST: Final = attrgetter("last")
 
 
 class Mark(NamedTuple):
-    """What a device has added to a counter in its starts from `first` to `last`."""
+    """The sums that a device has added to and subtracted from a counter in its runs ("starts") `first` to `last`."""
 
     device: str
     first: int
@@ -34,11 +34,11 @@ class Mark(NamedTuple):
     downs: int
 
     def overlaps(self, other: Mark) -> bool:
-        """Return whether two ranges of starts belong to the same device and overlap."""
+        """Return whether two marks describe overlapping ranges of runs of the same device."""
         return self.device == other.device and self.first <= other.last and other.first <= self.last
 
     def includes(self, other: Mark) -> bool:
-        """Return whether this range has the device and all starts of another, and sums that are at least as large."""
+        """Return whether this mark spans all the device's runs that `other` does, with sums at least as large."""
         has_starts = self.first <= other.first and other.last <= self.last
         has_sums = self.ups >= other.ups and self.downs >= other.downs
         return self.device == other.device and has_starts and has_sums
@@ -53,13 +53,13 @@ class Reset(NamedTuple):
     seen: tuple[Mark, ...]
 
     def join(self, other: Reset | None) -> Reset:
-        """Return the newer of one device's two resets, with the replaced ranges of starts (`Mark`) of both."""
+        """Return the newer of one device's two resets, extended to override the additions that either had seen."""
         if other is None or other == self:
             return self
         return max(self, other).with_marks((*self.seen, *other.seen))
 
     def with_marks(self, further: Iterable[Mark]) -> Reset:
-        """Return the reset with further replaced ranges of starts, omitting each range that another one includes."""
+        """Return a reset that also overrides the additions in `further`. Redundant marks are dropped."""
         by_device: dict[str, list[Mark]] = {}
         for mark in sorted({*self.seen, *further}):
             by_device.setdefault(mark.device, []).append(mark)
@@ -73,14 +73,14 @@ class Reset(NamedTuple):
 
 
 def replaced_by(marks: Iterable[Mark], share: Mark) -> int:
-    """Return the net amount of a device's share that resets replace, given the ranges of starts that they saw."""
+    """Return how much of a device's contribution to a counter is overridden by resets that had seen `marks`."""
     ordered = sorted(filter(share.overlaps, marks), key=_LAST)
     ups, downs = (_greatest_sum(ordered, attrgetter(each)) for each in ("ups", "downs"))
     return min(ups, share.ups) - min(downs, share.downs)
 
 
 def _greatest_sum(ordered: Sequence[Mark], amount: Callable[[Mark], int]) -> int:
-    """Return the greatest sum over ranges of starts that do not overlap, by weighted interval scheduling."""
+    """Return the greatest total `amount` of marks whose ranges do not overlap (weighted interval scheduling)."""
     best = [0]
     for mark in ordered:
         before = bisect_left(ordered, mark.first, hi=len(best) - 1, key=_LAST)

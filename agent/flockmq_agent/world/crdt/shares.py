@@ -26,15 +26,15 @@ def add_up(pairs: Iterable[Sums]) -> Sums:
 
 
 class Share(msgspec.Struct, frozen=True):
-    """What one device has added to a counter in all its starts. Immutable."""
+    """What one device has added to a counter in all its runs ("starts"). A share is immutable."""
 
     folded_until: int = 0
     folded: Sums = (0, 0)
-    """The sums of all starts with an id up to `folded_until`."""
+    """The compacted sums of increments and decrements of the device's runs with an id up to `folded_until`."""
     starts: Mapping[int, Sums] = {}
-    """The sums of each later start, by id."""
+    """The sums of increments and decrements of each run of the device that is not yet compacted, by the run's id."""
     folded_from: int = 0
-    """The id of the first start in `folded`; 0 if it is unknown."""
+    """The id of the device's earliest run whose sums are compacted into `folded`; 0 if it is unknown."""
     reset: Reset | None = None
     """The device's last `set` of the counter."""
 
@@ -50,14 +50,14 @@ class Share(msgspec.Struct, frozen=True):
         return Mark(device, first, last, *self.sums)
 
     def marks(self, device: str, singly: int) -> list[Mark]:
-        """Return a `Mark` for each of the last `singly` starts, and one for all before. Empty ones are left out."""
+        """Return the sums of each of the device's last `singly` runs, and of all earlier runs; omit zero sums."""
         share = self.fold(singly)
         marks = [Mark(device, share.folded_from, share.folded_until, *share.folded)]
         marks += [Mark(device, start, start, *sums) for start, sums in share.starts.items()]
         return [each for each in marks if each.ups or each.downs]
 
     def join(self, other: "Share") -> "Share":
-        """Merge two versions of a share: keep the later compacted sum, and the greater sums of each start after it."""
+        """Merge two versions of a share: keep the newer compacted sum, and the greater sums of each later run."""
         until, folded, first = max(
             (each.folded_until, each.folded, each.folded_from) for each in (self, other)
         )
@@ -69,7 +69,7 @@ class Share(msgspec.Struct, frozen=True):
         return Share(until, folded, starts, first, reset)
 
     def fold(self, keep: int) -> "Share":
-        """Return the share with all but the last `keep` starts compacted into one sum. `keep` is at least 1."""
+        """Return the share with all but the device's last `keep` runs (at least 1) compacted into one sum."""
         if len(self.starts) <= keep:
             return self
         ordered = sorted(self.starts.items())

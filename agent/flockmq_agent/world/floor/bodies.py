@@ -24,17 +24,17 @@ RADIUS_M_MAX: Final = 10.0
 
 
 def body_variance(radius_m: float) -> float:
-    """Return the variance of a body's track. Observers see its near side, and their sightings must fit the track."""
+    """Return a robot's position variance, widened by its radius so that detections of its near side still match."""
     return round(POSE_VARIANCE + (radius_m / 2) ** 2, 4)
 
 
 def body_radius_m(track: Track) -> float:
-    """Return the radius that the track of a pose report states."""
+    """Return a robot's radius, which its pose report encodes in the variance of its track."""
     return min(round(2 * math.sqrt(max(track.variance[0] - POSE_VARIANCE, 0)), 2), RADIUS_M_MAX)
 
 
 class Bodies:
-    """The kind and radius of each body that a device has heard of, by object id. It is immutable.
+    """The kind and radius of each robot that a device has heard of, by object id. An instance is immutable.
 
     A size is kept after the robot's reports have expired, since a robot that has failed is still in the way.
     """
@@ -43,7 +43,7 @@ class Bodies:
         self._by_id, self._largest_m = by_id, dict(sorted(by_id.values()))
 
     def with_body(self, object_id: str, kind: str, radius_m: float) -> Bodies:
-        """Return these bodies and one more. The oldest is evicted. A person who carries a device stays a point."""
+        """Return a copy with a robot's size added; a full table evicts its oldest. People get no size."""
         if kind == "person" or self._by_id.get(object_id) == (kind, radius_m):
             return self
         known = {**self._by_id, object_id: (kind, radius_m)}
@@ -56,7 +56,7 @@ class Bodies:
         )
 
     def radius_m(self, found: CautiousObject) -> float:
-        """Return an object's radius. One that only sensors detect may be any body of its kind."""
+        """Return an object's radius. An unidentified object gets the largest radius that is known for its kind."""
         known = self._by_id.get(found.members[0].track.object) if found.members else None
         return known[1] if known else self._largest_m.get(found.object.kind, 0.0)
 

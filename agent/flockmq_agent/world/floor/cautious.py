@@ -28,7 +28,7 @@ MISSED_MS: Final = 1_000
 """How long a track counts after its last detection. A detector that finds somebody in 70 % of five frames a second
 misses them for longer less than 0.1 % of the time."""
 MISSED_PERIODS: Final = 2.5
-"""The equivalent of MISSED_MS for a slow observer, in its periods: a track outlasts two misses."""
+"""For how many scan periods a slow observer's track counts after its last detection, so that it outlasts two misses."""
 SAME_PLACE_M: Final = 0.5
 """Two detections that are nearer than this cannot be two people."""
 SAME_OBJECT_M: Final = 1.5
@@ -37,7 +37,7 @@ _shift: Final = attrgetter("track.shift")
 
 
 class CautiousObject(msgspec.Struct, frozen=True, gc=False):
-    """An object, with the tracks that are the evidence for it. A landmark has none."""
+    """An object that decisions must allow for, with the tracks that are evidence of it. A landmark has no tracks."""
 
     object: FloorObject
     members: Sequence[Member] = ()
@@ -62,7 +62,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         return [*dict.fromkeys(places)] or [(self.object.x_m, self.object.y_m)]
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
-        """Return the object's velocity at one of its `places`: zero if it can be there only by having stopped."""
+        """Return the object's velocity at one of its possible positions; zero if it must have stopped there."""
         stands = any(
             place == each.track.expected_at
             or (place == detected_place(each.track) and (each.track.age_ms or at_ns > each.due_ns))
@@ -71,11 +71,11 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         return (0.0, 0.0) if stands else (self.object.vx_mps, self.object.vy_mps)
 
     def may_be_in(self, outline: Polygon) -> bool:
-        """Return whether any place of the object, at the time of its newest scan, is in a polygon."""
+        """Return whether any possible position of the object, at the time of its newest scan, is in a polygon."""
         return any(contains(outline, x, y) for x, y in self.places(self.object.at_ns))
 
     def nearest_to(self, x_m: float, y_m: float) -> FloorObject:
-        """Return the object at the place that is nearest to a point, at the time of its newest scan."""
+        """Return a copy of the object at its possible position nearest to a point, as of its newest scan."""
         x, y = min(self.places(self.object.at_ns), key=lambda place: math.dist(place, (x_m, y_m)))
         return msgspec.structs.replace(self.object, x_m=x, y_m=y)
 
@@ -92,7 +92,7 @@ def detected_place(track: Track) -> Point:
 
 
 def reach_m(track: Track, jumped_from: Iterable[tuple[int, Point]] = ()) -> float:
-    """Return the radius of a circle around a track's position that contains all its places."""
+    """Return how far from a track's position its object may be, by any of its detections or predictions."""
     radius_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
     if track.age_ms or track.detected_at:
         radius_m += math.dist(track.position, detected_place(track))
@@ -104,12 +104,12 @@ def reach_m(track: Track, jumped_from: Iterable[tuple[int, Point]] = ()) -> floa
 
 
 def shift_change_m(old: Track, new: Track) -> float:
-    """Return by how much the `shift` of a track has changed."""
+    """Return the change in a track's `shift`, the position offset that results from an ambiguous age."""
     return math.dist(old.shift or (0, 0), new.shift or (0, 0))
 
 
 def with_shifted(members: Sequence[Member]) -> Sequence[Member]:
-    """Return the tracks, and replace each that has a `shift` by an unshifted and a shifted copy."""
+    """Return the tracks; one with an ambiguous position appears twice, without and with its offset (`shift`)."""
     if not any(map(_shift, members)):
         return members
     return [
@@ -151,7 +151,7 @@ def cautious_objects(
     shown: FloorObject | None,
     period_ms: Callable[[Member], float],
 ) -> list[CautiousObject]:
-    """Return the cautious view of one id, from its tracks, its object on the map, and their observers' periods."""
+    """Return the objects that decisions must allow for under one id: the map's, and any from other recent tracks."""
     if shown is not None and len(shown.observers) == len(members):
         return [CautiousObject(shown, members)]
     found, counted = [], [m for m in members if is_recent(m.track, period_ms(m))]

@@ -1,4 +1,4 @@
-"""The one function that says which ground is watched, for commands, zones, rules, grids and the page.
+"""Computes which areas of the floor are watched by sensors, for commands, zones, rules, grids and the live page.
 
 A point is watched for a kind if an observer that detects this kind covers it, and no observer has detected something of
 this kind there that it cannot place. Ground needs no watching where nobody can stand: in a shelf, outside of the walls,
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.raster import Window
 
 MASKS_MAX: Final = 256
-"""Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
+"""Maximum cached bit masks of covered areas: enough for 100 observers on two grids. Distant areas take no room."""
 SURVEYS_MAX: Final = 16
-"""Cached surveys. The inputs and the deadlines of one decision ask about the same ground."""
+"""Maximum cached results of `survey`. A decision's inputs and deadlines all check the coverage of the same area."""
 
 
 class Raster(Protocol):
@@ -94,7 +94,7 @@ def may_hide(observer: Observing, ground: Ground, kind: str | None) -> bool:
 
 
 def may_see(observer: Observing, ground: Ground) -> bool:
-    """Return whether an observer covers a part of some ground, or might since it states no coverage."""
+    """Return whether a working observer covers part of an area, or might do so because it states no coverage."""
     covers = observer.report.covers
     return not observer.is_blind and (
         covers is None or bool(_seen_on(ground, covers) & ground.cells)
@@ -119,7 +119,7 @@ def is_within(coverage: Coverage, place: Point, margin_m: float) -> bool:
 
 
 def hides(unplaced: Unplaced, place: Point, kind: str) -> bool:
-    """Return whether the detections that an observer cannot place may include an object of a kind at a place."""
+    """Return whether an observer's detections without a position may include an object of `kind` at `place`."""
     return _may_be(unplaced, kind) and (
         unplaced.ground is None or contains(unplaced.ground, *place)
     )
@@ -150,7 +150,10 @@ def _seen(raster: Raster, coverage: Coverage) -> int:
 
 
 def _seen_on(ground: Ground, coverage: Coverage) -> int:
-    """Return the covered cells, exact only within `ground`. Most coverages contain all of it, and need no raster."""
+    """Return a mask of the cells that an observer covers, which is exact only within the area `ground`.
+
+    Most observers cover that whole area, so their outlines need not be rasterised.
+    """
     if not coverage.blind and has_circle(coverage.outline, *ground.circle):
         return ground.window.everything
     return _seen_in(ground.window, coverage)

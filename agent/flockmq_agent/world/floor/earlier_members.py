@@ -1,4 +1,4 @@
-"""Serves both released forms of `Floor.knows_nearest`. flockmq itself uses neither."""
+"""Lets older programs use `Floor.knows_nearest` as either a flag or a method. flockmq itself uses neither form."""
 
 from __future__ import annotations
 

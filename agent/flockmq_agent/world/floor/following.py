@@ -44,11 +44,11 @@ JITTER_NS: Final = 30_000_000
 SAME_ID_M: Final = 1.0
 """How far two observers may disagree about an object that they follow under one id."""
 BEGUN_M_MAX: Final = 2.0
-"""A track that has begun further from an ended one is not compared with it."""
+"""The greatest distance from a lost object at which a new track is considered as its continuation."""
 COURSE_M: Final = 0.3
-"""A detection that is further than this from the course of the one before may be of a neighbour."""
+"""How far a detection may be from its track's predicted position. Beyond that, it may be of another object."""
 JUMPS_MAX: Final = 32
-"""Maximum additional positions of a track: one for each scan of a second. The oldest are evicted."""
+"""Maximum earlier positions that a track keeps after sudden jumps: one second of scans. The oldest are evicted."""
 EDGE_M: Final = 0.2
 """The jitter of a coverage's edge, from the noise of poses and ranges."""
 
@@ -83,21 +83,22 @@ class Followed:
     patches: Mapping[str, Patch]
     """The reports of all observers at the track's last detection."""
     on_course_ns: int
-    """When the track began, or last jumped."""
+    """Since when the track has moved as predicted: the time of its first detection, or of its last sudden jump."""
     rest: Member
-    """The report since which the track has stayed within `COURSE_M`."""
+    """The track's state when it arrived at its present position, from which it has moved at most `COURSE_M` since."""
     has_heir: bool = False
-    """Whether the track has ended, and a neighbour's track keeps its detection."""
+    """Whether the track has ended, and a nearby track has taken over its last detection as a possible position."""
     renamed_ns: float = -math.inf
     """When a merge last gave the track another id. Its course until then may be that of a bystander."""
     former_id: str = ""
     """The id of the track that was last merged into this one; empty if none was."""
     shifted_rest: Member | None = None
-    """`rest` for the places that `Track.shift` gives; None if the track has never had a shift."""
+    """The track's state on arrival at its alternative position (`Track.shift`); None if it has never had one."""
     other_interpretation: Member | None = None
-    """If this is one of the two copies that `interpretations` makes, the track at the other copy's position."""
+    """If the track's position is ambiguous and this copy assumes one alternative, the track at the other."""
     missed_by: frozenset[str] = frozenset()
-    """The observers that missed the object when they or its observer failed, and have not reported its id since."""
+    """The observers that were missing the object when they or this track's observer failed, and that have not reported
+    the object since."""
 
     @property
     def is_sustained(self) -> bool:
@@ -129,7 +130,7 @@ class Followed:
         )
 
     def interpretations(self) -> list[Followed]:
-        """Return this track, or an unshifted and a shifted copy if it has a `shift`. Each is remembered separately."""
+        """Return this track, or one copy for each alternative of an ambiguous position, to remember separately."""
         if not self.last.track.shift:
             return [self]
         first, second = copy(self), copy(self)
@@ -139,7 +140,7 @@ class Followed:
         return [first, second]
 
     def note_rest(self, member: Member) -> None:
-        """Update `rest` and `shifted_rest` with a new detection. An object may stand in only one interpretation."""
+        """Record whether a detection shows that the object has moved, for each alternative of its position."""
         if member.track.shift or self.shifted_rest:
             rest, shifted = self.shifted_rest or self.rest, with_shifted([member])[-1]
             moved_m = math.dist(detected_place(rest.track), detected_place(shifted.track))
@@ -190,9 +191,9 @@ class Step(NamedTuple):
 
     ended: list[Followed]
     jumped: list[Followed]
-    """The tracks that have jumped, as they were before the jump."""
+    """The tracks that have suddenly left their predicted course, in their state before that jump."""
     patch: Patch
-    """The report's patch, with the additional positions of the tracks that have jumped."""
+    """The report's entry for the spatial index, including the earlier positions of tracks that have jumped."""
 
 
 class Following:
@@ -205,9 +206,9 @@ class Following:
     def __init__(self, evidence_ns: int) -> None:
         self._evidence_ns = evidence_ns
         self.patches: Mapping[str, Patch] = {}
-        """By observer: its report. Each change makes a new mapping."""
+        """The newest report of each observer, as an entry of the spatial index. The mapping is copied on write."""
         self._tracks: dict[str, dict[str, Followed]] = {}
-        """By observer and object id."""
+        """The history of each current track, by observer name and object id."""
 
     def __iter__(self) -> Iterator[Followed]:
         """Yield all tracks."""
@@ -221,7 +222,7 @@ class Following:
         return self._tracks.pop(name, {}).values()
 
     def on_report(self, observer: Observing, patch: Patch) -> Step:
-        """Note a report."""
+        """Update an observer's track histories with its new report, and return which tracks ended or jumped."""
         name, report = observer.name, observer.report
         before = self.patches.get(name)
         left: list[Followed] = []
@@ -316,7 +317,7 @@ class Following:
             heir.missed_by |= ended.missed_by
 
     def _with_places(self, member: Member, earlier: Iterable[tuple[int, Point]]) -> Member:
-        """Return a track with its earlier detections that have not expired. They age only with newer scans."""
+        """Return a track with the `earlier` detections attached that are unexpired at the time of its scan."""
         recent = [each for each in earlier if each[0] + self._evidence_ns > member.at_ns]
         return replace(member, jumped_from=tuple(recent[-JUMPS_MAX:]))
 
@@ -351,7 +352,7 @@ class Following:
         )
 
     def is_on_robot(self, observer: Observing) -> bool:
-        """Return whether an observer's device reports a pose that moves."""
+        """Return whether an observer is on a robot, that is, whether its device publishes pose reports."""
         return f"{observer.device}/{POSE_REPORT}" in self.patches
 
 

@@ -1,4 +1,4 @@
-"""`FrameState`: the tracks and landmarks of one frame. Its indices catch up when they are read. It does no I/O."""
+"""`FrameState`: the tracks and landmarks of one coordinate frame, with lazily updated indices. It does no I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.index import PatchKey
 
 TILE_M: Final = 16.0
-"""The side of a tile. A hall of 200 by 100 m with 10,000 landmarks has about 100 tiles with 100 each."""
+"""The side of a tile of the landmark index. 10,000 landmarks on 200 by 100 m make about 100 tiles with 100 each."""
 
 
 class FrameState:

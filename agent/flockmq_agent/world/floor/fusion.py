@@ -43,11 +43,11 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     due_ns: int
     """By when the observer's next report is expected. After that, the track's position is no longer relied on."""
     jumped_from: tuple[tuple[int, Point], ...] = ()
-    """The times and places of recent detections from which the track has jumped (`following.py`)."""
+    """The times and positions of recent detections that the track has left abruptly. The object may still be there."""
     further_fields: Mapping[str, object] | None = None
-    """What an agent has reported with the obstacle for which the track stands in."""
+    """If the track represents an obstacle that an agent has reported, the custom fields of that report."""
     obstacle: str = ""
-    """That obstacle's id, as its agent has typed it."""
+    """If the track represents an obstacle that an agent has reported, the obstacle's id as the agent wrote it."""
 
 
 class Estimate(msgspec.Struct, frozen=True, gc=False):

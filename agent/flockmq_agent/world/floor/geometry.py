@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
 
 OUTLINES_MAX: Final = 128
-"""Cached inner circles: those of the coverages near a device."""
+"""Maximum polygons whose inner circle is cached: enough for the areas that the observers near a device cover."""
 
 
 def from_pose(pose: Pose, ahead_m: float, left_m: float) -> Point:
@@ -59,7 +59,7 @@ def depth_in(polygon: Sequence[Point], x: float, y: float) -> float:
 
 
 def has_circle(polygon: Polygon, centre: Point, radius_m: float) -> bool:
-    """Return True if a polygon's middle is wide enough for a circle. False proves nothing, but the test is quick."""
+    """Return True if a quick test proves that a polygon contains a circle. False is inconclusive."""
     middle, depth_m = _inner_circle(polygon)
     return math.dist(middle, centre) + radius_m <= depth_m
 

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.raster import Bounds
 
 TILE_M: Final = 8.0
-"""The side of a tile of the spatial index. A robot's window touches about nine."""
+"""The side of a tile of the spatial index of shelves. The grid around a robot touches about nine tiles."""
 TILES_MAX: Final = 256
-"""A shelf that touches more tiles is not indexed, and each query checks its bounds."""
+"""Maximum index tiles for one shelf. A larger shelf is not indexed, and each query checks its bounding box."""
 WINDOWS_MAX: Final = 16
-"""Cached masks of open cells: a few windows for each command of a device, and 0.6 MB at most."""
+"""Maximum cached masks of the cells free of walls and shelves: a few for each command of a device, 0.6 MB at most."""
 DEPTH_M_MAX: Final = 5.0
-"""How far from a place free ground is sought. A place that is deeper in a shelf stops no robot."""
+"""How far the search for free floor reaches from a point in a shelf. An object that is deeper inside stops no robot."""
 
 
 class Shelf(NamedTuple):
@@ -76,7 +76,7 @@ class Hall:
 
     @cached_property
     def digest(self) -> str:
-        """A short text that is equal for halls with the same walls and shelves; empty if the hall is open."""
+        """A short hash of the hall's walls and shelves; empty if it has neither."""
         shelves = sorted((shape_of(each.outline), float(each.height_m)) for each in self.shelves)
         text = repr((self.walls and shape_of(self.walls), shelves))
         return "" if self.is_open else blake2b(text.encode(), digest_size=4).hexdigest()
@@ -97,11 +97,11 @@ class Hall:
         return _open_cells(self, window)
 
     def walkable_cells(self, window: Window) -> int:
-        """Return the open cells without the gaps of up to two cells, into which nobody fits."""
+        """Return the cells free of walls and shelves, except gaps of up to two cells, into which nobody fits."""
         return window.grown(window.without_slivers(self.open_cells(window)))
 
     def depth_m(self, x: float, y: float) -> float:
-        """Return how far a place is from ground on which somebody can stand, to a cell; 0 on such ground."""
+        """Return the distance from a point to the nearest walkable floor, accurate to a cell; 0 if it is on it."""
         near_m = 3 * CELL_M
         is_inside = self.walls is None or depth_in(self.walls, x, y) > near_m
         if is_inside and not self.shelves_in((x - near_m, y - near_m, x + near_m, y + near_m)):
@@ -169,4 +169,4 @@ def _trace(points: Sequence[Point], lines: list[int]) -> None:
 
 
 NO_HALL: Final = Hall()
-"""The hall of a frame that has none."""
+"""The empty floor plan, used for a coordinate frame for which no hall is defined."""

@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 ROUNDING_M: Final = 1e-6
 """Each circle is this much wider, so that no rounding error leaves out what is on its edge."""
 SKIN_M: Final = 4.0
-"""How far a vicinity reaches beyond its query: the distance that a robot drives in two seconds."""
+"""The margin around a query within which index entries are cached: the distance that a robot drives in two seconds."""
 LOCAL_M: Final = 10.0
-"""The radius within which a search usually finds the nearest objects, and the least one that a vicinity serves."""
+"""The radius within which a search usually finds the nearest objects. The cache of nearby entries is never smaller."""
 
 
 class Circle(NamedTuple):
@@ -68,7 +68,7 @@ class Circle(NamedTuple):
 
 
 class Patch:
-    """Tracks or landmarks that are replaced together.
+    """An entry of the spatial index: tracks or landmarks that are replaced together, each with a bounding circle.
 
     Attributes:
         spots: Their circles and kinds, by object id.
@@ -85,7 +85,7 @@ class Patch:
 
     @classmethod
     def of_report(cls, observer: Observing, before: Patch | None = None) -> Patch:
-        """Return the patch of a report. `before` is that of the observer's previous one."""
+        """Build the index entry for an observer's report. `before` is the entry for its previous report."""
         patch, covers = cls(_spots(observer.report.tracks), observer), observer.report.covers
         if before and before.observer and before.observer.report.covers == covers:
             patch.view = before.view
@@ -95,18 +95,18 @@ class Patch:
 
     @classmethod
     def of_stand_in(cls, member: Member) -> Patch:
-        """Return the patch of a track that is in no report."""
+        """Build the index entry for a synthetic track, which represents an obstacle that no observer tracks."""
         patch = cls(_spots([member.track]))
         patch.members = {member.track.object: member}
         return patch
 
     @classmethod
     def of_landmarks(cls, landmarks: Mapping[str, Landmark]) -> Patch:
-        """Return the patch of some landmarks by object id."""
+        """Build the index entry for a group of landmarks, which are given by object id."""
         return cls({key: (each.position, ROUNDING_M, each.kind) for key, each in landmarks.items()})
 
     def with_members(self, members: Sequence[Member]) -> Patch:
-        """Return the patch with further places for some of its tracks."""
+        """Return a copy of this index entry with some tracks replaced, and their bounding circles recomputed."""
         spots, by_id = dict(self.spots), {each.track.object: each for each in members}
         for object_id, each in by_id.items():
             radius_m = reach_m(each.track, each.jumped_from) + ROUNDING_M
@@ -123,15 +123,15 @@ class Patch:
 
     @cached_property
     def extent(self) -> Circle:
-        """A circle that contains the observer's coverage (`view`) and all places of the patch (`bounds`)."""
+        """A circle that contains both the observer's coverage and all possible positions of this entry's objects."""
         return self.view.joined(self.bounds)
 
     def concerns(self, circle: Circle) -> bool:
-        """Return whether the patch may have a place in a circle, or cover a part of it."""
+        """Return whether a circle may overlap this entry's objects or the area that its observer covers."""
         return self.bounds.touches(*circle) or self.view.touches(*circle)
 
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> list[str]:
-        """Return the ids of these kinds, or of all, that may have a place in a circle."""
+        """Return the ids of this entry's objects that may be in a circle, filtered by `kinds` if given."""
         if kinds and self.kinds.isdisjoint(kinds):
             return []
         centre, radius_m = circle
@@ -143,7 +143,7 @@ class Patch:
 
 
 class SpatialIndex:
-    """The patches of one frame.
+    """A spatial index of one coordinate frame. Each entry ("patch") is a group of tracks or landmarks.
 
     Attributes:
         patches: By key, sorted.
@@ -156,9 +156,9 @@ class SpatialIndex:
         self.holders: dict[str, tuple[PatchKey, ...]] = {}
         self.newest_id = "0-"
         self._twins: dict[str, set[str]] = {}
-        """Has at most one entry for each id."""
+        """The cached results of `twins`, which finds duplicate landmarks. There is at most one entry for each id."""
         self._vicinity: tuple[Circle, dict[PatchKey, Patch]] = _NOWHERE, {}
-        """A circle, and the patches that concern it, sorted."""
+        """A cache for repeated queries: a circle around a recent query, and the sorted entries that overlap it."""
 
     def updated(self, changes: Mapping[PatchKey, Patch | None]) -> SpatialIndex:
         """Return an index in which some patches are replaced, or removed for None."""
@@ -187,7 +187,7 @@ class SpatialIndex:
         return new
 
     def around(self, circle: Circle) -> Iterable[Patch]:
-        """Return a superset of the patches that concern a circle, sorted by key."""
+        """Return at least all entries whose objects or coverage may overlap a circle, sorted by key."""
         if not math.isfinite(circle.radius_m):
             return self.patches.values()
         known, local = self._vicinity
@@ -201,7 +201,7 @@ class SpatialIndex:
 
     @cached_property
     def kinds(self) -> set[str]:
-        """The kinds in all patches."""
+        """The kinds of all objects in the index, such as `person`."""
         return set[str]().union(*(each.kinds for each in self.patches.values()))
 
     def members(self, object_id: str) -> list[Member]:
@@ -209,7 +209,7 @@ class SpatialIndex:
         return [self.patches[key].members[object_id] for key in self.holders.get(object_id, ())]
 
     def near(self, circle: Circle) -> list[Patch]:
-        """Return the patches that may have a place in a circle."""
+        """Return the index entries that may have an object in a circle."""
         (centre, radius_m), dist = circle, math.dist
         return [
             each
@@ -218,11 +218,11 @@ class SpatialIndex:
         ]
 
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> set[str]:
-        """Return the ids of these kinds, or of all, that may have a place in a circle."""
+        """Return the ids of the objects that may be in a circle, filtered by `kinds` if given."""
         return {each for patch in self.near(circle) for each in patch.touching(circle, kinds)}
 
     def twins(self, object_id: str) -> set[str]:
-        """Return the landmarks of one landmark's kind at its place, itself included."""
+        """Return the ids of a landmark and its duplicates, which have the same kind and nearly the same position."""
         twins = self._twins.get(object_id)
         if twins is None:
             place, _, kind = self.patches[self.holders[object_id][0]].spots[object_id]

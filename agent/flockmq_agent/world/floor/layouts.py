@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Layouts:
-    """The hall, zones and fixed poses of one frame. A zone of the hall replaces those of devices with its name.
+    """The floor plan, zones and fixed poses of one frame. A zone of the plan overrides devices' zones of that name.
 
     Attributes:
         unwatchable: The zones that count as unwatched whatever observers cover, each with the reason.

@@ -69,13 +69,14 @@ MISS_NS: Final = 8_000_000_000
 WALKED_NS: Final = 5_000_000_000
 """How long a walker who has left the view still stops a robot. By then they are metres away, or have stopped."""
 STOOD_NS: Final = 300_000_000_000
-"""How long a place stays possibly occupied if only observers other than witnesses see it empty: a robot's round."""
+"""How long a lost, standing object's place stays possibly occupied if it looks empty only to observers that might
+overlook the object. This is about the time of a robot's round."""
 STANDING_MPS: Final = 0.3
 """The speed below which an object stands."""
 UNREPORTED_NS: Final = 200_000_000
-"""How long a detection may have been repeated in scans that its observer left out, since they said nothing new."""
+"""For how long an observer may have kept detecting an object without publishing, because its scans were unchanged."""
 LOST_MAX: Final = 512
-"""Maximum lost tracks: those of two full observers. Distant ones are evicted first, then those no longer held."""
+"""Maximum lost tracks: two full reports' worth. Distant ones are evicted first, then those that stop no robot."""
 _SUSTAINED: Final = 3
 _NOBODY: Final = Others(frozenset(), frozenset())
 
@@ -103,13 +104,13 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
     outside_m: float
     """How far outside of its observer's coverage the object was detected; usually 0."""
     reports: int
-    """3 if the track was sustained, and less if it was detected only briefly."""
+    """3 if the object was detected for long enough to count as real (`SUSTAINED_NS`), and less otherwise."""
     seen_by: frozenset[str]
     """The other observers that had detected the object."""
     missed_by: frozenset[str]
     """The observers that covered the object's place, but did not detect it."""
     is_doubted: bool = False
-    """Whether the hold has ended, so that the place is only possibly occupied. The field keeps its stored name."""
+    """Whether the object no longer stops robots, and its place is only possibly occupied. Files use this name."""
 
     @property
     def has_stood(self) -> bool:
@@ -123,7 +124,7 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PossiblyOccupied(NamedTuple):
-    """The last position of a lost object whose track was sustained. The ground there counts as unwatched."""
+    """The last position of a lost object that was detected for more than a moment. It counts as unwatched."""
 
     place: Point
     kind: str
@@ -144,13 +145,13 @@ class _Lost:
     place: Point
     others: Others
     has_failed: bool = True
-    """Whether its observer is silent or blind, or is fixed and has lost that part of its view."""
+    """Whether the object's observer is silent or blind, or is a fixed sensor that no longer covers the place."""
     hold_ended_ns: int = 0
     """When the object ceased to stop robots, and its place became only possibly occupied."""
     discarded_ns: int | None = None
     """When the object is forgotten, if its tracker has discarded it as a false detection or has merged it."""
     empty: dict[str, tuple[int, Observing]] = field(default_factory=dict)
-    """By observer whose scans count: since when it has seen the place empty, and the last report that did."""
+    """For each reliable observer: since when it has seen the object's place empty, and its last such report."""
 
     @classmethod
     def of(cls, followed: Followed, others: Others) -> _Lost:
@@ -169,7 +170,7 @@ class _Lost:
 
 
 class LostObjects:
-    """The lost objects of one device.
+    """One device's memory of the objects that are no longer detected, although no observer has seen them leave.
 
     Args:
         device: This device's id.
@@ -187,10 +188,10 @@ class LostObjects:
         """By observer with detections that it cannot locate: their frame and possible area."""
         self._lost: list[_Lost] = []
         self._expiry_ns = math.inf
-        """No lost object reaches its next stage by a time-out before this time."""
+        """A lower bound for the time of the next time-out of any lost object."""
         self._by_frame: dict[str, Remembered] | None = None
         self._index: tuple[Scatter[_Lost], dict[str, list[_Lost]]] | None = None
-        """`_lost` by place and by observer; None after a change."""
+        """The lost objects, indexed by position and by failed observer; None if the index must be rebuilt."""
 
     def by_frame(self) -> Mapping[str, Remembered]:
         """Return, by frame, the lost objects that still stop a robot and the possibly occupied places."""
@@ -206,7 +207,7 @@ class LostObjects:
         return [each.stored for each in self._lost if each.has_failed]
 
     def nearby(self) -> list[LostTrack]:
-        """Return nearby lost tracks of working observers, and the sustained live tracks that a restart would lose."""
+        """Return the nearby tracks to save for a restart: established ones, and those lost by working observers."""
         lost = [
             each.stored
             for each in self._lost
@@ -222,7 +223,7 @@ class LostObjects:
         return lost + followed[:LOST_MAX]
 
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
-        """Add the tracks that were lost before the device's start. No observer has been heard since."""
+        """Restore the lost tracks saved before a restart. Their observers count as failed until they report."""
         for each in tracks:
             last = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
             others = Others(each.seen_by, each.missed_by).after_failure()
@@ -243,7 +244,7 @@ class LostObjects:
             self._lose(each, None, None)
 
     def on_report(self, observer: Observing, patch: Patch) -> Patch:
-        """Note an observer's report. Return its patch of the spatial index, with the places that tracks have left."""
+        """Update the lost objects with a report. Return its index entry, plus the positions tracks jumped from."""
         name, report = observer.name, observer.report
         earlier = self._following.patches.get(name)
         before = earlier.observer if earlier else None
@@ -265,7 +266,7 @@ class LostObjects:
     def _lose(
         self, followed: Followed, observer: Observing | None, before: Observing | None
     ) -> None:
-        """Remember a track that has ended. `observer` has the report that lacks it; None if there is none."""
+        """Remember an ended track as lost. `observer` has the report that omits it, or is None if it is silent."""
         if not self._decider.takes(followed.last):
             return
         alone, track = _Lost.of(followed, _NOBODY), followed.last.track
@@ -331,7 +332,10 @@ class LostObjects:
     # Which observers count as evidence
 
     def _is_found(self, lost: _Lost, names: Iterable[str], now_ns: int) -> bool:
-        """Return whether one of these observers tracks a lost object. An uncertain match only ends the hold."""
+        """Return whether one of the named observers tracks a lost object again.
+
+        After an uncertain match the object no longer stops robots, but its place stays possibly occupied.
+        """
         last = lost.last
         distrusts_ids = self._evidence_ns and not last.track.is_held
         for name in names:
@@ -431,7 +435,7 @@ class LostObjects:
             self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
 
     def _end_ns(self, lost: _Lost) -> float:
-        """Return when a lost object's present stage times out; infinite if it does not."""
+        """Return when a lost object times out, so that it stops no robot or is forgotten; infinite if never."""
         if lost.has_failed:
             return math.inf
         if lost.discarded_ns:

@@ -61,10 +61,10 @@ class NearbySearch:
         self._steps = floor.outward(Circle(pose[:2], range_m + self._widest_m), kinds)
         self._found: list[Nearby] = []
         self._clear_m = -math.inf
-        """`_found` is sorted, and has all places that are nearer than this."""
+        """The distance up to which the search is complete: the sorted `_found` has every nearer position."""
 
     def within(self, range_m: float) -> Iterator[Nearby]:
-        """Yield the places within a range up to that of the search; the nearest first."""
+        """Yield the possible positions of objects, nearest first, within `range_m` (at most the search's range)."""
         found = self._found
         for index in count():
             while index == len(found) or found[index].distance_m >= self._clear_m:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.fusion import Estimate, Member
 
 SAME_PLACE_M: Final = 0.4
-"""A landmark this near to another object of its kind is that object: half the width of a pallet."""
+"""The distance within which a landmark and another object of its kind count as one: half the width of a pallet."""
 PREDICTION_S_MAX: Final = 1.0
 """How far `position_at` predicts. A walker's direction says little beyond that."""
 IDS_MAX: Final = 2_048
@@ -31,12 +31,12 @@ _observer: Final = attrgetter("observer")
 
 
 class FloorObject(msgspec.Struct, frozen=True, gc=False):
-    """A real object, once, however many observers see it."""
+    """One physical object on the floor, fused from the tracks of all observers that see it."""
 
     id: str
     """The object's id, which is the same on all devices for as long as any observer follows the object."""
     kind: str
-    """In lower case, such as `person`."""
+    """The object's kind in lower case, such as `person`."""
     frame: str
     x_m: float
     y_m: float
@@ -51,7 +51,7 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def age_ms(self) -> float:
-        """The time since `at_ns`."""
+        """The age of the object's position in milliseconds, counted from `at_ns`."""
         return (time.monotonic_ns() - self.at_ns) / 1e6
 
     def position_at(self, at_ns: int) -> tuple[float, float]:
@@ -63,7 +63,7 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
 
 
 class FusionCache:
-    """The last fusion of one frame. A report changes only the objects that its observer follows.
+    """Caches the fused objects of one frame, since a report changes only the objects that its observer tracks.
 
     An entry is used only for equal tracks, so views of different times may share the cache, also in other threads.
     """
@@ -75,7 +75,7 @@ class FusionCache:
 
 @lru_cache(maxsize=IDS_MAX)
 def seniority(object_id: str) -> tuple[int, str]:
-    """Return the sort key of an id. The first is the oldest: each new id has a number above all that were known."""
+    """Return a key that sorts object ids oldest first. A new id begins with a number above all known ones."""
     return object_id.find("-"), object_id
 
 

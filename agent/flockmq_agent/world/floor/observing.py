@@ -10,9 +10,9 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import TrackReport
 
 POSE_REPORT: Final = "pose-of-this-device"
-"""The name under which a robot reports its own pose and body. Names of sensors are shorter."""
+"""The sensor name under which a robot reports its own pose and size. It is too long to clash with a real sensor's."""
 LATE_PERIODS: Final = 1.5
-"""An observer is late once it has let half a period pass beyond its usual one."""
+"""The number of scan periods after a report at which an observer's next report counts as late."""
 
 
 class Observing(NamedTuple):
@@ -20,7 +20,7 @@ class Observing(NamedTuple):
 
     device: str
     sensor: str
-    """Empty for a device's unnamed sensor."""
+    """The sensor's name; empty for a device's unnamed sensor."""
     report: TrackReport
     published_ns: int
     """When the report was published, on this device's monotonic clock."""
@@ -29,7 +29,7 @@ class Observing(NamedTuple):
 
     @property
     def name(self) -> str:
-        """`device` or `device/sensor`, as in `FloorObject.observers`."""
+        """The observer's name: `device` or `device/sensor`."""
         return f"{self.device}/{self.sensor}" if self.sensor else self.device
 
     @property
@@ -58,7 +58,7 @@ class Observing(NamedTuple):
         return self.report.covers.kinds if self.report.covers else self.report.kinds
 
     def detects(self, kind: str) -> bool:
-        """Return whether the observer lists a kind, or lists none."""
+        """Return whether the observer detects objects of a kind. An observer that lists no kinds detects all."""
         return not self.kinds or kind in self.kinds
 
     def members(self) -> list[Member]:

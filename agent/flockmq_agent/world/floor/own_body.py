@@ -25,7 +25,7 @@ class OwnBody:
         self._id, self._kind, self._radius_m = body_id(device), kind, radius_m
 
     def depth_m(self, place: Point, own: OwnPose) -> float:
-        """Return how far a place is below this body; 0 for any other place."""
+        """Return how far a point lies inside the robot's circular footprint; 0 if it is outside."""
         return max(self._radius_m - math.dist(own.pose[:2], place), 0.0)
 
     def is_seen_in(self, member: Member, own: OwnPose) -> bool:
@@ -43,7 +43,7 @@ class OwnBody:
         return math.dist(own.at(detected_ns(member))[:2], detected_place(track)) < limit_m
 
     def others(self, objects: Iterable[CautiousObject], own: OwnPose) -> Iterator[CautiousObject]:
-        """Yield objects without the tracks of this body."""
+        """Yield the given objects, leaving out the tracks that show this robot itself."""
         for each in objects:
             if each.object.kind != self._kind or each.is_lost:
                 yield each

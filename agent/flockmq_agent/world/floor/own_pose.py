@@ -16,21 +16,23 @@ if TYPE_CHECKING:
     _Sample = tuple[int, Pose]
 
 POSE_LIFETIME_NS: Final = 1_500_000_000
-"""For how long a pose is extrapolated, and by default counts. With one a second, each may be half a second late."""
+"""For how long a pose is extrapolated and, by default, valid. At one pose a second, each may be half a second late."""
 HISTORY_NS: Final = 5_000_000_000
 """For how long poses are kept, which is the greatest age of a scan."""
 SLOT_NS: Final = 20_000_000
-"""Only the last pose of each such interval is kept. That bounds the history, and makes one pose of a burst."""
+"""The pose history keeps only the last pose in each interval of this length, which bounds it and collapses bursts."""
 BASELINE_NS: Final = 150_000_000
 """The least time over which a speed is measured, so that a jitter of some milliseconds hardly changes it."""
 ACCELERATION_MPS2_MAX: Final = 1.5
 TURN_ACCELERATION_RADPS2_MAX: Final = 2.0
-"""A sharper change of speed or turn rate is taken for a jump of the localisation (estimates for indoor robots)."""
+"""The greatest plausible angular acceleration. Exceeding it, or `ACCELERATION_MPS2_MAX`, is taken for a jump of the
+localisation. Both are estimates for indoor robots."""
 RATE_NOISE: Final = 0.3
 """By how many m/s or rad/s two measurements of a steady motion may differ (an estimate)."""
 JUMP_M: Final = 0.5
 JUMP_RAD: Final = 0.5
-"""By how much a localisation may correct itself, beyond what a robot moves at `SURPRISE_PER_S` (estimates)."""
+"""The largest correction of the heading that does not count as a jump of the localisation; `JUMP_M` is that of the
+position. Both are estimates, and add to the unexpected motion that `SURPRISE_PER_S` allows."""
 SURPRISE_PER_S: Final = 3.0
 """The most by which a robot's speed and turn rate differ from their last measurement, in m/s and rad/s."""
 SUSPECT_NS: Final = 5_000_000_000
@@ -38,7 +40,7 @@ SUSPECT_NS: Final = 5_000_000_000
 UNDONE_NS: Final = 1_000_000_000
 """How long a pose is suspect after a jump back to the earlier one: tracks placed from the wrong pose last this long."""
 BRAKING_NS: Final = 500_000_000
-"""A robot that brakes for a second gets as far as it would at full speed in this time."""
+"""The braking distance as a time at full speed: a robot that brakes for a second travels as far as in this time."""
 _time: Final = itemgetter(0)
 
 
@@ -51,7 +53,7 @@ class _Motion(NamedTuple):
     """A constant motion relative to the robot, which describes an arc, and the time over which it was measured."""
 
     velocity_mps: Point = (0.0, 0.0)
-    """Ahead, and to the left."""
+    """The velocity's forward and leftward components, relative to the robot."""
     turn_radps: float = 0.0
     seconds: float = 0.0
 
@@ -60,7 +62,7 @@ class Jump(NamedTuple):
     """A change of the pose that the robot cannot have driven. For a while, either pose may be the true one."""
 
     before: Pose
-    """Where the robot comes to stand if the earlier pose was right."""
+    """Where the robot would come to a stop if its pose before the jump was the correct one."""
     until_ns: int
 
 
@@ -78,15 +80,15 @@ class OwnPose(NamedTuple):
     """Why the robot's newest reading was refused, which has ended this pose; empty if it was accepted."""
     jump: Jump | None = None
     motion: _Motion = _Motion()
-    """The motion at `at_ns`, which `followed_by` measures."""
+    """The robot's velocity and turn rate at `at_ns`, measured from its recent poses."""
     ambiguous_key: str = ""
-    """A key of the newest reading that releases interpret differently."""
+    """The JSON key in the newest pose reading that flockmq's releases interpret differently; empty if none."""
     ambiguous_ns: float = 0.0
-    """By how much `ambiguous_key` makes the pose older for a command; infinite if it makes it unusable."""
+    """The extra age that commands assume for a pose with an ambiguous key; infinite if they cannot use the pose."""
 
     @property
     def expires_ns(self) -> int:
-        """The time after which the pose does not count at all. With a `problem`, that time has passed."""
+        """The time after which the pose is invalid. It is in the past if the newest pose reading was refused."""
         return self.at_ns - 1 if self.problem else self.at_ns + self.lifetime_ns
 
     @property
@@ -95,7 +97,7 @@ class OwnPose(NamedTuple):
         return from_pose((0.0, 0.0, self.pose[2]), *self.motion.velocity_mps)
 
     def followed_by(self, at_ns: int, pose: Pose) -> OwnPose:
-        """Return this history with a newer pose. A pose that has expired says nothing about the motion since."""
+        """Return this history with a newer pose appended. An expired history is dropped, as it shows no motion."""
         earlier = self.earlier[bisect_right(self.earlier, at_ns - HISTORY_NS, key=_time) :]
         if at_ns > self.expires_ns:
             earlier = ()
@@ -105,9 +107,9 @@ class OwnPose(NamedTuple):
         return new._replace(motion=new._measured_motion())
 
     def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
-        """Return the jump that makes a newer pose suspect; None if there is none.
+        """Return the localisation jump that makes a newer pose suspect; None if there is none.
 
-        After a pose has ended, scans were placed from it all the same. So any other place is a jump then.
+        Scans are still placed on the map with an expired pose. So after an expiry, any different pose counts as a jump.
         """
         known = self.jump if self.is_suspect(at_ns) else None
         expected, surprise = self.at(at_ns), SURPRISE_PER_S * (at_ns - self.at_ns) / 1e9
@@ -141,7 +143,7 @@ class OwnPose(NamedTuple):
         return x, y, math.remainder(start[2] + share * turn, math.tau)
 
     def by_ambiguous_age(self, at_ns: int) -> Pose:
-        """Return the pose at a time, extrapolated further by the age that an ambiguous key adds to the readings."""
+        """Return the pose at a time, assuming that the readings are older by their uncertain age, `ambiguous_ns`."""
         return self.at(at_ns + (int(self.ambiguous_ns) if self.ambiguous_ns < math.inf else 0))
 
     def gap_ns(self, at_ns: int) -> int:

@@ -15,15 +15,15 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
 
 Bounds: TypeAlias = tuple[float, float, float, float]
-"""The least x, least y, greatest x and greatest y."""
+"""A bounding box: its least x, least y, greatest x and greatest y."""
 CELL_M: Final = 0.1
 """The side of a cell. A person covers at least three by three of them."""
 RADIUS_CELLS_MAX: Final = 250
-"""Larger windows have larger cells, which limits a mask to 36 KB."""
+"""The maximum radius of a grid, in cells. A larger area gets larger cells, which limits a bit mask to 36 KB."""
 STEP_CELLS: Final = 16
 """A window moves in steps of this many cells, so that the masks of fixed polygons stay cached while a robot drives."""
 BORDER_CELLS: Final = 3
-"""The cells around a window's circle, which absorb rounding and the erosion of `without_slivers`."""
+"""The margin of a grid around its circle, in cells. It absorbs rounding and the erosion of `without_slivers`."""
 
 
 def bounds_of(polygon: Sequence[Point]) -> Bounds:

@@ -1,4 +1,4 @@
-"""The ground that an operator checks before releasing a robot. The robot forgets only the lost objects on it."""
+"""The area that an operator checks before letting a stopped robot go on. Only lost objects in it are forgotten."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
 
 CHECKED_M: Final = 5.0
-"""How far around a robot an operator looks, unless its inputs reach further: a little beyond the recommended range."""
+"""The radius that an operator checks before letting a robot go on, unless the robot's inputs reach further. It is a
+little more than the recommended range of inputs."""
 
 
 def checked_range_m(ranges_m: Iterable[float]) -> float:
@@ -35,7 +36,7 @@ class Checked(NamedTuple):
     range_m: float
 
     def has(self, lost: LostTrack) -> bool:
-        """Return whether a lost object is on this ground."""
+        """Return whether a lost object's last position is within the area that the operator has checked."""
         place = detected_place(lost.track)
         return (
             lost.frame == self.frame
@@ -43,7 +44,7 @@ class Checked(NamedTuple):
         )
 
     def touches(self, failed: Observing) -> bool:
-        """Return whether a failed observer had covered ground within the range."""
+        """Return whether a failed observer used to cover any point within the range that the operator has checked."""
         frame, covers = failed.report.frame, failed.report.covers
         return (
             frame == self.frame

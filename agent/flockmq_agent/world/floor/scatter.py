@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Scatter(Generic[T]):
-    """Things, each with a circle around its places. A query reads only a strip along the y axis."""
+    """An immutable spatial index of items with bounding circles. They are sorted by x, so a query scans one strip."""
 
     def __init__(self, things: Iterable[tuple[Circle, T]] = ()) -> None:
         self._things = list(things)

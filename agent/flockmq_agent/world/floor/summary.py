@@ -52,7 +52,7 @@ def objects_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, An
 
 
 def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[str, Any]]:
-    """Return the nearest object of each kind in the cautious view of a device with a pose."""
+    """Return, as JSON values, the nearest possible object of each kind to a device, which must have a pose."""
     pose = floor.poses[device]
     nearest = {
         kind: each for kind in sorted(floor.kinds) for each in floor.nearest(*pose[:2], 1, [kind])
@@ -61,7 +61,7 @@ def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[st
 
 
 def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any]]:
-    """Return the other objects of the cautious view within `REACH_M` of a device with a pose, the nearest first."""
+    """Return the other objects that may be within `REACH_M` of a device, nearest first. The device needs a pose."""
     pose = floor.poses[device]
     count = len(floor.without_body(floor.cautious_in(Circle(pose[:2], REACH_M))))
     return [

@@ -30,34 +30,35 @@ if TYPE_CHECKING:
     _Line = tuple[float, float]
     """The p and q of the line px + qy = 1, relative to the sensor."""
     _Wedge = tuple[float, float, _Line]
-    """The least and the greatest bearing, and the line that ends the view between them."""
+    """A slice of a sensor's view: its least and greatest bearing, and the line at which the view ends."""
 
 ARC_STEP_DEG: Final = 15.0
 """The angle between the points of a sector's arc. Its polygon is then at most 1 % short of the range."""
 NEAR_MAX: Final = 256
-"""The most solids that a view considers, which takes a few milliseconds. The view ends at the next one."""
+"""Maximum shelves considered for a sensor's view, which takes a few milliseconds. The view ends at the next nearest."""
 ROAM_M: Final = 2.0
-"""How far a sensor may move until the solids near it are selected again."""
+"""How far a sensor may move before the cached list of the shelves near it is rebuilt."""
 SHRINK: Final = 0.85
 """The factor by which the range of a view with too many points shrinks in each step."""
 RANGE_M_MIN: Final = 0.01
-"""A view that has shrunk below the precision of coordinates counts as empty."""
+"""The least range of a sensor's view, which is the precision of coordinates. A shorter view counts as empty."""
 CLEARANCE_M: Final = 0.005
 """A sensor that is nearer than this to a wall or a shelf counts as being on it."""
 STEPS_OUT_M: Final = (0.02, 0.05, 0.1, 0.2, 0.3)
-"""How far from a sensor on a wall or a shelf free ground is sought, to allow for the errors of pose and plan."""
+"""The distances at which free floor is sought around a sensor that errors of pose or plan put in a wall or a shelf."""
 RAISED_STEPS_OUT_M: Final = (0.5, 0.75, 1.0)
-"""Further steps for a sensor with a height. A calibration places a camera less exactly than the ground in its view."""
+"""Additional distances at which free floor is sought around a raised sensor that seems to be in a wall or a shelf.
+Calibration locates a camera less exactly than the floor that it sees."""
 SLACK_M: Final = RAISED_STEPS_OUT_M[-1]
-"""The furthest that a view begins from its sensor."""
+"""The furthest that a sensor's viewpoint is moved to get it out of a wall or a shelf."""
 OVERLAP_M: Final = 0.02
-"""An outline that reaches this far into a wall or a shelf needs no blind spot. It absorbs the rounding of both."""
+"""How far a covered area may reach into a wall or a shelf without getting a blind spot, to absorb rounding errors."""
 SIDES_MAX: Final = POLYGON_POINTS_MAX // 2 - 4
-"""A longer shadow is split. Each side adds up to two points, and the far end five."""
+"""Maximum edges that cast one shadow polygon; more are split. Each adds up to two points, and the far end five."""
 STRAIGHT_M: Final = 1e-4
-"""A point this near to the line through its neighbours is left out."""
+"""The tolerance for simplifying outlines: a point this near to the line through its neighbours is left out."""
 SECTORS_MAX: Final = 32
-"""Cached fans and their polygons: those of a device's sensors, at each range to which their views shrink."""
+"""Maximum cached view sectors and their polygons: enough for a device's sensors at each of their reduced ranges."""
 
 
 class Occluders:
@@ -72,11 +73,11 @@ class Occluders:
         self.hall, self.height_m = hall, height_m
         self._near: list[tuple[Bounds, Shelf]] = []
         self._selected_for: tuple[Point, float] = (math.inf, math.inf), 0.0
-        """The place and range for which `_near` holds."""
+        """The sensor position and range for which the cached list of nearby shelves (`_near`) was built."""
         self.visible = lru_cache(maxsize=1)(self._visible)
-        """`_visible` with its last answer, since a fixed sensor asks the same after each scan."""
+        """Returns a sector's unobstructed part. It caches one result, as a fixed sensor always asks the same."""
         self.shadows = lru_cache(maxsize=1)(self._shadows)
-        """`_shadows` with its last answer cached, like `visible`."""
+        """Returns the polygons that walls and shelves hide within an outline. It caches the last result."""
 
     def _visible(self, pose: Pose, range_m: float, view_deg: float) -> Polygon | None:
         """Return the part of a sector that no wall or tall shelf hides; None if the sensor is not on free ground."""
@@ -173,9 +174,9 @@ class Occluders:
 class _Sight(NamedTuple):
     eye: Pose
     range_m: float
-    """Up to where all shelves were considered."""
+    """The distance from the sensor up to which all shelves were taken into account."""
     fan: list[_Wedge]
-    """The view between the walls and the high shelves, up to that range."""
+    """The visible area as wedges around the sensor, each ending at a wall, a tall shelf or `range_m`."""
     low: list[tuple[float, Shelf]]
 
 
@@ -256,7 +257,7 @@ def _cut(fan: list[_Wedge], start: float, end: float, line: _Line) -> None:
 
 @lru_cache(maxsize=SECTORS_MAX)
 def _corners(fan: tuple[_Wedge, ...], *, has_apex: bool) -> tuple[Point, ...]:
-    """Return the polygon of a whole fan, relative to the sensor. On open ground it is the same at each pose."""
+    """Return the polygon of a sensor's view, relative to the sensor. If unobstructed, it is equal at all poses."""
     points = _outline(fan, has_apex=has_apex)
     return tuple(points[:-1] if math.dist(points[0], points[-1]) < STRAIGHT_M else points)
 
@@ -283,7 +284,7 @@ def _is_straight(start: Point, middle: Point, end: Point) -> bool:
 
 
 def _behind_fan(fan: list[_Wedge], claimed: list[Point], reach_m: float) -> Iterator[list[Point]]:
-    """Yield the ground beyond a fan, wherever a polygon reaches into it. All points are relative to the sensor."""
+    """Yield polygons over the parts of `claimed` outside the visible area `fan`, all relative to the sensor."""
     hiding: set[int] = set()
     sides = [(a, b) if cross_product((0, 0), a, b) > 0 else (b, a) for a, b in sides_of(claimed)]
     for start, end, (p, q) in _wedges(sides):

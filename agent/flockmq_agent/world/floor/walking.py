@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.hall import Hall
 
 DIAGONAL_SHARE: Final = math.sqrt(2) - 1
-"""The share of the steps that also go diagonally, which gives a regular octagon."""
+"""The fraction of the wavefront's steps that also grow diagonally, chosen to make it a regular octagon."""
 ERROR_CELLS: Final = 2
-"""How far a place may be from where it was detected. Somebody that near to a thin wall may be on either side."""
+"""A detection's position error, in grid cells. Somebody this near to a thin wall may be on either side."""
 DETOUR_M_MAX: Final = 10.0
 """The longest walking distance that is measured, in about a millisecond. A longer one counts as just beyond it."""
 WAVEFRONTS_MAX: Final = 4
-"""Cached wavefronts: those of a standing device for a few ranges. One of 4 m takes 60 kB."""
+"""Maximum cached maps of walking distances: enough for a standing device with a few ranges. One of 4 m takes 60 kB."""
 
 
 class Ways:

@@ -33,7 +33,7 @@ class Merge(ABC):
         return self._names.get(topic_id, topic_id)
 
     def show(self, topic_id: str, value: object, message: object = None) -> None:
-        """Put a merged value into the snapshots, or remove it for None. A new message may have its `typed_name`."""
+        """Set a merged value in the snapshots, or remove it for None. `message` may supply its user-given name."""
         typed_name = getattr(message, "typed_name", "")
         if topic_id not in self._names and (name := name_behind(topic_id, typed_name)) != topic_id:
             self._view.set(topic_id, None)
@@ -44,13 +44,13 @@ class Merge(ABC):
 
 
 class Paths(NamedTuple):
-    """The value paths with one first level, whose values no single message carries."""
+    """The parser and the lookup for the value paths with one prefix, such as `set/`, which no one message carries."""
 
     level: str
     forms: str
-    """Completes the remedy "write …"."""
+    """The valid forms of the paths, as text that follows the word "write" in an error message."""
     split: Callable[[str], tuple[str, str] | None]
-    """Returns the name and the field in what follows the first level; None if that has none of the forms."""
+    """Parses a path after its first level into a name and a field; returns None if the path is invalid."""
     find: Callable[[Snapshot, str, str, int], Any]
     """Returns the value for a name and a field at a monotonic time; None if there is none."""
 
@@ -59,13 +59,14 @@ class SharedKind(NamedTuple):
     """A kind of shared state. If it has a `merge`, each merged value is retained on `local/flockmq/{name}/NAME`."""
 
     name: str
-    """The kind's level in the topics of operations."""
+    """The kind's name in the topics of its operations, such as `count` in `local/flockmq/count/NAME/add`."""
     operations: Mapping[str, Form]
     """The kind's operations, by verb."""
     field: str = ""
     """The field of `Snapshot` that has an entry for each name that was written."""
     classes: tuple[str, ...] = ()
-    """The topic classes of its replicas. With a `merge`, the row of the first in `CLASSES` has the same `field`."""
+    """The topic classes that carry the kind's replicas. If the kind has a `merge`, the first class must name the kind's
+    `field` in the table `CLASSES`."""
     merge: type[Merge] | None = None
     empty: object = None
     """The merged value of a name that nobody has written."""

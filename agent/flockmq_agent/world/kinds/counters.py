@@ -51,16 +51,16 @@ _TOTAL_MAX: Final = 2**63 - 1
 
 @dataclass(slots=True)
 class KnownShares:
-    """What is known of one device's share of one counter."""
+    """All known versions of one device's contribution ("share") to one counter."""
 
     message: Count | None = None
     """The newest message on the device's topic."""
     newest: Share = field(default_factory=Share)
-    """The share in `message`."""
+    """The device's contribution to the counter according to its newest message alone."""
     superseded: dict[str, Share] = field(default_factory=dict)
-    """The superseded shares on `outdone-count/`, by the id in their topic."""
+    """Overwritten versions of the device's contribution that are retained on `outdone-count/`, by their topic's id."""
     joined: Share = field(default_factory=Share)
-    """The join of all versions. The counter's total uses this one."""
+    """The merge of all known versions of the device's contribution, from which the counter's total is computed."""
 
     @property
     def is_retained(self) -> bool:
@@ -97,7 +97,7 @@ class Counts(Merge):
         self._counters: JoinMap[PnCounter] = JoinMap()
         self._shares: dict[Key, KnownShares] = {}
         self._joined: dict[str, dict[str, Share]] = {}
-        """By id and device: the joined shares that count."""
+        """Each device's merged contribution to each counter's total, by counter id and device."""
         self.with_resets: set[str] = set()
         """The ids of the counters that have been set."""
         self.unsettled: dict[Key, KnownShares] = {}
@@ -120,7 +120,7 @@ class Counts(Merge):
         return [counter for counter, shares in self._joined.items() if device in shares]
 
     def put(self, key: tuple[str, ...], message: Count | None, clock: int) -> None:
-        """Apply the newest message on `count/`, or on `outdone-count/`, whose topics have a third id."""
+        """Apply a device's newest count. A `key` with three ids is an overwritten count from `outdone-count/`."""
         known = self._shares.setdefault(share := (key[0], key[1]), KnownShares())
         if len(key) == 2:
             known.message = message
@@ -134,7 +134,7 @@ class Counts(Merge):
         self._update(share, Share())
 
     def put_older(self, key: tuple[str, ...], message: Count, clock: int, _newest: object) -> None:
-        """Join a share that is older than the newest one on its device's topic."""
+        """Merge a device's count that has arrived after a newer one, since it may contain further additions."""
         if len(key) == 2 and key in self._shares:
             self._update(key, share_of(message, clock))
 
@@ -181,7 +181,10 @@ def _counter_of(device: str, sums: Mapping[str, Sums]) -> PnCounter:
 
 
 def share_of(message: Count, clock: int) -> Share:
-    """Return the share in a message. Without starts that fit its sums, it covers all starts up to its `clock`."""
+    """Decode a device's contribution to a counter from its message.
+
+    If the sums for the device's runs are missing or exceed the total, that total stands for all runs up to `clock`.
+    """
     ups, downs = add_up(message.replicas.values())
     listed_ups, listed_downs = add_up(message.starts.values())
     folded = ups - listed_ups, downs - listed_downs
@@ -195,7 +198,7 @@ def share_of(message: Count, clock: int) -> Share:
 
 
 def to_count(share: Share, start: int, incarnation: int, name: str = "") -> Count:
-    """Return the message for a device's own share, in the start with this id and incarnation."""
+    """Encode this device's contribution to a counter. `start` and `incarnation` identify its current run."""
     others = (sums for each, sums in share.starts.items() if each != start)
     earlier = add_up((share.folded, *others))
     replicas = {str(incarnation - 1): earlier} if any(earlier) else {}
@@ -204,7 +207,7 @@ def to_count(share: Share, start: int, incarnation: int, name: str = "") -> Coun
 
 
 def to_superseded_count(share: Share) -> SupersededCount:
-    """Return the message for another device's share. Equal shares give equal messages."""
+    """Encode another device's overwritten contribution to a counter. Equal contributions give equal messages."""
     return SupersededCount(replicas={"0": share.sums}, **_history_of(share))
 
 

@@ -34,9 +34,9 @@ _LAT_KEYS: Final = ("lat", "latitude")
 _LON_KEYS: Final = ("lon", "lng", "longitude")
 _POSITION_KEYS: Final = ("x", "y", "x_m", "y_m", *_LAT_KEYS, *_LON_KEYS)
 _RECEIVER_FRAME: Final = re.compile(r"gps|gnss|navsat|wgs.?84|epsg.?4326|earth", re.IGNORECASE)
-"""Beside degrees, such a frame names the antenna or the datum, as in ROS's `NavSatFix`, and not a map."""
+"""Frame names that, with latitude and longitude, denote a GPS antenna or datum (as in ROS's `NavSatFix`), not a map."""
 _SPELLINGS: Final = (_LAT_KEYS, 1e-4), (_LON_KEYS, 1e-4), (("z_m", "z"), 0.06)
-"""The keys of one value, and by how much they may differ if one is rounded. The first that is given counts."""
+"""The alternative keys of each coordinate, and how far rounding may make them differ. The first one given is used."""
 
 
 class ReportObstacle(NamedTuple):
@@ -46,13 +46,13 @@ class ReportObstacle(NamedTuple):
     position: Point
     """x and y in metres; with `is_geodetic`, latitude and longitude."""
     frame: str
-    """Empty for the frame of the device's `[floor]`."""
+    """The position's coordinate frame; empty for the frame of the device's `[floor]`."""
     ttl_ms: int
     is_geodetic: bool = False
     is_shared: bool = False
     """Whether the name means the same obstacle on all devices."""
     fields: Mapping[str, Any] = {}
-    """The report's further fields."""
+    """The custom fields that the agent has included in the report."""
 
 
 class _Report(msgspec.Struct):
@@ -108,7 +108,7 @@ def _degrees(given: Mapping[str, Any], keys: tuple[str, ...], most: int) -> floa
 
 
 def degrees_in(fields: Mapping[str, Any]) -> Point | None:
-    """Return the latitude and longitude among further fields; None if they are unreadable, or 0, 0 for no GPS fix."""
+    """Return the latitude and longitude in a report's fields; None if unreadable, or if both are 0 (no GPS fix)."""
     with suppress(PlacementError):
         lat, lon = _degrees(fields, _LAT_KEYS, 90), _degrees(fields, _LON_KEYS, 180)
         if lat is not None and lon is not None and (lat or lon):
@@ -155,9 +155,9 @@ def report_payload(
     shared: bool,
     fields: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """Return the report of an obstacle. Without x and y, `fields` must have its latitude and longitude.
+    """Return the payload of an obstacle's report. Without x and y, `fields` must have its latitude and longitude.
 
-    Defaults are left out. They would hide a near miss among the fields, and release 0.9.0 refuses the key `shared`.
+    Defaults are left out. They would hide a misspelt key in `fields`, and release 0.9.0 refuses the key `shared`.
     """
     report = {**fields, "kind": kind, "x_m": x_m, "y_m": y_m, "frame": frame}
     if ttl_s != OBSTACLE_TTL_S:

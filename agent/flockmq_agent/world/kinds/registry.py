@@ -70,7 +70,7 @@ def read_operation(
 
 
 def _read_payload(form: Form, text: str) -> object:
-    """Parse a payload without the zero that ends a string in C. Raises ValueError."""
+    """Parse an operation's payload, ignoring the trailing NUL of a C string. Raises ValueError."""
     try:
         return form.read(text.rstrip("\0").rstrip())
     except ValueError:
@@ -83,7 +83,7 @@ def _read_payload(form: Form, text: str) -> object:
 
 
 def topics_of_verb(verb: str, kinds: Iterable[str]) -> str:
-    """Return the topics of these kinds' operations with a verb, for a remedy; empty if there are none."""
+    """List the topics on which `kinds` accept `verb`, as text for an error message; empty if there are none."""
     return " or ".join(_pattern(kind, verb) for kind in kinds if (kind, verb) in _FORMS)
 
 

@@ -28,10 +28,10 @@ class Sets(Merge):
     def __init__(self, view: View[str, frozenset[str]]) -> None:
         super().__init__(view)
         self.replicas: JoinMap[OrSet] = JoinMap()
-        """By the id of a set, and by device."""
+        """Each device's replica of each set, by set id and device."""
         self.displaced: dict[str, OrSet] = {}
-        """By id: the join of the replicas that a message was meant to include, and did not. The device that restores
-        them deletes the entry (`fleet/operations/sets.py`)."""
+        """By set id: the merged older replicas that a device's newer message claimed to include, but did not. The
+        device that restores them deletes the entry (`fleet/operations/sets.py`)."""
 
     def joined(self, name: str) -> OrSet:
         """Return a set, joined over all devices; writers add to it and remove from it."""
@@ -70,7 +70,7 @@ def task_set_of(message: TaskSet) -> OrSet:
 
 
 def to_task_set(replica: OrSet, name: str = "") -> TaskSet:
-    """Return the message for a replica that includes all earlier ones of its device."""
+    """Encode a set's replica as a message, marked as including all earlier replicas of its device."""
     elements = {element: tuple(sorted(dots)) for element, dots in replica.elements.items()}
     return TaskSet(elements, dict(replica.context), extends=True, typed_name=unless_id(name))
 

@@ -39,7 +39,7 @@ _LIKE_JSON: Final = re.compile(
 )
 """Texts that are not JSON, but were probably meant as an object or a number."""
 _OWN_FIELD: Final = re.compile(r"ttl|lifetime.*|expires_?in", re.IGNORECASE)
-"""The near misses of `ttl_s` that records also have as data, such as those of packets, parts and tokens."""
+"""Field names that resemble `ttl_s` but may be ordinary data, as in records of packets, parts and tokens."""
 
 
 class _Record(msgspec.Struct):
@@ -79,7 +79,7 @@ def _as_text(text: str) -> tuple[bytes, None] | WithWarning:
 
 
 def record_payload(record: object, ttl_s: float | None) -> object:
-    """Return a record with its lifetime. Raises OperationRefused if the record has no place for that."""
+    """Return a record with `ttl_s` added, if given. Raises OperationRefused if it cannot have fields."""
     if ttl_s is None:
         return record
     if record is not None and not isinstance(record, Mapping):

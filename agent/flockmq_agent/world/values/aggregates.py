@@ -15,16 +15,16 @@ if TYPE_CHECKING:
 
 FUNCTIONS: Final = ("min", "max", "mean", "sum", "count")
 _FRACTION_BITS: Final = 1_074
-"""Every float is a whole multiple of two to the power of minus this."""
+"""The fraction bits of the fixed-point numbers used for exact sums. Every float is a whole multiple of 2**-1074."""
 _NUMBER_MAX: Final = 1e300
-"""Greater numbers are left out, so that no sum overflows."""
+"""The greatest magnitude that aggregates accept. Larger numbers are ignored, so that no sum overflows."""
 
 
 class AggregateValues(NamedTuple):
     """The result of each aggregate function. If no value is a number, all but the count (`values`) are None."""
 
     values: int = 0
-    """The result of `count`."""
+    """The number of values, numeric or not, which is the result of the function `count`."""
     min: float | None = None
     max: float | None = None
     mean: float | None = None

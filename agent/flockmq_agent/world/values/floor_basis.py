@@ -1,4 +1,4 @@
-"""`FloorBasis`: the scans and the pose at the moment at which a curve or a model has read its inputs."""
+"""`FloorBasis`: the scans and the pose from which a model or a command's curve has computed one decision."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.view import Floor
 
 NEAR_M: Final = 5.0
-"""The ground of an input without a range. A slow camera beyond this braking distance causes no fallback."""
+"""The radius in which scans' ages are checked first for an input without a range. It is a braking distance, so that a
+slow camera further away does not make a command fall back."""
 
 
 class FloorBasis:
@@ -48,11 +49,11 @@ class FloorBasis:
 
     @property
     def kinds(self) -> frozenset[str]:
-        """The kinds that the inputs name."""
+        """The kinds of objects, such as `person`, that the decision's inputs read."""
         return frozenset(kind for need in self.moments for kind in need.kinds)
 
     def moment_of(self, frame: str) -> FloorMoment:
-        """Return the view of a frame, as a path spells it; of the pose's frame for the empty text."""
+        """Return the floor of a frame at the decision's time. An empty name means the frame of the device's pose."""
         if frame not in self._by_frame:
             new = FloorMoment(self.floors, frame, self._device, self.at_ns, self.own, decides=True)
             self._by_frame[frame] = self._by_frame.setdefault(new.floor.frame, new)
@@ -66,7 +67,7 @@ class FloorBasis:
         return max([*scans, *(each.pose_age_ns for each in moments)], default=0)
 
     def newest_scan_ns(self) -> int:
-        """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
+        """Return the time of the newest scan of the areas that the inputs read; 0 if there is none."""
         circles = {
             (moment.floor, moment.circle(need.where)) for need, moment in self.moments.items()
         }

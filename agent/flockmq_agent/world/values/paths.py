@@ -60,11 +60,11 @@ _KINDS: Final = [name for name, row in CLASSES.items() if row.path]
 _NAMED: Final = {name for name in _KINDS if "DEVICE/NAME" in CLASSES[name].path}
 """The kinds whose paths have both a device and a name."""
 _TYPED: Final = frozenset({"sensor", "count"})
-"""The kinds whose names may be any that people type."""
+"""The topic classes whose names in paths may be free text, and need not be valid ids."""
 _CALL: Final = re.compile(
     r"(\w+) *\( *(.*?) *(?:, *([+-]?(?:\d{1,30}(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d\d?)?) *)?\)"
 )
-"""A function, its path, and its default."""
+"""Matches a function call such as `mean(PATH, 0)`, and captures the function, the path and the optional default."""
 Steps: TypeAlias = tuple[str | int, ...]
 """The location of a nested value: field names and array indices."""
 
@@ -99,7 +99,7 @@ class PathEntry(NamedTuple):
     heard_ns: int | None
     """When the message arrived; None if it is retained."""
     made_ns: int | None = None
-    """The time from which its age counts."""
+    """The monotonic time from which the message's age counts; None if the message is retained."""
 
     def value(self, field: str) -> Any:
         """Return the value of a field; None if there is none."""
@@ -168,7 +168,7 @@ class ValuePath(NamedTuple):
 
     @property
     def table_query(self) -> TableQuery:
-        """What a path of the kind `table` reads."""
+        """The table, record key and field that this path reads, if it is a `table/` path."""
         table, _, key = self.name.partition("/")
         return TableQuery(table, key, self.field)
 
@@ -234,7 +234,7 @@ class ValuePath(NamedTuple):
                 yield PathMatch(device, name, value, None if made_ns is None else now_ns - made_ns)
 
     def living_matches(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
-        """Yield the values of living devices that the path matches without its function."""
+        """Yield the values of live devices that the path matches, before its aggregate function is applied."""
         return (
             each for each in self.argument.find(world, now_ns) if world.is_up(each.device, now_ns)
         )
@@ -279,7 +279,7 @@ class ValuePath(NamedTuple):
 
     @property
     def _is_zero_if_empty(self) -> bool:
-        """Whether the function of no values is 0. A sum of readings is not: silent meters do not mean no power."""
+        """Whether the aggregate of no values is 0. A sum of readings is not, since a silent meter is not at zero."""
         return self.function == "count" or (
             self.function == "sum" and self.kind in {"table", "count"}
         )
