@@ -27,29 +27,33 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 TOPICS_MAX: Final = 8
-"""Topics in one claim: as many as a device may have commands."""
+"""The maximum number of exclusive topics that one device can claim: as many as it may have commands."""
 REPAIR_S: Final = 0.25
-"""The delay of a repair. It limits the traffic if another writer keeps undoing it. The value is an estimate."""
+"""The delay before a device restores its overwritten claim. It limits the traffic if another writer keeps overwriting
+the claim. The value is an estimate."""
 _RESERVED: Final = ("flock/", "mesh/", "local/", "$")
 
 
 class CommandsClaim(msgspec.Struct):
-    """The payload of a claim."""
+    """The retained payload with which a device reserves the topics of its exclusive commands."""
 
     exclusive: Annotated[
         dict[str, Annotated[str, msgspec.Meta(max_length=FALLBACK_BYTES_MAX)]],
         msgspec.Meta(max_length=TOPICS_MAX),
     ]
-    """The safest payload of each topic."""
+    """By reserved topic: the safest payload, which subscribers get when the claiming device is gone."""
 
 
 def may_be_leased(topic: str) -> bool:
-    """Return whether another device may own a topic. Reserved ones are barred: fallbacks use this device's rights."""
+    """Return whether another device's command may own a topic.
+
+    Reserved topics are excluded, because this device would deliver their fallbacks with its own rights.
+    """
     return not topic.startswith(_RESERVED)
 
 
 class Claims:
-    """Reads the claims of other devices, and maintains that of this one.
+    """Tracks which command topics other devices have reserved ("claimed"), and publishes this device's claim.
 
     Args:
         device: This device's id.
@@ -71,7 +75,8 @@ class Claims:
         """The topic of this device's claim; empty while the node does not run."""
         self._own: dict[str, str] = {}
         self._pending: set[str] = set()
-        """Own topics whose safest payload is not known yet. Until it is, the claim of the previous run stays."""
+        """Reserved topics whose safest payload is still unknown. While there are any, the previous run's claim
+        stays."""
         self._known: dict[str, dict[str, str]] = {}
         """The contents of the retained claims, by their topics. The quotas of the retained map bound them."""
         self._timer: asyncio.TimerHandle | None = None
@@ -89,7 +94,7 @@ class Claims:
             self._timer.cancel()
 
     def reserve(self, topic: str) -> None:
-        """Reserve a topic, to be claimed with its first message. Topics that stay on this device need no claim."""
+        """Reserve a command's topic, which is claimed with its first message. Local topics need no claim."""
         if may_be_leased(topic):
             self._pending.add(topic)
 

@@ -53,7 +53,10 @@ if TYPE_CHECKING:
 
 
 class NodeCore:
-    """Runs the parts of a node. `extensions` may grow until the start, when `neighbours` are dialled."""
+    """Starts and stops the parts of a node, and provides the API for programs in its process.
+
+    `extensions` may be added to until the node starts. `neighbours` are dialled at the start.
+    """
 
     def __init__(
         self,
@@ -78,10 +81,10 @@ class NodeCore:
         self._extensions, self._neighbours = extensions, list(neighbours)
         self._tasks: list[asyncio.Task[None]] = []
         self.wishes = mesh.wishes
-        """The latest values that this device wants from others."""
+        """This device's subscriptions to the latest-value topics of other devices."""
         self.recall = mesh.recall
         self.fleet_size = 1
-        """See `set_fleet_size`."""
+        """The number of devices in the mesh, as last passed to `set_fleet_size`."""
         self.add_reader(self.has_subscribers)
 
     # Start and stop.
@@ -151,7 +154,7 @@ class NodeCore:
 
     @property
     def clients(self) -> EmbeddedBroker:
-        """The embedded broker that serves this device's MQTT clients. After its `route`, call `request_flush`."""
+        """The embedded broker for this device's MQTT clients. Call `request_flush` after using its `route` method."""
         return self._broker
 
     @property
@@ -160,15 +163,15 @@ class NodeCore:
         return self._broker.admission
 
     def set_all_devices_alive(self, *, are_alive: bool) -> None:
-        """See `Mesh.set_all_devices_alive`."""
+        """Set whether every device of the fleet is alive. The log's per-stream quota applies only then."""
         self._mesh.set_all_devices_alive(are_alive=are_alive)
 
     def expect_earlier_release(self, *, is_expected: bool) -> None:
-        """See `Mesh.expect_earlier_release`."""
+        """Set whether any device may run release 0.6.0 or earlier, which does not accept SKIP records."""
         self._mesh.expect_earlier_release(is_expected=is_expected)
 
     def set_medium(self, medium: int) -> None:
-        """See `Mesh.set_medium`."""
+        """Set how this device is connected (WIRED, WIRELESS or NEUTRAL), which decides the roles of its links."""
         self._mesh.set_medium(medium, time.monotonic_ns())
         self.request_flush()
 
@@ -223,7 +226,7 @@ class NodeCore:
     def newest_event(self, origin: str, topic: str) -> tuple[bytes, int] | None:
         """Return the last known event on an obstacle's topic, and when it was published; None if there is none.
 
-        Callbacks that take previews have had that event, or are about to get it.
+        Callbacks that subscribed with `takes_previews` have received that event, or are about to get it.
         """
         bundle = self._mesh.newest_events.bundle_of(origin, topic)
         return None if bundle is None else (bundle.events[topic].payload, bundle.made_ns)
@@ -233,7 +236,7 @@ class NodeCore:
         self._turn.watch_hidden(callback)
 
     def serve_operations(self, apply: ApplyOperation) -> None:
-        """Call `apply` with each operation of an agent, during its publish.
+        """Register `apply` to execute each operation that an agent publishes, during that publish.
 
         What it publishes is stored before the operation is acknowledged. If it raises `Refused` or `Rejected`, so does
         the publish. If it returns a `PendingOperation`, the acknowledgement waits for that, too.
@@ -249,9 +252,9 @@ class NodeCore:
         properties: bytes = b"",
         is_update: bool = False,
     ) -> int:
-        """Publish the effect of an operation at QoS 1, and return its clock. It causes no sync by itself.
+        """Publish a message that results from an operation at QoS 1, without forcing a disk sync. Return its clock.
 
-        In a large fleet, an obstacle's event that `is_update` of a known obstacle takes the tree.
+        `is_update` marks an update of a known obstacle, which a large fleet sends along the tree instead of flooding.
 
         Raises:
             Refused: The mesh has no room for clients; try again later.
@@ -261,7 +264,7 @@ class NodeCore:
         )
 
     async def effects_stored(self) -> None:
-        """Return when the effects of all operations so far may be acknowledged. Raises what `committed` does."""
+        """Wait until the effects of all operations so far are stored. Raises `StoreFailed` if that fails."""
         self._publisher.operations.secure()
         await self.committed()
 
@@ -271,7 +274,7 @@ class NodeCore:
         return self._turn.has_flushed
 
     def unsubscribe(self, callback: Callable[[list[Delivered]], None]) -> None:
-        """End the subscriptions of a callback that `takes_samples`, if it has any."""
+        """Remove all subscriptions of a callback that was subscribed with `takes_samples`."""
         self._turn.unsubscribe(callback)
 
     def watch_links(self, callback: Callable[[str, bool], None]) -> None:
@@ -283,7 +286,7 @@ class NodeCore:
         self._turn.watch_undelivered(callback)
 
     def watch_events(self, callback: Callable[[Event], None]) -> None:
-        """Call back with each mesh event before it is routed. What the callback logs joins the turn's commit."""
+        """Call back with each mesh event before it is routed. The callback's log entries are committed in that turn."""
         self._turn.event_watchers.append(callback)
 
     def watch_syncs(self, callback: Callable[[float], None]) -> None:
@@ -308,7 +311,7 @@ class NodeCore:
         self._turn.flush()
 
     async def wait_while_stalled(self) -> None:
-        """Return when no turn that has ended or delivered so far waits for its write."""
+        """Wait until no message that has been delivered so far is waiting for a stalled disk write."""
         if self._turn.owes_commit() and not self._turn.closed:
             await self._turn.ended()
         await self._commits.wait_while_stalled()
@@ -458,7 +461,7 @@ class NodeCore:
         return self._mesh.caught_up_with(neighbours, time.monotonic_ns())
 
     async def delivered(self) -> None:
-        """Return when the messages that have arrived so far have reached the subscribers that wait for no disk."""
+        """Wait until all messages received so far have reached the subscribers that do not wait for the disk."""
         await self._turn.ended()
 
     def is_replicated(self) -> bool:
@@ -483,14 +486,14 @@ class NodeCore:
     def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
         """Downsample an own topic: devices that do not read it get one message per interval, and the last one.
 
-        With an interval of 0 they get all messages. With `is_news` they get the newest one now.
+        An interval of 0 turns downsampling off. With `is_news`, all devices get the newest message now.
         """
         self._mesh.sample(topic, interval_ms, is_news=is_news)
         if is_news:
             self._fast_path.on_published()
 
     def add_reader(self, reads: Callable[[str], bool]) -> None:
-        """Fetch every message of the topics for which `reads` is true, and let none of them wait for the tick."""
+        """Receive the topics for which `reads` returns True in full and at once, without downsampling or batching."""
         self._mesh.muting.readers.append(reads)
         self.review_interest()
 
@@ -500,7 +503,7 @@ class NodeCore:
 
     @property
     def muted_topics(self) -> int:
-        """The number of topics of which this device gets only samples."""
+        """The number of topics that this device receives only downsampled over its links."""
         return len(self._mesh.muting.muted)
 
     # For parts that act like a client.
@@ -516,7 +519,7 @@ class NodeCore:
         will: int = 0,
         since_ns: int = 0,
     ) -> int:
-        """Publish for an MQTT client, and return its clock."""
+        """Publish a message on behalf of an MQTT client, and return the message's hybrid clock."""
         return self._publisher.client_publish(
             topic,
             payload,
@@ -528,13 +531,13 @@ class NodeCore:
         )
 
     def request_flush(self) -> None:
-        """End this turn with a flush."""
+        """Schedule a flush, which sends, stores and delivers all pending messages."""
         self._schedule.request()
 
     def send_now(self, *, delivers: bool = True) -> None:
-        """Send what was published before the turn ends. A subscriber's callback must not call this.
+        """Send the published messages now instead of at the end of the turn. Never call this from a subscriber.
 
-        Unless it `delivers`, the call leaves this device's own subscribers to the end of the turn if it can.
+        If `delivers` is False, delivery to this device's own subscribers waits for the end of the turn where possible.
         """
         if delivers:
             self._fast_path.run()
@@ -550,7 +553,7 @@ class NodeCore:
         return self._publisher.stored_properties(topic)
 
     def defer_initial(self, topic_filter: str, then: Callable[[bool], None]) -> bool:
-        """See `Ingress.defer_initial`."""
+        """Return whether a subscription must wait for a fresh value of a downsampled topic; `then` ends the wait."""
         return self._publisher.defer_initial(topic_filter, then)
 
     def show_current(self, find: FindCurrent, clock_of: Callable[[str], int] = lambda _: 0) -> None:
@@ -613,6 +616,6 @@ class NodeCore:
 
 
 def _is_best_effort(topic: str, payload: bytes, qos: int, *, retained: bool) -> bool:
-    """Return whether the mesh stores nothing of a message."""
+    """Return whether a message is never stored by the mesh: it has QoS 0, and is neither retained nor large."""
     placed = place(topic, payload, qos, retained)
     return not (placed.qos or placed.retained or is_large(payload))

@@ -15,18 +15,18 @@ if TYPE_CHECKING:
 
 
 class Datagrams:
-    """Both ends of one node's datagram channels."""
+    """Connects a node's datagram sender and receiver to its sockets and its message delivery."""
 
     def __init__(self, mesh: Mesh, turn: Turn, fast_path: FastPath) -> None:
         self.sender, self.receiver = mesh.datagram_sender, mesh.datagram_receiver
         self._mesh, self._turn, self._fast_path = mesh, turn, fast_path
 
     def send_with(self, send: Callable[[Datagram], None]) -> None:
-        """Call back with each datagram of `sender`, just before the frames of its turn are written."""
+        """Register the function that transmits outgoing datagrams. It runs just before a turn's frames are written."""
         self._turn.send_datagram = send
 
     def receive(self, origin: str, data: bytes, address: Address) -> None:
-        """Pass a datagram to `receiver`, and deliver its messages like all others."""
+        """Process a datagram from `origin`, and deliver its messages to this device's subscribers."""
         self.receiver.receive(origin, data, address, time.monotonic_ns())
         if self._mesh.events or self._mesh.muting.needs_review:
             self._fast_path.on_datagram()

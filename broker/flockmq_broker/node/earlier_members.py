@@ -1,4 +1,4 @@
-"""The members of a node in earlier releases that have moved or have a new name. flockmq itself uses none of them."""
+"""Backward-compatible aliases for members of `Node` that were moved or renamed. flockmq itself does not use them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def _moved(path: str) -> property:
-    """Return an alias that can also be assigned and deleted, as `unittest.mock` does."""
+    """Return a property that forwards to a dotted attribute path. It can be set and deleted, for `unittest.mock`."""
     *parents, name = path.split(".")
 
     def assign(node: object, value: object) -> None:
@@ -24,7 +24,7 @@ def _moved(path: str) -> property:
 
 
 class MovedMembers:
-    """Keeps programs working that were written for releases up to 0.9.0."""
+    """Aliases for moved members of `Node`, which keep programs written for releases up to 0.9.0 working."""
 
     migration: SessionMigration
 

@@ -14,12 +14,12 @@ _RELIABLE: Final = tuple(
     for row in TABLE
     if row.qos and row.route in (Route.TREE, Route.FLOOD)
 )
-"""For each class of topics that is broadcast reliably: its filter, the filter for all below its name, its priority."""
+"""For each reliably broadcast topic class: its exact filter, the filter of its whole subtree, and its priority."""
 
 
 @lru_cache(maxsize=1024)
 def may_travel_on(topic_filter: str, lane: int) -> bool:
-    """Return whether a topic that matches a filter can be on a reliable lane."""
+    """Return whether any topic that matches the filter can be sent on the given reliable lane."""
     priority = lane >> 1
     classes = [(below, at) for exact, below, at in _RELIABLE if overlap(exact, topic_filter)]
     if priority != Priority.NORMAL:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class LeasedTopics(Extension):
-    """The leased topics of one node."""
+    """Publishes a node's leased messages: values, such as commands, that a fallback replaces when they expire."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class LeasedTopics(Extension):
         self._site_filter = site_filter
 
     def start(self) -> None:
-        """Read the stored claims."""
+        """Load the stored claims, with which devices reserve the topics of their exclusive commands."""
         self._claims.start(self._site_filter.site)
 
     def own(self, topic: str, *, is_exclusive: bool) -> None:
@@ -69,7 +69,7 @@ class LeasedTopics(Extension):
     def other_writers(self, topic: str) -> list[str]:
         """Describe who else has written an own topic in the last minute, such as "the command of r2".
 
-        A message that another device has refused does not come here. That device reports it.
+        Writers whose messages another device has refused are not listed; that device reports them.
         """
         return self._leases.other_writers(topic)
 

@@ -40,10 +40,10 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Message
 
 LEASES_MAX: Final = 1_024
-"""Topics with a lease: four commands for each of 256 devices, and 2 MB at most. The least recently renewed one goes,
-unless it is exclusive or this device's own."""
+"""The maximum number of leased topics: four commands for each of 256 devices, and 2 MB at most. Beyond it, the least
+recently renewed topic is evicted, unless it is exclusive or this device's own."""
 PAYLOAD_BYTES_MAX: Final = 2_048
-"""A longer message is delivered, but holds no lease. This bounds the table's memory."""
+"""The longest payload that can hold a lease, which bounds the table's memory. Longer ones are delivered without one."""
 _COMMAND_WILL: Final = with_expiry(1)
 """The properties by which the will of a command is recognised, in all releases."""
 
@@ -56,12 +56,12 @@ class _Held:
         self.quickest = QuickestDelivery()
         self.payload = b""
         self.fallback: bytes | None = None
-        """None until a message or a claim has named one."""
+        """The payload that subscribers get when the lease ends; None until a message or a claim has named one."""
         self.ends_ms = _now_ms()
         self.timer: asyncio.TimerHandle | None = None
         self.timer_ms = 0
         self.claims_timer: asyncio.TimerHandle | None = None
-        """Applies a change of claims once it is clear that the holder was already gone."""
+        """The timer that applies changed claims if the topic's current publisher turns out to have gone silent."""
 
     def cancel_timer(self) -> None:
         """Stop waiting for the lease's end."""
@@ -70,20 +70,20 @@ class _Held:
             self.timer = None
 
     def close(self) -> None:
-        """Cancel both timers."""
+        """Cancel the timers for the lease's end and for changed claims."""
         self.cancel_timer()
         if self.claims_timer is not None:
             self.claims_timer.cancel()
 
 
 class Leases:
-    """The leased topics that one device knows.
+    """Tracks the owner and lease of each command topic, and delivers the fallback when a lease runs out.
 
     Args:
         device: This device's id.
         fall_back: Delivers a payload on a topic to this device's subscribers only.
         report: Called with the description of a refusal that the topic's owner cannot report.
-        is_unread: See `Muting.is_unread`.
+        is_unread: Returns whether this device gets only samples of a topic, given its origin and name.
     """
 
     def __init__(
@@ -98,9 +98,9 @@ class Leases:
         self._fall_back = fall_back
         self._report = report
         self.held: dict[str, _Held] = {}
-        """By topic, the least recently renewed first."""
+        """The owner and newest leased message of each topic, the least recently renewed first."""
         self.exclusive: set[str] = set()
-        """The topics that have a claimant."""
+        """The topics that some device has reserved for an exclusive command."""
 
     # Owners.
 
@@ -132,7 +132,7 @@ class Leases:
             )
 
     def _follow_claims(self, topic: str, held: _Held, silent_from_ms: int) -> None:
-        """Pass a topic to its claimants, or free it if it has none, unless its holder has published again."""
+        """Hand a topic to the devices that claim it, or free it, unless its current publisher has published again."""
         ownership = held.ownership
         if ownership.is_own or ownership.silent_from_ms != silent_from_ms:
             return
@@ -144,7 +144,7 @@ class Leases:
             del self.held[topic]
 
     def other_writers(self, topic: str) -> list[str]:
-        """See `LeasedTopics.other_writers`."""
+        """Describe who besides its owner has published on a leased topic in the last minute."""
         held = self.held.get(topic)
         return [] if held is None else held.ownership.other_writers(_now_ms())
 
@@ -161,7 +161,7 @@ class Leases:
     def check_own(
         self, topic: str, payload: bytes, properties: bytes, via: int, *, is_will: bool
     ) -> bool:
-        """Check an own message on a leased topic. Return False for a command's will that is not due on this device.
+        """Check a local publish on a leased topic. Return False for a command's will that must not be delivered here.
 
         Raises:
             NotBelieved: The topic is exclusive, or the message imitates a command.
@@ -243,7 +243,7 @@ class Leases:
                 self._end(topic, held)
 
     def close(self) -> None:
-        """Deliver no more fallbacks."""
+        """Cancel the timers of all leases, so that no more fallbacks are delivered."""
         for held in self.held.values():
             held.close()
 
@@ -274,7 +274,7 @@ class Leases:
         return True
 
     def _admit_will(self, topic: str, held: _Held, payload: bytes) -> bool:
-        """Return whether to deliver a command's will. Even an early will ends the lease once the holder is silent."""
+        """Return whether to deliver a command's last will. Either way, the lease ends once its publisher is silent."""
         ownership = held.ownership
         if (
             not ownership.is_own
@@ -286,7 +286,7 @@ class Leases:
         return not ownership.is_live(_now_ms()) and ownership.safest in {None, payload}
 
     def _held_of(self, topic: str) -> _Held:
-        """Return the entry of a topic, which becomes the most recently renewed."""
+        """Return or create the entry of a topic, and mark it as the most recently renewed."""
         held = self.held.pop(topic, None)
         if held is None and len(self.held) >= LEASES_MAX:
             for oldest, each in self.held.items():

@@ -28,7 +28,7 @@ logger = get_logger(__name__)
 
 _PREFIX: Final = "retained "
 _REVIEW_S: Final = 5.0
-"""Interval at which the stored expiry times are compared with the clock: that of the store's periodic sync."""
+"""How often stored expiry times are checked against the clock. It equals the interval of the store's periodic sync."""
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -49,11 +49,11 @@ class LocalValues(Extension):
         self._device, self._held, self._values = device, held, values
         self._stored: set[str] = set()
         self._expires_ms: dict[str, int] = {}
-        """By topic of a value that expires: the wall time that is stored with it."""
+        """The stored wall-clock expiry time of each value that expires, by topic."""
         self._has_expiring = asyncio.Event()
 
     def restore(self, step_ms: int) -> None:
-        """Put the stored values into the map. `step_ms` is how far the clock was set while no process ran."""
+        """Load the stored values into the retained map. `step_ms` is how far the clock was set while no process ran."""
         for topic, encoded in self._values.restored(_PREFIX).items():
             try:
                 value = msgspec.msgpack.decode(encoded, type=_Stored)
@@ -83,13 +83,13 @@ class LocalValues(Extension):
             self._values.set(_PREFIX + topic, None)
 
     async def run(self) -> None:
-        """Review the expiry times for as long as there are any."""
+        """Periodically delete expired values, and correct the stored expiry times if the wall clock was set."""
         while await self._has_expiring.wait():
             self._review_expiries()
             await asyncio.sleep(_REVIEW_S)
 
     async def stop(self) -> None:
-        """Store the expiry times by the present clock."""
+        """Bring the stored expiry times in line with the wall clock before the node stops."""
         self._review_expiries()
 
     def _note_stored(self, topic: str, expires_ms: int) -> None:

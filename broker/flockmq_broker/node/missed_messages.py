@@ -34,17 +34,18 @@ if TYPE_CHECKING:
 logger = get_logger(__name__)
 
 NAMES_MAX: Final = 32
-"""Subscribers that are named for one gap. With the most gaps and the longest names, the lists take 7 MB."""
+"""The maximum number of subscribers listed as affected by one gap in a stream. All lists together take at most 7 MB."""
 NAME_CHARACTERS_MAX: Final = 100
-"""Longer names are cut. MQTT allows client ids of 65,535 bytes."""
+"""The length at which a subscriber's name is truncated, since MQTT allows client ids of 65,535 bytes."""
 GAPS_MAX: Final = 2 * HOLES_MAX
-"""Gaps whose lists are kept. Beyond this limit the oldest closed gap is forgotten, or else the oldest open one."""
+"""The maximum number of gaps whose affected subscribers are remembered. Beyond it the oldest closed gap is forgotten,
+or else the oldest open one."""
 _PREFIX: Final = "gap "
-"""Prefix of the stored lists, which share a namespace with the values of the delivery log."""
+"""The key prefix of each gap's stored subscriber list, which shares a namespace with the delivery log's values."""
 
 
 class _AttributedGap(msgspec.Struct, array_like=True):
-    """The stored list of one gap."""
+    """A range of missing bundles in a stream, stored with the subscribers that it may affect."""
 
     stream: Stream
     after: Position
@@ -61,7 +62,7 @@ class _AttributedGap(msgspec.Struct, array_like=True):
 
 
 class GapSubscribers:
-    """Attributes the gaps of one device to its subscribers.
+    """Records which of a device's subscribers may be affected by each range of missing messages (a gap).
 
     Args:
         mesh: The device's mesh.
@@ -73,9 +74,9 @@ class GapSubscribers:
         self._mesh, self._router = mesh, router
         self._gaps: dict[str, _AttributedGap] = {}
         self._uncounted: set[str] = set()
-        """The gaps that were given up, and whose messages are counted with a later loss of their stream."""
+        """The keys of abandoned gaps whose lost messages will be counted with a later loss in the same stream."""
         self.lost = MissedMessages(0, is_exact=True)
-        """All messages that were given up since the start."""
+        """The number of messages given up as lost since the start, and the subscribers that they may have been for."""
         for key in [key for key in values if key.startswith(_PREFIX)]:
             try:
                 self._gaps[key] = msgspec.msgpack.decode(values[key], type=_AttributedGap)
@@ -84,7 +85,7 @@ class GapSubscribers:
                 router.log.entries.set_value(key, None)
 
     def start(self) -> None:
-        """Delete the lists of closed gaps, and attribute the gaps that a kill has left without a list."""
+        """Forget the gaps that have closed, and record the subscribers of open gaps that a crash left unrecorded."""
         listed: dict[Stream, list[_AttributedGap]] = {}
         for gap in list(self._gaps.values()):
             if self._is_open(gap):
@@ -118,7 +119,7 @@ class GapSubscribers:
                 yield _name(reader.kind, reader.name)
 
     def on_merged(self, session: Session) -> None:
-        """Take a client off the lists of the gaps whose messages its session now has from another device."""
+        """Stop listing a client as affected by the gaps whose messages its session has got from another device."""
         name = _name(ReaderKind.CLIENT, session.client_id)
         for gap in self._gaps.values():
             if name in gap.subscribers and _has(session, gap.stream, gap.after, gap.upto):
@@ -126,7 +127,7 @@ class GapSubscribers:
                 self._store(gap)
 
     def on_loss(self, loss: Loss) -> MissedMessages:
-        """Add a loss to `lost`, and return it with its subscribers."""
+        """Add lost messages to the running total. Return their number and the subscribers that they may affect."""
         stream, count = (loss.origin, loss.lane), MessageCount(loss.messages, loss.is_exact)
         gaps = [
             gap
@@ -143,7 +144,7 @@ class GapSubscribers:
         return missed
 
     def missing(self, counts: dict[str, MessageCount]) -> dict[str, MissedMessages]:
-        """Add the subscribers to the numbers of missing messages, which are given by origin."""
+        """Return, by origin, the given count of missing messages together with the subscribers that it may affect."""
         by_origin: dict[str, list[_AttributedGap]] = {origin: [] for origin in counts}
         for gap in self._gaps.values():
             if gap.stream[0] in by_origin and self._is_open(gap):
@@ -179,7 +180,7 @@ def _has(session: Session, stream: Stream, after: Position, upto: Position) -> b
 def _attributed(
     count: MessageCount, lists: Iterable[_AttributedGap | MissedMessages]
 ) -> MissedMessages:
-    """Return a count with the union of some lists of subscribers."""
+    """Combine a message count and several lists of affected subscribers into one `MissedMessages`."""
     names: set[str] = set()
     has_more = False
     for each in lists:

@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 CHECK_MS: Final = 25
-"""Polling keeps this rare case off the path of messages. The next message itself does not wait for it."""
+"""How often to check whether a topic's next message has arrived. Polling keeps this rare case off the hot path, and
+does not delay the message itself."""
 
 
 def await_next_value(clock: Callable[[], int], then: Callable[[bool], None]) -> None:

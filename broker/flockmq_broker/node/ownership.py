@@ -16,11 +16,11 @@ from typing import Final
 from flockmq_broker.mqtt.user_properties.alert import read_mark
 
 SILENT_MS: Final = 3_000
-"""A publisher is gone when its newest message is this old: three repetitions of a command. A will takes longer."""
+"""The silence after which a command's publisher counts as gone: three repetitions. Its last will would take longer."""
 NAMED_MS: Final = 60_000
-"""How long another writer is reported, so that a person or a monitor has time to see it."""
+"""How long another writer on a command's topic stays reported, so that a person or a monitor has time to see it."""
 NAMED_MAX: Final = 4
-"""The most recent other writers that are named for one topic. More would not fit into a line of the status."""
+"""The maximum number of other writers reported for a command's topic. More would not fit into a line of the status."""
 
 
 class Ownership:
@@ -31,24 +31,24 @@ class Ownership:
         """Whether this device has a command on the topic."""
         self.holder = ""
         self.silent_from_ms = 0
-        """When the holder counts as gone, unless it publishes again."""
+        """When the topic's current publisher counts as gone, unless it publishes again."""
         self.claimants: dict[str, bytes] = {}
         """The devices that claim the topic, with their safest payloads. If there are any, the topic is exclusive."""
         self._challengers: dict[str, int] = {}
-        """The claimants that were refused since the holder's last message, with their incarnations."""
+        """The claiming devices refused since the current publisher's last message, with their incarnations."""
         self._rivals: dict[str, int] = {}
-        """The `_challengers` that competed with a live holder: the holder published again after them."""
+        """The claiming devices that published while the current publisher was still alive, with their incarnations."""
         self._others: dict[str, int] = {}
-        """When other writers have last written, the least recent first."""
+        """When each writer other than the owner last published on the topic, the oldest first."""
 
     @property
     def owner(self) -> str:
-        """The holder, or a claimant while none has been heard."""
+        """The topic's current publisher or, if none has been heard, the claiming device with the smallest id."""
         return self.holder or min(self.claimants, default="")
 
     @property
     def safest(self) -> bytes | None:
-        """What subscribers get when the owner is gone; None unless that is another device with a claim."""
+        """The payload that subscribers get when the owner is gone; None unless it is another device with a claim."""
         return None if self.is_own else self.claimants.get(self.owner)
 
     def is_live(self, now_ms: int) -> bool:
@@ -68,14 +68,14 @@ class Ownership:
         return False
 
     def on_lease(self, device: str, sent_ms: int) -> None:
-        """Note an admitted lease that has come in time."""
+        """Record an accepted, unexpired leased message, whose device becomes or stays the topic's current publisher."""
         if device == self.holder:
             self._rivals.update(self._challengers)
         self._challengers.clear()
         self.holder, self.silent_from_ms = device, sent_ms + SILENT_MS
 
     def on_claim(self, device: str, safest: bytes | None) -> None:
-        """Note another device's claim, or its end."""
+        """Record that a device claims the topic with a safest payload or, with None, has withdrawn its claim."""
         if safest is not None:
             self.claimants[device] = safest
         else:
@@ -83,7 +83,7 @@ class Ownership:
             self._rivals.pop(device, None)
 
     def forget_silent_holder(self) -> None:
-        """Forget a holder that is gone, unless it has a claim."""
+        """Forget the topic's publisher after it has gone silent, unless it still claims the topic."""
         if self.holder not in self.claimants:
             self.holder, self.silent_from_ms = "", 0
             self._rivals.clear()
@@ -96,7 +96,7 @@ class Ownership:
             del self._others[next(iter(self._others))]
 
     def other_writers(self, now_ms: int) -> list[str]:
-        """Return the recent other writers, and a claimant that may keep this device's command from other devices."""
+        """Return who else has recently written the topic, and a device whose claim may block this device's command."""
         writers = {each for each, at_ms in self._others.items() if now_ms - at_ms < NAMED_MS}
         if self.claimants and self.holder not in self.claimants:
             writers.add(f"the command of {min(self.claimants)}")

@@ -30,9 +30,9 @@ RENAME: Final = (
     "if the fleet has identities (`flockmq fleet enroll`)"
 )
 SAMPLED: Final = 20
-"""The sample that shows what fills the map has one in this many retained topics: sorting 20,000 takes 5 ms."""
+"""One in this many retained topics is sampled to find the prefix that fills the map. Sorting 20,000 takes 5 ms."""
 LOG_S: Final = 60.0
-"""Minimum time between log lines about values that did not fit, since a program may publish many."""
+"""The minimum time between warnings that the retained map is full, since a program may publish many values."""
 
 
 class NodeProblems:
@@ -43,7 +43,7 @@ class NodeProblems:
         self._last_s = 0.0
         self.gaps = 0
         self.defects: dict[str, str] = {}
-        """The tasks and steps that have failed; see `base/runtime/tasks.py`."""
+        """The exception of each task or flush step that has failed because of a bug (`base/runtime/tasks.py`)."""
         self.closed_links: dict[str, str] = {}
         """Why each link was closed, by neighbour, the newest last."""
         self.last_not_retained = ""
@@ -116,20 +116,20 @@ class NodeProblems:
         )
 
     def report_gap(self, gap: Gap) -> None:
-        """Report messages that later ones have overtaken, since no reachable device has them."""
+        """Report that a stream has moved past missing messages, because no reachable device has them."""
         self.gaps += 1
         self.report(
             f"missing: messages of {_describe(gap)}; no neighbour has them, but they may still come"
         )
 
     def report_loss(self, loss: Loss, missed: MissedMessages) -> None:
-        """Report missing messages that are given up."""
+        """Report missing messages that are now considered lost for good."""
         if missed.messages:
             self.last_gap = f"{missed.describe_count()} messages of {_describe(loss)}"
             self.report(f"lost: {self.last_gap}; {missed.describe_subscribers()}")
 
     def report_early_expiry(self, correction: Correction) -> None:
-        """Report what the mesh has restored with too short a lifetime."""
+        """Report restored messages that may expire too early, because the clock was ahead after a reboot."""
         if correction.retained or correction.own:
             self.report(
                 f"the clock was {correction.ahead_ms / 1000:.0f} s ahead after the reboot, so stored messages may "
@@ -138,7 +138,10 @@ class NodeProblems:
             )
 
     def log_dropped_values(self, count: int) -> None:
-        """Log the stored values that the fleet's rules forbid, as after a first identity. They need no remedy."""
+        """Log how many stored values were dropped because the fleet forbids them, e.g. after the first enrolment.
+
+        This is not recorded as a problem, since it needs no remedy.
+        """
         if count:
             logger.warning(
                 "%s: dropped stored values that the fleet does not permit, such as unsigned models: %d",

@@ -14,17 +14,17 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.router import Router
 
 _PREFIX: Final = "device "
-"""Separates these values from the others of the delivery log."""
+"""The key prefix that separates the agent's stored values from the delivery log's other metadata."""
 
 
 class StoredValues:
-    """The stored values of one node. Whoever writes them must bound their number.
+    """A small persistent key-value store that is local to one node. Callers must limit the number of their keys.
 
     Args:
         mesh: The node's mesh.
         router: Has the delivery log and the journal of the sessions.
         values: The values that were stored with the delivery log.
-        on_set: Called after each change, to see to its sync.
+        on_set: Called after each change, to arrange for a disk sync.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class StoredValues:
         self._mesh, self._router, self._restored, self._on_set = mesh, router, values, on_set
 
     def restored(self, prefix: str) -> dict[str, bytes]:
-        """Return the values from before this start whose names begin with a prefix, by the rest of their names."""
+        """Return the values loaded at the start whose names begin with `prefix`, keyed by name without that prefix."""
         start = _PREFIX + prefix
         return {
             name[len(start) :]: value

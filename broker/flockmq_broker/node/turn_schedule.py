@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 PAUSE_S: Final = 0.001
 """Length of a batching pause: the shortest delay that the event loop's timers support."""
 MESSAGES_PER_TURN_MIN: Final = 3
-"""Messages per turn at which the cost of a turn, or of a pause, is worthwhile. The value is an estimate."""
+"""The average number of messages per turn from which a flush, or a batching pause, is worth its cost. An estimate."""
 FLUSH_SHARE_MIN: Final = 0.25
 """Pauses are tried when flushes take this share of a CPU. A device that cannot get this much CPU is slow, and so has
 many messages in each turn anyway. The value is an estimate."""
@@ -19,14 +19,14 @@ PACE_KEPT_MIN: Final = 0.6
 """Pauses continue while the message rate stays above this share of the rate without pauses. The margin allows for
 random variation, and is an estimate."""
 PAUSES_PER_GROUP: Final = 16
-"""Number of paused turns that are evaluated together."""
+"""The number of turns with a batching pause that are measured together to decide whether pausing pays off."""
 GROUPS_MAX: Final = 256
-"""Maximum number of successful groups in a row (5 s in all) before some turns run without pauses."""
+"""The most consecutive groups of turns with batching pauses (5 s in all) before some turns run without, as a check."""
 TURNS_MIN: Final = 32
-"""Minimum back-off, in turns, before pauses are tried."""
+"""The minimum number of turns to wait before batching pauses are tried."""
 TURNS_MAX: Final = 8_192
-"""Maximum back-off, in turns, after pauses that did not pay off. One group per this many turns costs 2 % if a turn
-takes 0.1 ms."""
+"""The maximum number of turns to wait after batching pauses did not pay off. One trial per this many turns costs 2 % if
+a turn takes 0.1 ms."""
 
 
 class TurnSchedule:
@@ -49,16 +49,17 @@ class TurnSchedule:
         self.closed = False
         """Whether scheduling has stopped."""
         self.pauses = False
-        """Whether the next turn is to wait for PAUSE_S."""
+        """Whether the next flush is delayed by PAUSE_S, to batch more messages."""
         self._due_has_pause = False
-        """Whether `due` includes a pause. uvloop's handles do not reveal this."""
+        """Whether the scheduled flush is delayed by a batching pause. uvloop's handles do not reveal this."""
         self._has_yielded = False
-        """Whether this turn has let other tasks go first. Without this limit, two sensors could starve the flush."""
+        """Whether this turn's flush has already yielded to other tasks. If it did so repeatedly, two sensors could
+        starve it."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
         self._backoff_turns = TURNS_MIN
         self._unpaused_rate = 0.0
-        """Messages per nanosecond before the pauses."""
+        """The message rate, per nanosecond, measured before batching pauses began."""
         self._groups = 0
         self._quiet_turns = 0
         """Turns since the last pause in which the load did not call for batching."""
@@ -70,7 +71,7 @@ class TurnSchedule:
         self._end_turn, self._on_timer = end_turn, on_timer
 
     def request(self) -> None:
-        """End this turn soon."""
+        """Schedule the flush that ends this turn, unless it is already scheduled."""
         if self.due is None and not self.closed:
             loop = asyncio.get_running_loop()
             self._due_has_pause = self.pauses
@@ -94,7 +95,7 @@ class TurnSchedule:
         self._has_yielded = False
 
     def ends_at_once(self) -> bool:
-        """Return whether the end of this turn is due without a pause."""
+        """Return whether a flush is scheduled to run without a batching pause."""
         return self.due is not None and not self._due_has_pause
 
     def wake_at(self, due_ns: int, now_ns: int) -> None:

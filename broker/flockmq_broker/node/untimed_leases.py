@@ -16,7 +16,7 @@ been suspended. The two are read within a millisecond of each other, unless the 
 
 
 class QuickestDelivery:
-    """The least difference between this device's clock and that of one topic's publisher."""
+    """Estimates when a topic's messages were published, from the smallest clock offset seen to their publisher."""
 
     def __init__(self) -> None:
         self._publisher = "", 0

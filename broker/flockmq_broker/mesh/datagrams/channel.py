@@ -1,7 +1,7 @@
 """The wire format of datagrams: `u32 channel, u64 number, ciphertext`. The first twelve bytes are the nonce.
 
-A receiver sends wishes, and an origin sends TIMED records, whole or in parts. Each direction has its own key, and
-numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
+A receiver sends subscriptions ("wishes"), and an origin sends TIMED records, whole or in parts. Each direction has its
+own key, and numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
 """
 
 from __future__ import annotations
@@ -13,19 +13,20 @@ from flockmq_broker.mesh.interest.wishes import TOPICS_MAX
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 DATAGRAM_BYTES_MAX: Final = 8_192
-"""Seven packets, which arrive together about half of the time at 10 % loss. Anything longer takes only the links."""
+"""The maximum size of a datagram: seven packets, which all arrive about half of the time at 10 % loss. Longer bundles
+are sent only over the links."""
 UNFRAGMENTED_BYTES_MAX: Final = 1_232
 """The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent in parts, because many firewalls drop
 IP fragments."""
 OVERHEAD_BYTES: Final = 28
-"""The nonce and the authentication tag."""
+"""The bytes that the nonce and the authentication tag add to each datagram."""
 _NONCE: Final = struct.Struct(">IQ")
 _WISH: Final = struct.Struct(">Q?")
 _TAKES_PARTS: Final = 0
-"""The topic hash that stands for `Wish.takes_parts`, since release 0.6.0 accepts no further field."""
+"""A reserved topic hash that encodes the flag `Wish.takes_parts`, since release 0.6.0 accepts no additional field."""
 
 Address: TypeAlias = Any
-"""Where a datagram goes, in the driver's own form."""
+"""A datagram's destination address, in whatever form the socket layer uses."""
 
 
 class Cipher(Protocol):
@@ -39,7 +40,7 @@ class Cipher(Protocol):
 
 
 class Channel:
-    """One end of the channel between a receiver and an origin.
+    """One end of the encrypted datagram channel between a subscribing device and a publishing one (the origin).
 
     Args:
         device: The device at the other end.
@@ -53,10 +54,10 @@ class Channel:
         self._cipher = cipher
         self._sent = self._received = 0
         self.has_missed = False
-        """Whether a number was skipped since the owner has last reset this."""
+        """Whether a gap in the sequence numbers has revealed a lost datagram. The channel's user resets this flag."""
 
     def seal(self, plain: bytes) -> Datagram:
-        """Return the next datagram."""
+        """Encrypt a plaintext into a datagram with the next sequence number."""
         self._sent += 1
         nonce = _NONCE.pack(self.number, self._sent)
         return Datagram(self, nonce + self._cipher.encrypt(nonce, plain))
@@ -86,7 +87,7 @@ class Channel:
 
 # Defined after Channel: compiled by mypyc, a field of a later class crashes the import.
 class Datagram(NamedTuple):
-    """A datagram that the driver is to send."""
+    """An encrypted datagram that is ready to be sent, and its channel."""
 
     channel: Channel
     data: bytes
@@ -103,20 +104,20 @@ class Wish(NamedTuple):
     stamp: int
     """The receiver's monotonic time."""
     resets: bool
-    """Whether earlier stamps are void."""
+    """Whether the origin must discard its estimate of the receiver's clock, and start again from this stamp."""
     topics: list[int]
     takes_parts: bool = False
-    """Whether the receiver joins PART records. A wish for TOPICS_MAX topics has no room to say so."""
+    """Whether the receiver can reassemble PART records. The flag is not sent if all TOPICS_MAX topics are used."""
 
 
 def encode_wish(wish: Wish) -> bytes:
-    """Encode a wish."""
+    """Encode a datagram subscription ("wish")."""
     topics = [*wish.topics, _TAKES_PARTS][:TOPICS_MAX] if wish.takes_parts else wish.topics
     return _WISH.pack(wish.stamp, wish.resets) + struct.pack(f">{len(topics)}Q", *topics)
 
 
 def decode_wish(plain: bytes) -> Wish:
-    """Decode a wish, or raise `InvalidFrameError`."""
+    """Decode a datagram subscription ("wish"), or raise `InvalidFrameError`."""
     count, rest = divmod(len(plain) - _WISH.size, 8)
     if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
         raise InvalidFrameError("datagram request with an invalid size or stamp")

@@ -1,4 +1,4 @@
-"""The receiver's end of datagram channels: repeats this device's wishes, and delivers what the origins send.
+"""The receiving end of datagram channels: renews this device's subscriptions ("wishes"), and delivers what arrives.
 
 A wish also keeps firewalls open, tells the origin this device's address, and carries the stamp by which the origin
 dates its bundles. Channels do not depend on links, so the first report after an outage needs no handshake.
@@ -23,15 +23,15 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.intake import BundleIntake
 
 POLL_MS: Final = 100
-"""How often the driver calls `due_wishes`, and so how soon an unanswered wish is repeated: the period of a scan."""
+"""How often `due_wishes` is polled, and so how soon an unanswered subscription is repeated: the period of one scan."""
 REPEAT_MS: Final = 500
 """How often an answered subscription is repeated. An origin learns a new address of this device within this time."""
 FLOWING_REPEAT_MS: Final = 1_500
 """How often a subscription is renewed while values arrive. It lasts for 5 s, so two in a row may be lost."""
 SILENT_MS: Final = 2_000
-"""A channel works while its last datagram is younger than this, which is also the time-out of a link."""
+"""The time without a datagram after which a channel counts as down. It equals the time-out of a link."""
 HURRIED_MS: Final = 60_000
-"""How long into an outage subscriptions are repeated with each poll: a drive through a dead spot, by estimate."""
+"""For how long into an outage subscriptions are resent at every poll: the estimated time to cross a dead spot."""
 
 
 class _Origin:
@@ -54,7 +54,7 @@ class _Origin:
 
 
 class DatagramReceiver:
-    """The channels on which this device receives."""
+    """Subscribes to other devices' latest values over datagram channels, and delivers the values that arrive."""
 
     def __init__(self, wishes: Wishes, intake: BundleIntake) -> None:
         self._wishes, self._intake = wishes, intake
@@ -62,7 +62,7 @@ class DatagramReceiver:
         self.refused = 0
 
     def add(self, channel: Channel) -> None:
-        """Use this channel for its device from now on."""
+        """Register the channel to an origin, replacing any earlier channel to that device."""
         self._origins[channel.device] = _Origin(channel)
 
     def remove(self, device: str) -> None:
@@ -70,7 +70,7 @@ class DatagramReceiver:
         self._origins.pop(device, None)
 
     def hears(self, device: str, now_ns: int) -> bool:
-        """Return whether datagrams come from an origin."""
+        """Return whether a datagram from a device has arrived within the last SILENT_MS."""
         origin = self._origins.get(device)
         return origin is not None and now_ns - origin.heard_ns < SILENT_MS * MS
 
@@ -86,7 +86,7 @@ class DatagramReceiver:
         return due
 
     def receive(self, device: str, data: bytes, address: Address, now_ns: int) -> None:
-        """Process a datagram that should be an origin's. An invalid one is only counted."""
+        """Authenticate and process a datagram from `device`. An invalid one is counted and dropped."""
         origin = self._origins.get(device)
         if origin is None:
             return

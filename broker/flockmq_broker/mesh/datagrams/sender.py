@@ -1,4 +1,4 @@
-"""The origin's end of datagram channels: answers wishes, and copies own bundles to the devices that wish for them.
+"""The sending end of datagram channels: answers subscriptions ("wishes"), and sends own bundles to the subscribers.
 
 Nothing is queued or repeated. A receiver that misses bundles asks its links for them (`interest/arrivals.py`).
 """
@@ -26,13 +26,15 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.log import EncodedBundle
 
 CHANNELS_MAX: Final = 256
-"""One channel for each device of a large site. The least recently renewed one is evicted."""
+"""The maximum number of channels: one for each device of a large site. The least recently renewed one is evicted."""
 WISH_MS: Final = 5_000
-"""How long a subscription lasts: through a slow Wi-Fi roam. The kernel queues what is sent to a host that has gone."""
+"""How long a subscription lasts without renewal. It outlasts a slow Wi-Fi roam, but must end, because the kernel queues
+what is sent to a host that has gone."""
 NS_PER_BYTE: Final = 10_000
-"""Datagrams have no congestion control, so a channel carries at most 100 kB/s: fifteen times an observer's reports."""
+"""The rate limit of a channel, as time per byte: 100 kB/s, or fifteen times an observer's reports. It is needed because
+datagrams have no congestion control."""
 BURST_MS: Final = 200
-"""How far a channel may be ahead of that rate: two datagrams of the largest size."""
+"""How far a burst may run ahead of a channel's rate limit: enough for two datagrams of the largest size."""
 
 
 class _Receiver:
@@ -48,7 +50,7 @@ class _Receiver:
         self._part_number = 0
 
     def seal(self, record: bytes) -> list[Datagram]:
-        """Return the datagrams for a record."""
+        """Encrypt a record as one datagram, or as several if it is long and the receiver can reassemble parts."""
         if not self.takes_parts or len(record) + OVERHEAD_BYTES <= UNFRAGMENTED_BYTES_MAX:
             return [self.channel.seal(record)]
         self._part_number = (self._part_number + 1) & 0xFFFFFFFF
@@ -59,19 +61,19 @@ class _Receiver:
 
 
 class DatagramSender:
-    """The channels on which this device is the origin."""
+    """Sends this device's latest values as datagrams to the devices that subscribe to them."""
 
     def __init__(self) -> None:
         self.receivers: dict[int, _Receiver] = {}
-        """By the number of the channel."""
+        """The subscribing devices, by the number of their channel."""
         self.outgoing: list[Datagram] = []
-        """What the driver sends, and clears, along with the frames of each turn."""
+        """The datagrams that wait to be sent. The node sends and clears them along with each turn's frames."""
         self.refused = 0
         self.left_out = 0
-        """Wanted bundles that were too long, or beyond the rate."""
+        """The number of subscribed bundles not sent as datagrams, because they exceeded the size or rate limit."""
 
     def add(self, channel: Channel, now_ns: int) -> None:
-        """Add a channel. It replaces the device's working one only with its first wish, since the keys may get lost."""
+        """Add a channel. The device's old one stays until the new one is used, since the new keys may never arrive."""
         receivers = self.receivers
         for number, each in list(receivers.items()):
             if each.channel.device == channel.device and each.clock is None:
@@ -85,7 +87,7 @@ class DatagramSender:
         self.receivers.pop(channel.number, None)
 
     def receive(self, data: bytes, address: Address, now_ns: int) -> Datagram | None:
-        """Process a datagram. Return the answer to an authentic wish, unless the next value will serve as one."""
+        """Process a subscription datagram. Return its acknowledgement; None if it is invalid or values are flowing."""
         receiver = self.receivers.get(channel_of(data))
         if receiver is None:
             self.refused += 1

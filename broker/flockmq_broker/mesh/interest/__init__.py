@@ -1,1 +1,1 @@
-"""Sends each latest value to the devices that read its topic, and a sample to all others."""
+"""Sends every message of a latest-value topic to the devices that read it, and occasional samples to all others."""

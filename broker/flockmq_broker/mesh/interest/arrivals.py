@@ -7,14 +7,15 @@ from typing import Final
 from flockmq_broker.mesh.limits import MS
 
 OVERDUE_MS: Final = 250
-"""When the next value of a topic is overdue. Track reports come at least every 200 ms, so the one at 400 ms takes the
-links again, in time for a command whose inputs may be 500 ms old. Slower topics always take both ways."""
+"""The time after which a topic's next value is overdue, and the links carry the topic again. Track reports come at
+least every 200 ms, so the one at 400 ms uses the links, in time for a command whose inputs may be 500 ms old. Slower
+topics always use both datagrams and links."""
 DISTRUST_MS: Final = 5_000
-"""How long a topic also uses the links after a lost or overdue datagram: permanently from about 5 % loss on."""
+"""How long a topic also uses the links after a lost or overdue datagram. From about 5 % loss on, it always does."""
 
 
 class Arrivals:
-    """The arrival deadline of each subscribed topic, by `mute_key`. The table of `Wishes` limits their number."""
+    """Tracks when each subscribed topic's next value is due, by `mute_key`. `Wishes` limits the number of topics."""
 
     def __init__(self) -> None:
         self._datagram_due_ns: dict[int, int] = {}
@@ -22,13 +23,13 @@ class Arrivals:
         self._distrusted_until_ns: dict[int, int] = {}
 
     def on_datagram(self, key: int, now_ns: int) -> bool:
-        """Note a value that came as a datagram. Return whether that starts a timer."""
+        """Set a topic's next deadline after a value came as a datagram. Return whether it had no deadline before."""
         is_first = key not in self._datagram_due_ns
         self._datagram_due_ns[key] = now_ns + OVERDUE_MS * MS
         return is_first
 
     def on_link_copy(self, key: int, now_ns: int) -> bool:
-        """Note a value that came over a link, unless datagrams suffice. Return whether that starts a timer."""
+        """Set a topic's deadline after a value came over a link, unless datagrams suffice. Return whether it is new."""
         if self.needs_no_link(key):
             return False
         is_first = key not in self._link_due_ns

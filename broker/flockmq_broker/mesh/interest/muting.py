@@ -1,4 +1,4 @@
-"""Mutes the sampled topics that neither this device nor a device below it in their origin's tree reads.
+"""Asks neighbours for only samples of ("mutes") the topics that neither this device nor one downstream of it reads.
 
 Source: the flood and prune of PIM dense mode (RFC 3973). A device gets everything until it objects, so a new topic, a
 new link, a full table or a device of an earlier release costs traffic, and never a message. All neighbours are told,
@@ -25,13 +25,15 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
 UNREAD_MS: Final = 1_500
-"""How long a topic must have had no reader: time to derive a wish from its first message, or to connect again."""
+"""How long a topic must be unread before it is muted. This leaves time to subscribe after its first message, or for a
+client to reconnect."""
 FORGET_MS: Final = 120_000
-"""When a silent topic is forgotten. A robot that leaves a dead spot must not be sent the whole hall."""
+"""How long a topic without messages is remembered. It is long, so that a robot that leaves a dead spot still has its
+mutes, and is not sent every topic in full."""
 SAMPLE_AGE_MS_MAX: Final = 2_500
-"""Samples come at least every 2 s. An older one was its topic's last message."""
+"""The age from which a sample is taken to be its topic's last message, since an active topic is sampled every 2 s."""
 REPEATS: Final = 3
-"""How often the end of a mute is repeated, once a second, since a hub may lose frames."""
+"""How many times the unmuting of a topic is announced again, once a second, since a hub may lose frames."""
 
 
 class _Topic:
@@ -48,9 +50,9 @@ class Muting:
     def __init__(self, state: MeshState, tree: BroadcastTrees) -> None:
         self._state, self._tree = state, tree
         self.readers: list[Callable[[str], bool]] = []
-        """Each says whether something on this device needs every message of a topic. Wishes count without one."""
+        """Predicates that say whether this device needs every message of a topic. Topics in `Wishes` need none."""
         self.needs_review = False
-        """Whether a muted topic may have got a reader, a wish or a new neighbour in this turn, or lost a datagram."""
+        """Whether a muted topic may be needed again after a new reader, subscription or link, or a lost datagram."""
         self.muted: set[int] = set()
         self.arrivals = Arrivals()
         self._topics: dict[int, _Topic] = {}
@@ -59,7 +61,7 @@ class Muting:
         self._renew_ns = 0
 
     def is_unread(self, origin: str, topic: str) -> bool:
-        """Return whether a topic is muted now, so that no subscriber of an earlier turn relies on it."""
+        """Return whether a topic is muted (downsampled) right now, so that no existing subscriber relies on it."""
         return mute_key(origin, text_hash(topic)) in self.muted
 
     def is_muted(self, origin: str, topic: str) -> bool:
@@ -78,7 +80,7 @@ class Muting:
         )
 
     def hear(self, header: Header, now_ns: int) -> bool:
-        """Note that a best-effort bundle's topics are in use. Return whether `learn` must add unknown ones."""
+        """Mark a best-effort bundle's topics as active. Return whether it has new downsampled topics for `learn`."""
         has_unknown = not self._topics
         if self._topics:
             for topic_hash in header.topics:

@@ -1,4 +1,4 @@
-"""The topics of which one neighbour wants only samples. Whatever is unknown or has expired here is sent in full."""
+"""The topics that one neighbour wants only downsampled ("muted"). All other topics are sent to it in full."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HOLD_MS: Final = 40_000
 
 @lru_cache(MUTES_MAX)
 def mute_key(origin: str, topic_hash: int) -> int:
-    """Return the number that stands for one topic of one origin."""
+    """Return the 63-bit hash that identifies one origin's topic in lists of muted topics."""
     return text_hash(f"{origin}\0{topic_hash}") >> 1
 
 
@@ -32,7 +32,7 @@ class PeerMutes:
         self._until_ns = 0
 
     def apply(self, record: Mutes, now_ns: int) -> set[int]:
-        """Apply a record of the neighbour, and return the keys that are no longer muted."""
+        """Apply a neighbour's MUTES record, and return the keys of the topics that are no longer muted."""
         ended = (
             self.keys.difference(record.muted)
             if record.is_whole
@@ -46,7 +46,7 @@ class PeerMutes:
         return ended
 
     def expire(self, now_ns: int) -> None:
-        """End all mutes if the neighbour has not repeated them."""
+        """Unmute all topics if the neighbour has not renewed its list within HOLD_MS."""
         if now_ns >= self._until_ns:
             self.keys.clear()
 

@@ -1,7 +1,7 @@
 """Chooses the *samples* among this device's latest values: the messages that go to every device, interested or not.
 
-Samples keep each device's world whole, and tell it when a topic becomes worth having. The last message before a pause
-is repeated as a sample, with its stamp and its age. Devices that have it already drop it, in every release.
+Samples keep each device's world state complete, and show it when to subscribe to a topic. The last message before a
+pause is repeated as a sample, with its stamp and its age. Devices that have it already drop it, in every release.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import Message  # noqa: TC001 - mypyc reads the annotation
 
 PAUSE_MS: Final = 500
-"""A topic pauses after this time, or half its message's lifetime. A slower topic consists of samples only."""
+"""The silence after which a topic counts as paused, and its last message goes to all devices. Half the message's
+lifetime applies if that is shorter. A topic that is published more slowly is not downsampled."""
 EARLY_MS: Final = 200
-"""A message is a sample if one is due this soon, which saves a repetition. Track reports come at least this often."""
+"""A message goes to all devices if the next sample is due within this time, which saves resending it later. Track
+reports come at least this often."""
 TOPICS_MAX: Final = 64
-"""The sampled topics of one device, as many as another can wish for. Further ones go to all devices in full."""
+"""The most topics that a device downsamples: as many as another can subscribe to. Further ones go to all in full."""
 
 
 class Skipped(NamedTuple):
@@ -36,7 +38,7 @@ class _Topic:
 
 
 class Sampler:
-    """The sampled topics of one origin."""
+    """Downsamples this device's latest-value topics for the devices that do not read them."""
 
     def __init__(self) -> None:
         self._topics: dict[str, _Topic] = {}
@@ -84,11 +86,11 @@ class Sampler:
         return not is_sample
 
     def next_ns(self) -> int | None:
-        """Return when `take_due` next has something; None if nothing waits."""
+        """Return when the next skipped message is due to be sent to all devices; None if there is none."""
         return min([each.due_ns for each in self.skipped.values()]) if self.skipped else None
 
     def take_due(self, now_ns: int) -> list[Skipped]:
-        """Return the messages to repeat as samples."""
+        """Remove and return the skipped messages that are now due to be sent to all devices."""
         due = [each for each in self.skipped.values() if each.due_ns <= now_ns]
         for each in due:
             del self.skipped[each.message.topic]

@@ -8,11 +8,13 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 ORIGINS_MAX: Final = 64
-"""Each origin costs a socket and two small datagrams a second. A robot in a warehouse has about 15 around it."""
+"""The maximum number of devices to subscribe to. Each costs a socket and two small datagrams a second. A robot in a
+warehouse has about 15 around it."""
 TOPICS_MAX: Final = 64
-"""The topics of one origin, which then take 512 bytes of a datagram."""
+"""The maximum number of subscribed topics per origin. Their hashes take 512 bytes of a datagram."""
 STALE_MS: Final = 3_000
-"""A subscription may be evicted for one that ends this much later: three renewals, so no current one is evicted."""
+"""In a full table, a new subscription evicts one that expires at least this much earlier. That is three renewal
+intervals, so a subscription that is still being renewed is never evicted."""
 
 
 class Wishes:
@@ -56,7 +58,7 @@ class Wishes:
         self._twice = {each for each in self._twice if self.has(each[0], each[1])}
 
     def has(self, origin: str, topic_hash: int) -> bool:
-        """Return whether a topic is wanted."""
+        """Return whether this device subscribes to an origin's topic."""
         return topic_hash in self._until_ns.get(origin, ())
 
     def wants_twice(self, origin: str, topic_hash: int) -> bool:
@@ -64,7 +66,7 @@ class Wishes:
         return (origin, topic_hash) in self._twice
 
     def origins(self) -> list[str]:
-        """Return the origins from which something is wanted."""
+        """Return the devices to whose topics this device subscribes."""
         return list(self._until_ns)
 
     def topics(self, origin: str) -> list[int]:

@@ -1,1 +1,1 @@
-"""Keeps a wireless device at the edge of the mesh, with one uplink and quiet spares."""
+"""Makes a wireless device a leaf of the mesh: one link (the uplink) carries its traffic, and the others are spares."""

@@ -36,19 +36,20 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
 
 ANSWER_MS: Final = 80
-"""How long an uplink may take to answer a probe, besides a round trip. A value is overdue after 250 ms, a spare takes
-another round trip to answer, and the report at 400 ms is the last that can prevent a fallback at 500 ms."""
+"""How long an uplink may take to answer a probe, in addition to its round trip. Failover must finish before the report
+at 400 ms, the last that can prevent a command's fallback at 500 ms. A value is only overdue after 250 ms, and the spare
+link needs another round trip to answer."""
 PROBE_MS: Final = 150
-"""The least time between two probes of an uplink: one with each report at 5 Hz, and with every second at 10 Hz."""
+"""The minimum time between probes of an uplink. It allows one per report at 5 Hz, and one per two reports at 10 Hz."""
 QUIET_MS: Final = 200
-"""An uplink that is silent for this long is probed at the next tick. In a busy hall it brings a frame at each tick."""
+"""The silence after which an uplink is probed at the next tick. In a busy fleet, it carries a frame every tick."""
 BURST_PINGS: Final = 3
 """How often a link's first measurement is repeated at once, as with NTP's iburst. Otherwise one delayed answer would
 decide the roles until the next measurement, 5 s later."""
 
 
 class Attachments:
-    """The roles of one device's links."""
+    """Negotiates whether each of a device's links is ordinary, an uplink or a spare, and replaces failed uplinks."""
 
     def __init__(self, state: MeshState, tree: BroadcastTrees, muting: Muting) -> None:
         self._state, self._tree, self._muting = state, tree, muting
@@ -57,11 +58,11 @@ class Attachments:
         self.is_large = False
         """Whether the fleet is large enough to have redundant links."""
         self.uplinks: list[Peer] = []
-        """This device's uplinks, one for each backbone, that into the backbone with most neighbours first."""
+        """This device's uplinks, one per wired backbone. The backbone with the most neighbours comes first."""
         self.needs_review = False
-        """Whether `review` is to be called at the end of this turn."""
+        """Whether the roles of the links must be decided again at the end of this turn."""
         self.overdue_watchers: list[Callable[[], None]] = []
-        """Called when an uplink becomes overdue."""
+        """The callbacks that run when an uplink fails to answer a probe in time."""
         self._has_spares = False
         self._lifeline: Peer | None = None
 
@@ -90,7 +91,7 @@ class Attachments:
             role.asked_ns, self._state.timers_changed = now_ns, True
 
     def on_pong(self, peer: Peer) -> None:
-        """Follow the least round trip of a link. Where roles depend on it, the first measurement is a burst."""
+        """Update a link's minimum round trip. If link roles depend on it, first take a burst of measurements."""
         has_roles = self.medium in {WIRED, WIRELESS} and peer.window.is_paced
         if has_roles and peer.role.burst_pings < BURST_PINGS:
             peer.role.burst_pings += 1
@@ -137,7 +138,7 @@ class Attachments:
         return min(due) if due else None
 
     def _due_ns(self, peer: Peer) -> int | None:
-        """Return when a link's open probe is overdue, or else when it needs one."""
+        """Return when a link's unanswered probe becomes overdue, or when its next probe is due; otherwise None."""
         role = peer.role
         if role.asked_ns is not None:
             # One slow answer raises the smoothed round trip for a minute, and a hub that splits too soon loses nothing.
@@ -148,7 +149,7 @@ class Attachments:
         return None
 
     def handle_timer(self, now_ns: int) -> None:
-        """Probe the uplinks and the lifeline if they are quiet, and mark the links whose probes are overdue."""
+        """Probe quiet uplinks, or a wired device's only link to its root, and mark links that do not answer in time."""
         lifelines = () if self._lifeline is None else (self._lifeline,)
         for peer in self._state.peers.values() if self.medium == WIRELESS else lifelines:
             if (at_ns := self._due_ns(peer)) is None or now_ns < at_ns:

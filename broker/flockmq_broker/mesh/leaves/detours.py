@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
 
 DETOURS_NEEDED: Final = 2
-"""The number of detours that make a link redundant. One is not enough: its failure may be the reason why a bundle is
-missing, and another must then announce that bundle."""
+"""The number of two-hop alternative paths (detours) that make a link redundant. One is not enough: its failure may be
+the reason why a bundle is missing, and another must then announce that bundle."""
 
 
 def near_names(device: str, peers: list[Peer]) -> list[str]:
@@ -34,7 +34,7 @@ def near_names(device: str, peers: list[Peer]) -> list[str]:
 
 
 def candidates_for(name: str, near: list[str]) -> tuple[str, ...]:
-    """Return those `near_names` that may be detours of the link to a neighbour; none if they are too few to matter."""
+    """Return the devices in `near` that may offer a two-hop path to the neighbour `name`; none if there are too few."""
     names = [each for each in near[:DETOURS_MAX] if each < name]
     return tuple(names) if len(names) >= DETOURS_NEEDED else ()
 

@@ -25,30 +25,32 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
 
 DETOUR_MS: Final = 20
-"""How much idling a link may add to a round trip. One way, that is a tenth of the time between two scans."""
+"""The most that a round trip may grow when a link becomes an idle spare, and its traffic takes the uplink. One way,
+that is a tenth of the time between two scans."""
 HYSTERESIS_MS: Final = 5
-"""A link becomes a spare only if its detour is this much below the limit. An estimate of the jitter of a radio."""
+"""The margin below DETOUR_MS that a link needs to become a spare. It is an estimate of the jitter of a radio."""
 SHORT_MS: Final = DETOUR_MS // 2
-"""The longest round trip of a link within one hall. The path between two leaves has at least two such links."""
+"""The longest round trip of a link within a wired backbone. It is half of DETOUR_MS, since the path between two leaves
+has at least two links."""
 
 
 class Plan:
-    """A device's distance from a backbone's root, and the roles that it wants for its links. By default it has none."""
+    """A device's distance from its backbone's root, and the roles that it wants for its links. Both start unset."""
 
     def __init__(self) -> None:
         self.hops = HOPS_MAX
         self.distance_ms: int | None = None
         self.roots: dict[str, str] = {}
-        """By neighbour that may let its link rest: the root of the backbone over which it reaches this device."""
+        """For each neighbour whose link may become a spare: the root of the backbone that then connects the two."""
         self.uses: dict[str, int] = {}
-        """By neighbour: UPLINK or SPARE."""
+        """The role that this device wants for each link, UPLINK or SPARE, by neighbour. Ordinary links are left out."""
         self.uplinks: list[Peer] = []
         self.lifeline: Peer | None = None
-        """A wired device's only link towards its root, if leaves rely on that backbone here."""
+        """A wired device's only link towards its backbone's root, if wireless leaves are attached to the device."""
 
 
 def plan_wired(device: str, peers: list[Peer]) -> Plan:
-    """Find a wired device's root, and offer that backbone to all neighbours."""
+    """Find the root of a wired device's backbone, and return a plan that offers this backbone to all neighbours."""
     best, wired = (device, 0, 0), []
     for peer in _measured(peers):
         offer = peer.role.received
@@ -86,7 +88,7 @@ def plan_wireless(peers: list[Peer]) -> Plan:
 
 
 def _rest_links_to_leaves(plan: Plan, peers: list[Peer], uplink: Peer) -> None:
-    """Offer to idle each link to a leaf that the uplinks reach about as fast. Both ends must make that offer."""
+    """Offer to make a link to another leaf a spare if the uplinks are about as fast. Both ends must make the offer."""
     root, distance_ms = uplink.role.received.root, _distance_over_ms(uplink)
     for peer in peers:
         if peer.role.received.hops >= HOPS_MAX and _may_rest(peer, distance_ms):
@@ -96,7 +98,7 @@ def _rest_links_to_leaves(plan: Plan, peers: list[Peer], uplink: Peer) -> None:
 
 
 def _backbones(peers: list[Peer]) -> list[list[Peer]]:
-    """Group the wired neighbours by backbone, the largest first. Leave out those far beyond the nearest neighbour."""
+    """Group the wired neighbours by backbone, the largest first. Omit those much slower to reach than the nearest."""
     nearest_ms = min([_rtt_ms(each) for each in peers if each.role.rtt_ms is not None], default=0)
     by_root: dict[str, list[Peer]] = {}
     for peer in _measured(peers):
@@ -116,13 +118,13 @@ def _best_uplink(members: list[Peer]) -> Peer:
 
 
 def _may_rest(peer: Peer, distance_ms: int) -> bool:
-    """Return whether the backbone reaches a neighbour about as quickly as its link, given this device's distance."""
+    """Return whether a link may be a spare, because the path over the backbone is about as fast."""
     detour_ms = distance_ms + (peer.role.received.distance_ms or 0) - _rtt_ms(peer)
     return detour_ms <= DETOUR_MS - (0 if peer.role.use else HYSTERESIS_MS)
 
 
 def _measured(peers: list[Peer]) -> list[Peer]:
-    """Return the neighbours whose round trip and distance are known. Hubs and steady links distort round trips."""
+    """Return the neighbours with a known round trip and root distance. Unpaced links, e.g. via hubs, distort these."""
     return [
         peer
         for peer in peers

@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Message
 
 HELD_BYTES_MAX: Final = 16_384
-"""A frame of this size is sent at once: about a tick's worth in a hall of 100 observers."""
+"""The size at which a batch is sent without waiting for the tick. 100 observers produce about this much per tick."""
 _PERIODIC: Final = re.compile(r"flock/v1/[^/]+/(?:heartbeat|resources)/[^/]+")
 
 
 def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) -> bool:
-    """Return whether a bundle may wait for the tick on a link. `is_muted` says that the neighbour has muted it."""
+    """Return whether a bundle may be batched until the next tick. `is_muted`: the neighbour has muted its topics."""
     lane = stored.header.lane
     if role.received.use == UPLINK:
         return is_muted or (not role.received.awaited >> lane & 1 and is_bookkeeping(stored))
@@ -46,7 +46,7 @@ def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) ->
 
 
 def are_periodic(messages: list[Message]) -> bool:
-    """Return whether all messages are heartbeats or resources."""
+    """Return whether all messages are heartbeats or reports of resource usage."""
     return all(_PERIODIC.fullmatch(each.topic) for each in messages)
 
 
@@ -75,7 +75,7 @@ class SharedFrame:
         """When the batched bundles are sent; None if there are none."""
 
     def add(self, stored: EncodedBundle, now_ns: int) -> int:
-        """Queue a bundle, and hold it unless the link was idle for a tick. Return `due_ns` if that is new, else 0."""
+        """Queue a bundle, and batch it unless the link was idle for a tick. Return a new batch's send time, else 0."""
         self._outbox.add(stored)
         if self.due_ns is not None:
             self._count += 1
@@ -87,7 +87,7 @@ class SharedFrame:
         return due_ns
 
     def holds_all(self) -> bool:
-        """Return whether everything in the outbox may still wait."""
+        """Return whether sending can wait: the outbox holds only batched bundles, and is below the size limit."""
         return self._outbox.count <= self._count and self._outbox.size_bytes < HELD_BYTES_MAX
 
     def release(self, now_ns: int) -> None:
@@ -101,12 +101,12 @@ class AwaitedLanes:
     def __init__(self, readers: list[Callable[[str], bool]]) -> None:
         self._readers = readers
         self._topics: dict[int, str] = {}
-        """By lane: a topic that is read."""
+        """For each lane that must not be batched: one topic on it that this device reads."""
         self.lanes = 0
         """A bit mask of the lanes on which the leaf reads a topic."""
 
     def hear(self, stored: EncodedBundle) -> bool:
-        """Note a new bundle from an uplink. Return whether `lanes` has changed."""
+        """Exempt a received bundle's lane from batching if this device reads the bundle. Return whether that is new."""
         lane = stored.header.lane
         if lane in self._topics or not is_bookkeeping(stored):
             return False
@@ -118,7 +118,7 @@ class AwaitedLanes:
         return False
 
     def forget_unread(self) -> bool:
-        """Remove the lanes whose reader has gone. Return whether `lanes` has changed."""
+        """Allow batching again on the lanes that this device no longer reads. Return whether there were any."""
         unread = [lane for lane, topic in self._topics.items() if not self._is_read(topic)]
         for lane in unread:
             del self._topics[lane]

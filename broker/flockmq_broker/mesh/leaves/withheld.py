@@ -10,13 +10,14 @@ from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.frame import RESENT
 
 WITHHELD_MS: Final = 700
-"""A leaf replaces a silent uplink within 400 ms. The rest is for one retransmission on the spare."""
+"""How long an unsent bundle is buffered: 400 ms for a leaf to replace a silent uplink, plus one retransmission."""
 WITHHELD_BYTES_MAX: Final = 128 * 1024
-"""Five times what a robot receives in that time in a fleet of twelve. Beyond it the oldest bundles are dropped."""
+"""The size limit of a link's buffer of unsent bundles, beyond which the oldest are dropped. It is five times what a
+robot in a fleet of twelve receives within WITHHELD_MS."""
 
 
 class Withheld:
-    """The bundles that a link would have carried lately, had it not been a spare or lazy."""
+    """Buffers the recent bundles that were not pushed over a standby link, to send them if that link takes over."""
 
     __slots__ = ("_bundles", "_size_bytes")
 
@@ -26,7 +27,7 @@ class Withheld:
         self._size_bytes = 0
 
     def add(self, stored: EncodedBundle, now_ns: int) -> None:
-        """Keep a bundle."""
+        """Buffer a bundle, and drop the oldest ones that exceed the age or size limit."""
         bundles = self._bundles
         bundles.append((now_ns + WITHHELD_MS * MS, stored))
         self._size_bytes += stored.weight_bytes
@@ -34,7 +35,7 @@ class Withheld:
             self._size_bytes -= bundles.popleft()[1].weight_bytes
 
     def take(self, origin: str | None, now_ns: int) -> list[EncodedBundle]:
-        """Remove the bundles of one origin, or of all. Return the recent ones in their order."""
+        """Remove the buffered bundles of one origin, or all if it is None. Return the recent ones, in order."""
         bundles, recent = self._bundles, []
         self._bundles = deque()
         for until_ns, stored in bundles:

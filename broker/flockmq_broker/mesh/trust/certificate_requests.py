@@ -55,7 +55,7 @@ class CertificateRequests:
     def __init__(self, authenticator: Authenticator | None) -> None:
         self._authenticator = authenticator
         self._requested_ns: OrderedDict[tuple[str, int], int] = OrderedDict()
-        """By neighbour and key: the time of the request."""
+        """When each certificate was last requested, by neighbour and signing key."""
         self._parked: deque[ParkedRecord] = deque()
         self._parked_bytes = 0
 

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 _KEPT_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & KEPT)
 _ANYBODY: Final = ""
-"""An origin that owns no topic."""
+"""A dummy origin that owns no topic, used to test whether every device may publish a value."""
 
 
 class BundleGuard:
@@ -72,14 +72,14 @@ class BundleGuard:
         self._state = state
         self._authenticator = state.authenticator
         self.checks = state.authenticator is not None
-        """Whether there is anything to check. If not, callers may skip the checks."""
+        """Whether bundles are authenticated at all. Without an authenticator, callers may skip the checks."""
         self._clocks = state.origin_clocks
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
         self._heard_on_joining: dict[str, int] = {}
         """By origin: its latest incarnation that this device heard while it joined."""
         self._other_key_ns: tuple[int, int] | None = None
-        """The first and the last refusal in the latest series of bundles with another fleet key."""
+        """When the latest series of bundles refused for a different fleet key began, and when its last one came."""
 
     def find_fault(
         self,
@@ -126,9 +126,9 @@ class BundleGuard:
         return fault
 
     def _is_key_changing(self, now_ns: int) -> bool:
-        """Note a bundle with another fleet key. Return whether the new key may still be on its way.
+        """Record a bundle with a different fleet key. Return whether a key rotation may still be in progress.
 
-        Reliable bundles are resent with that key, or else reported as missing.
+        Reliable bundles are resent with the new key, or else reported as missing.
         """
         first_ns, last_ns = self._other_key_ns or (now_ns, now_ns)
         if now_ns - last_ns > KEY_CHANGE_QUIET_MS * MS:
@@ -147,9 +147,9 @@ class BundleGuard:
         )
 
     def is_own_successor(self, revoked: Message, entry: RetainedEntry) -> bool:
-        """Return whether this device has written an entry with its valid key, on a topic of its own.
+        """Return whether `entry` was written by this device, with a valid key, on a topic that only it may write.
 
-        On any other topic, a third device may have written after the `revoked` one. Both values are checked for
+        On any other topic, a third device may have written after the `revoked` message. Both values are checked for
         ownership, since anybody may delete some of a device's topics.
         """
         authenticator, values = self._authenticator, (revoked, entry)
@@ -165,15 +165,15 @@ class BundleGuard:
         )
 
     def has_revoked_proof(self, topic: str) -> bool:
-        """Return whether a revoked device has signed a value's proof, which earlier releases refuse."""
+        """Return whether a topic's retained value was signed by a revoked device. Earlier releases refuse it then."""
         return self._is_revoked(self._state.retained.proof(topic))
 
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:
-        """Return whether a revoked device has signed a value that could win against later values.
+        """Return whether a revoked device's retained value must be discarded, because it could override later values.
 
-        A rank can do that: one on a topic that has none, or that of a status which a successor could not refute. The
-        rank of a model or a setting is signed by an operator. So can a stamp after the revocation, which voids a copy
-        of the authority's credentials. Any other value with such a stamp stays, since it may exist nowhere else.
+        That applies to a value with a rank on an unranked topic, to a status that a successor could not refute, and to
+        a copy of the authority's credentials that is stamped after the revocation. Models and settings stay, since an
+        operator signs their rank. Other values stamped after the revocation stay, since they may exist nowhere else.
         """
         authenticator = self._authenticator
         if authenticator is None or proof is None:
@@ -196,7 +196,7 @@ class BundleGuard:
             return False
 
     def has_valid_tag(self, header: Header, head: bytes, body: bytes) -> bool:
-        """Return whether a bundle's tag is valid by the keys that are known now. Nobody is blamed or asked."""
+        """Return whether a bundle's tag is valid, without blaming a neighbour or requesting a missing certificate."""
         authenticator = self._authenticator
         return (
             authenticator is None
@@ -231,7 +231,7 @@ class BundleGuard:
         return result.allowed
 
     def permitted(self, header: Header, messages: list[Message]) -> list[Message]:
-        """Return the permitted messages of a bundle that was checked and counted before."""
+        """Return the messages that a bundle's origin may publish, without counting the refused ones a second time."""
         authenticator = self._authenticator
         if authenticator is None or (result := authenticator.authorise(header, messages)) is None:
             return messages
@@ -326,6 +326,6 @@ class BundleGuard:
 
 
 def _is_made_by(peer: Peer, header: Header) -> bool:
-    """Return whether a neighbour has made a bundle itself, rather than another device or a predecessor of its name."""
+    """Return whether a neighbour created a bundle itself, and not another device or an earlier one of the same name."""
     since = peer.hello.incarnation if peer.hello is not None else 0
     return header.origin == peer.name and header.incarnation >= since

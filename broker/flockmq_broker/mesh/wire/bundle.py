@@ -125,7 +125,7 @@ _LOST_BIT: Final = 0x02
 _UNICAST_BIT: Final = 0x04
 _COMPRESSED_BIT: Final = 0x08
 TAG_HEAD: Final = struct.Struct(">BH")
-"""Kind and length, the fields before the tag itself."""
+"""The layout of the kind and length fields that precede a header's integrity tag."""
 _BARE_END: Final = bytes(2 + 3)
 """The end of a header without topics and tag, which is the usual case in a fleet without identities."""
 _DEVICE: Final = re.compile(rf"[a-z0-9-]{{1,{ORIGIN_BYTES_MAX}}}")
@@ -191,7 +191,7 @@ def lane_of(priority: int, *, kept: bool) -> int:
 
 
 def bundles_between(after: Position, upto: Position) -> int:
-    """Return how many bundles are in (after, upto] at least. Those of earlier incarnations cannot be counted."""
+    """Return a lower bound of the number of bundles in (after, upto]. Earlier incarnations cannot be counted."""
     return max(1, upto[1] - after[1] if after[0] == upto[0] else upto[1])
 
 
@@ -227,7 +227,7 @@ def message_of(
 
 
 def is_packable(body: bytes) -> bool:
-    """Return whether a body shrinks more when it is packed for each link (`packing.py`) than when it is compressed."""
+    """Return whether a body is better compressed with the per-link dictionary (`packing.py`) than with plain LZ4."""
     return len(body) <= PACKED_BODY_BYTES_MAX and b"flock/v1/" in body
 
 

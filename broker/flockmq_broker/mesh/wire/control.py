@@ -62,21 +62,23 @@ Signer = Annotated[int, msgspec.Meta(ge=1, le=(1 << 63) - 1)]
 """A public key, identified by 63 bits of its hash."""
 
 DigestEntry = tuple[str, int, int, int, int, int]
-"""origin, lane, position (incarnation, sequence), low-water mark (incarnation, sequence). The sender's log is complete
-above that mark."""
+"""One stream in a digest: origin, lane, position (incarnation, sequence), and low-water mark (incarnation, sequence).
+The sender's log is complete above that mark."""
 BundleRange = tuple[str, int, int, int, int, int]
-"""origin, lane, after (incarnation, sequence), up to and including (incarnation, sequence)."""
+"""A range of a stream: origin, lane, exclusive start (incarnation, sequence), inclusive end (incarnation, sequence)."""
 TotalRow = tuple[
     str, int, Count, Count, Count, Count, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 ]
-"""origin, lane, after (incarnation, sequence), up to and including (incarnation, sequence), number of messages."""
+"""The message count of a range of a stream: origin, lane, exclusive start (incarnation, sequence), inclusive end
+(incarnation, sequence), and the number of messages."""
 EntryRow = tuple[str, bytes, int, int, int, str]
-"""topic, payload (empty for a deletion), qos, rank, clock, origin."""
+"""A retained value on the wire: topic, payload (empty for a deletion), qos, rank, clock, origin."""
 
 DETOURS_MAX: Final = 8
-"""The candidates that one end of a link names. Fewer only leave fewer links redundant. An estimate."""
+"""The maximum number of neighbours that one end of a link lists as alternative paths (detours). A lower limit would
+only mark fewer links as redundant. The value is an estimate."""
 DISTANCE_MS_MAX: Final = 0xFFFF
-"""The greatest distance that an ATTACHMENT can name, far above a link's time-out."""
+"""The longest round trip to a backbone's root that an ATTACHMENT record can state, far above a link's time-out."""
 _SUMS: Final = struct.Struct(">16Q")
 
 
@@ -100,7 +102,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     medium: Count = 0
     """How the sender is connected: 1 by cable, 2 by radio, 3 neutral. Releases up to 0.6.0 do not say."""
     positions: Annotated[list[tuple[int, Count, Count]], msgspec.Meta(max_length=PRIORITIES)] = []
-    """Lane, incarnation and sequence of the receiver's streams at the sender. Releases up to 0.7.0 send none."""
+    """How far the sender has received each of the receiver's streams, as (lane, incarnation, sequence). Releases up to
+    0.7.0 send none."""
     previews: bool = False
     """Whether the sender accepts PREVIEW records. Releases up to 0.10.0 do not."""
 
@@ -109,16 +112,16 @@ class Attachment(msgspec.Struct, array_like=True, frozen=True):
     """Says which backbone the sender belongs to, and what it uses this link for (`leaves/attachments.py`)."""
 
     number: Count
-    """Rises with each change on this link."""
+    """The record's version, which rises with each change on this link, so that outdated records can be ignored."""
     root: Annotated[str, msgspec.Meta(max_length=ORIGIN_BYTES_MAX)]
-    """The name of the backbone; empty if the sender has none."""
+    """The id of the root device of the sender's wired backbone; empty if the sender has no backbone."""
     hops: Annotated[int, msgspec.Meta(ge=0, le=255)]
-    """The wired links between the sender and the root."""
+    """The number of wired links between the sender and the root of its backbone."""
     use: Annotated[int, msgspec.Meta(ge=0, le=2)]
     awaited: Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
-    """A bit for each lane whose bundles must not wait for a shared frame."""
+    """A bit mask of the lanes whose bundles the sender wants at once, without batching."""
     distance_ms: Annotated[int, msgspec.Meta(ge=0, le=DISTANCE_MS_MAX)] | None = None
-    """The round trip between the sender and the root; None if it has none. Release 0.7.0 does not say."""
+    """The round trip from the sender to its backbone's root; None without a backbone, or from release 0.7.0."""
     detours: Annotated[
         tuple[Annotated[str, msgspec.Meta(max_length=ORIGIN_BYTES_MAX)], ...],
         msgspec.Meta(max_length=DETOURS_MAX),
@@ -147,8 +150,8 @@ class Digest(msgspec.Struct, array_like=True, frozen=True):
     """Hash over all the sender's streams; shows the receiver that it missed a digest."""
     retained_hash: int
     floor: int
-    """The tombstone horizon, under its released name. Releases up to 0.7.0 treat an older value that they lack as
-    deleted. Later ones send 0."""
+    """The clock before which tombstones have been discarded. Releases up to 0.7.0 treat an older value that they lack
+    as deleted. Later ones send 0. The field keeps its released name."""
     entries: list[DigestEntry]
     graves: int | None = None
     """The checksum of the sender's compacted tombstones, under its released name. Releases up to 0.7.0 keep none."""
@@ -163,13 +166,13 @@ class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
 
 
 class TallyRequest(msgspec.Struct, array_like=True, frozen=True):
-    """Requests the totals of reliable streams, to count the messages in holes."""
+    """Asks how many messages some reliable streams contain, so that the sender can count those that it misses."""
 
     streams: Annotated[list[tuple[str, int]], msgspec.Meta(max_length=TALLY_ENTRIES_MAX)]
 
 
 class Totals(msgspec.Struct, array_like=True, frozen=True):
-    """Answers a `TallyRequest`, for the streams whose totals the sender knows."""
+    """The message counts of streams, in answer to a `TallyRequest`. Streams with unknown counts are left out."""
 
     entries: Annotated[list[TotalRow], msgspec.Meta(max_length=TALLY_ENTRIES_MAX)]
 
@@ -178,7 +181,7 @@ class Ranges(msgspec.Struct, array_like=True, frozen=True):
     """Ranges of the sender's retained map that may differ, by prefixes of the topic hash: (digits, prefix, ...)."""
 
     floor: int
-    """The tombstone horizon, as in `Digest`."""
+    """The clock before which the sender has discarded tombstones. Releases after 0.7.0 send 0."""
     sums: list[tuple[int, int, bytes]]
     """Fingerprints of the sixteen subranges, 8 bytes each, big-endian."""
     lists: list[tuple[int, int, list[tuple[int, int, int, str]]]]
@@ -204,7 +207,8 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests retained values by topic hash."""
 
     floor: int
-    """The tombstone horizon. It is 0, except to make an earlier release delete (`retained/tombstone_exchange.py`)."""
+    """The clock before which tombstones count as discarded. It is 0, except to make a device of an earlier release
+    delete values (`retained/tombstone_exchange.py`)."""
     unknown: list[int]
     """Topics that the sender does not have."""
     newer: list[int]
@@ -212,7 +216,7 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
 
 
 class TombstoneRequest(msgspec.Struct, array_like=True, frozen=True):
-    """Requests the compacted tombstones of all days whose sums differ from these (day, sum) pairs."""
+    """Requests the compacted tombstones of each day whose checksum differs from the sender's (day, checksum) pair."""
 
     sums: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=TOMBSTONE_DAYS)]
 
@@ -250,10 +254,10 @@ class GraftPrune(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Mutes(msgspec.Struct, array_like=True, frozen=True):
-    """Names the topics of which the sender wants only samples, by `mute_key`."""
+    """Lists the topics that the sender wants only downsampled ("muted"), each identified by its `mute_key`."""
 
     is_whole: bool
-    """Whether `muted` replaces all earlier mutes."""
+    """Whether `muted` is the sender's complete list, and not a change to the previous one."""
     muted: Annotated[list[Count], msgspec.Meta(max_length=MUTES_MAX)]
     unmuted: Annotated[list[Count], msgspec.Meta(max_length=MUTES_MAX)]
 
@@ -415,12 +419,12 @@ def decode_control(kind: int, body: bytes) -> Control:
 
 
 def pack_sums(sums: list[int]) -> bytes:
-    """Encode sixteen fingerprints."""
+    """Encode the fingerprints of the sixteen subranges of a range of the retained map."""
     return _SUMS.pack(*sums)
 
 
 def unpack_sums(packed: bytes) -> tuple[int, ...]:
-    """Decode sixteen fingerprints.
+    """Decode the fingerprints of the sixteen subranges of a range of the retained map.
 
     Raises:
         InvalidFrameError: The size is wrong.

@@ -19,15 +19,15 @@ CLIENTS_TOPIC: Final = "flock/v1/clients"
 
 
 def uncounted_stamp(clock: int) -> int:
-    """Return the header's stamp for a bundle that does not count. It is in the same millisecond as `clock`."""
+    """Return a header clock, in the same millisecond as `clock`, that excludes its bundle from message counts."""
     return clock | LARGE_MARK
 
 
 def counted_stamp(clock: int) -> int:
-    """Return `clock`, or the stamp before it if it ends in `LARGE_MARK`. A large message's last piece must count."""
+    """Return `clock`, lowered by one if it would exclude the last piece of a large message from message counts."""
     return clock - 1 if clock & LARGE_MARK == LARGE_MARK else clock
 
 
 def counted_messages(header: Header) -> int:
-    """Return how many published messages a bundle stands for."""
+    """Return how many published messages a bundle holds; 0 if it has only the mesh's internal messages."""
     return 0 if header.clock & LARGE_MARK == LARGE_MARK else header.messages

@@ -31,7 +31,7 @@ class Lease(NamedTuple):
     until_ms: int
     """When the lease ends, on the publisher's monotonic clock."""
     fallback: bytes
-    """UTF-8 text."""
+    """The payload that replaces the message when the lease ends, as UTF-8 text."""
 
 
 def with_expiry(seconds: float) -> bytes:
@@ -58,7 +58,7 @@ def read_lease(properties: bytes) -> Lease | None:
 
 
 def without_lease(properties: bytes) -> bytes:
-    """Return properties in which `read_lease` finds nothing."""
+    """Return the encoded properties with every lease removed."""
     while read_lease(properties) is not None:
         end = _LEASE_AT + int.from_bytes(properties[_LEASE_AT - 2 : _LEASE_AT], "big")
         properties = properties[:_END] + properties[end:]

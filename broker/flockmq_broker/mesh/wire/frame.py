@@ -71,11 +71,12 @@ _TIMING: Final = struct.Struct(">B?Q")
 _TOPIC_COUNT_BYTES: Final = 2
 _CREDIT: Final = struct.Struct(">Q")
 _LANE_AT: Final = BUNDLE_FIELDS.size + 1
-"""The offset of the header's lane within such records; see bundle.py."""
+"""The offset of the lane byte in the body of a BUNDLE, UNICAST or PACKED record (see `bundle.py`)."""
 HEAD_BYTES: Final = _HEAD.size
 RECORD_BYTES: Final = _RECORD.size
 LINK_MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - HEAD_BYTES - RECORD_BYTES
-"""The longest link message. Longer direct messages go through the mesh, where urgent messages can overtake them."""
+"""The longest direct message to a neighbour that fits into one frame. Longer ones go through the mesh, where urgent
+messages can overtake them."""
 
 
 class InvalidFrameError(ValueError):
@@ -181,14 +182,14 @@ def decode_preview(data: bytes) -> tuple[bytes, set[int]]:
 
 
 def encode_timed(record: bytes, sent_ns: int, *, is_untimed: bool) -> bytes:
-    """Turn a BUNDLE, PACKED or PREVIEW record into a TIMED one. `sent_ns` is on the receiver's clock."""
+    """Wrap a BUNDLE, PACKED or PREVIEW record in a TIMED record, which adds the send time on the receiver's clock."""
     return encode_record(
         TIMED, record[RECORD_BYTES:] + _TIMING.pack(record[0], is_untimed, sent_ns)
     )
 
 
 def decode_timed(data: bytes) -> tuple[int, bytes, int, bool]:
-    """Return kind and body of the record in a TIMED record, when it was sent, and whether an earlier link was untimed.
+    """Decode a TIMED record into inner kind, body, send time, and whether an earlier link's delay is unknown.
 
     Raises:
         InvalidFrameError: It holds no BUNDLE, PACKED or PREVIEW record.

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
 HASH_MASK: Final = (1 << 64) - 1
-"""Hashes and their sums are 64 bits."""
+"""The mask that truncates a hash, or a sum of hashes, to 64 bits."""
 
 
 def text_hash(text: str) -> int:

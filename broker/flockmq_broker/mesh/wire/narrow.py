@@ -17,15 +17,19 @@ if TYPE_CHECKING:
 
 WIDE: Final = 0
 NARROW: Final = 0x7FFF
-"""The logical counter that marks a narrow bundle: the highest that is neither a will's nor a large value's."""
+"""The logical counter in a header's clock that marks a bundle as narrow, i.e. sent over fewer links. It is the highest
+value that does not already mark a will or a large value."""
 UPDATE: Final = 0x7FFE
 _COUNTER_MASK: Final = 0xFFFF
 _EITHER_MASK: Final = 0xFFFE
-"""Maps both NARROW and UPDATE to UPDATE, so that one comparison detects either."""
+"""A mask that maps the clock counters NARROW and UPDATE to one value, so that one comparison detects either."""
 
 
 def marked_stamp(clock: int, mark: int) -> int:
-    """Encode `mark` in an expiring bundle's stamp. If the logical counter exceeds the mark, the bundle stays WIDE."""
+    """Return `clock` with the forwarding mode `mark` as its logical counter, for the header of an expiring bundle.
+
+    If the counter already exceeds `mark`, the bundle stays unmarked (WIDE).
+    """
     counter = clock & _COUNTER_MASK
     if mark and counter <= mark:
         return clock - counter + mark
@@ -33,7 +37,7 @@ def marked_stamp(clock: int, mark: int) -> int:
 
 
 def is_narrow(header: Header) -> bool:
-    """Return whether a bundle is marked as narrow or as an update. Only bundles that expire can be marked."""
+    """Return whether a bundle is marked to take fewer links (NARROW or UPDATE). Only expiring bundles can be marked."""
     return header.lifetime_ms > 0 and header.clock & _EITHER_MASK == UPDATE
 
 

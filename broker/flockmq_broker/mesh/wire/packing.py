@@ -53,7 +53,7 @@ dictionary would need a record kind of its own. Fields that are not in the dicti
 
 
 def pack(head: bytes, body: bytes) -> tuple[bytes, bytes] | None:
-    """Return header and body of a bundle that `is_packable`, as sent in a PACKED record; None if that is no shorter."""
+    """Compress a small bundle with the dictionary. Return a PACKED record's header and body, or None if no shorter."""
     before, _, behind = head.rpartition(sha256(body).digest())
     if before and behind:
         head = before + behind

@@ -52,7 +52,7 @@ class PartAssembler:
         self._number: int | None = None
         self._chunks: dict[int, bytes] = {}
         self._whole = False
-        """Whether the record with this number is complete."""
+        """Whether all parts of the current record have arrived."""
 
     def is_resent(self) -> bool:
         """Return whether the incomplete record is a bundle that was resent on request."""

@@ -36,13 +36,13 @@ PIECES_TOPIC: Final = "flock/v1/pieces"
 REQUESTS_TOPIC: Final = "flock/v1/piece-requests"
 _PIECES_TOPIC: Final = PIECES_TOPIC.encode()
 _TOPIC_END: Final = 64
-"""A bundle's first topic follows after 30 bytes at most, and 8 more if it is compressed."""
+"""How many bytes of a body are searched for its first topic, which starts within 30 bytes, or 38 if compressed."""
 _HEAD: Final = struct.Struct(">HH")
 PIECES_MAX: Final = 1 - (-LARGE_MESSAGE_BYTES_MAX // PIECE_BYTES)
 
 
 class Piece(NamedTuple):
-    """A piece of a message."""
+    """One fragment of a message that is too large for a bundle."""
 
     place: int
     """The piece's index, from 0. Piece 0 holds the message without its payload."""
@@ -85,7 +85,7 @@ def is_hidden(message: Message) -> bool:
 
 
 def seems_piece(body: bytes) -> bool:
-    """Return whether the body of a bundle has a piece, without decoding it. Compression leaves the topic as it is."""
+    """Return whether a body seems to hold a large message's piece, without decoding: its topic survives compression."""
     return _PIECES_TOPIC in body[:_TOPIC_END]
 
 

@@ -1,8 +1,8 @@
 """Skips: one record in the place of consecutive bundles that nobody needs any more.
 
 A reliable stream has no gaps, so an expired or superseded bundle must still fill its position. A skip fills any number
-of them. It has the header of its last bundle, whose integrity tag proves that the origin has come so far. That the
-bundles are obsolete is the sender's word.
+of them. It has the header of its last bundle, whose integrity tag proves that the origin has come so far. The receiver
+has to trust the sender that the bundles are obsolete.
 
 A skip stays within one incarnation, and never covers its first bundle, which links it to the incarnation before.
 """
@@ -28,7 +28,7 @@ UNCOUNTED: Final = -1
 """The value of `Skip.messages` if the number is unknown."""
 _FIELDS: Final = struct.Struct(">Qq")
 _MESSAGES_MAX: Final = 1 << 48
-"""More than a stream can publish in centuries, and low enough for sums of such numbers to fit a record."""
+"""The limit of a skip's message count: more than a stream publishes in centuries, yet their sums fit a record."""
 
 
 class Skip(NamedTuple):
@@ -64,7 +64,7 @@ def decode_skip(data: bytes) -> tuple[Header, Skip]:
 
 
 def check_skip(skip: Skip) -> Header:
-    """Return the header of a skip's last bundle.
+    """Validate a skip record, and return the header of the last bundle that it covers.
 
     Raises:
         InvalidBundleError: The header is invalid, or the numbers contradict it.
@@ -78,11 +78,11 @@ def check_skip(skip: Skip) -> Header:
 
 
 class SkippedBundles:
-    """The set of bundles that some skips cover."""
+    """The set of obsolete bundles that a list of skip records replaces."""
 
     def __init__(self, skips: list[Skip]) -> None:
         self._by_stream: dict[Stream, list[tuple[Position, int]]] = {}
-        """The last position and the length of each skip, in order."""
+        """By stream: the last position and the number of bundles of each skip record, sorted by position."""
         for skip in skips:
             header = decode_header(skip.head)
             self._by_stream.setdefault(header.stream, []).append((header.position, skip.bundles))

@@ -30,7 +30,7 @@ class TagFault(NamedTuple):
     """Describes why a bundle's tag was not accepted."""
 
     reason: str
-    """Counted in the statistics, and reported if the neighbour is to blame."""
+    """Why the tag was refused. The text is counted in the statistics, and reported if the neighbour is to blame."""
     blamed: bool = False
     """Whether the neighbour that sent the bundle is to blame: relays must check what they forward."""
     signer: int = 0
@@ -45,7 +45,7 @@ class Authorisation(NamedTuple):
     """The result of checking which messages of an authentic bundle its origin may publish."""
 
     misplaced: str
-    """A topic that requires a signed lane; the whole bundle is then refused. Empty if there is none."""
+    """A topic that needs a signed lane but was sent on another, which invalidates the bundle; otherwise empty."""
     allowed: list[Message]
     refused: list[Message]
     """Messages that the origin may not publish; the others are valid."""
@@ -100,7 +100,7 @@ class Authenticator(Protocol):
         ...
 
     def is_ranked(self, topic: str) -> bool:
-        """Return whether the contract gives the values of a topic a rank."""
+        """Return whether a topic's retained values are ordered by a rank before their clock, per the topic contract."""
         ...
 
     def is_refutable(self, topic: str, payload: bytes, rank: int) -> bool:

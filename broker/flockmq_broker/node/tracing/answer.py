@@ -35,7 +35,7 @@ class ReasonKind(StrEnum):
     NOT_RETAINED = "not-retained"
     BRIDGE = "bridge"
     ELSEWHERE = "elsewhere"
-    """The message was published at another device; a device makes readings only from its own clients' messages."""
+    """The message was published at another device, but a device derives sensor readings only from its own clients."""
 
 
 class TraceReason(msgspec.Struct, omit_defaults=True, frozen=True):

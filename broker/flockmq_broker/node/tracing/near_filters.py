@@ -41,7 +41,7 @@ def near_miss(topic_filter: str, topic: str) -> str:
 
 
 def _differing_levels(topic_filter: str, topic: str) -> int:
-    """Return how many levels differ, up to the length of the shorter of the two."""
+    """Return how many levels differ between a filter and a topic, comparing only the levels that both have."""
     filter_levels, topic_levels = (
         _trimmed(each.casefold()).split("/") for each in (topic_filter, topic)
     )
@@ -62,7 +62,7 @@ def _with_wildcards(topic_filter: str) -> str:
 
 
 def _is_similar(topic_filter: str, topic: str) -> bool:
-    """Return whether exactly one level differs, by a few characters. Differences only in digits are intended."""
+    """Return whether a filter and a topic differ in one level by a likely typo. Different digits are not a typo."""
     filter_levels, topic_levels = topic_filter.split("/"), topic.split("/")
     if len(filter_levels) != len(topic_levels):
         return False
